@@ -9,12 +9,10 @@ import os
 import psycopg
 from psycopg.rows import TupleRow
 
-from node.errors import Ended, Refused
+from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
+from node.errors import Refused
 from node.runtime.pulse import Pulse, since_boot_s
 
-RENEW_SHARE = 1 / 3  # of the period: two renewals may fail before the term is in danger
-MARGIN_SHARE = 1 / 10  # of the period: what two clocks may differ in their speed, many times over
-RETRY_SHARE = 1 / 20
 MAX_STALL_S = 30.0  # of our loop: a process that hangs must not lead for ever
 CONNECT_TIMEOUT_S = 3
 LOCK_TIMEOUT_MS = 2_000
@@ -88,18 +86,15 @@ def turn_of(schema: int) -> str:
     return "lnnode_turn" if schema == FIRST_SCHEMA else f"lnnode_turn_{schema}"
 
 
-class Lease:
+class Lease(Term):
     """Ours or not; taken and kept over a connection and a thread of its own."""
 
     def __init__(self, url: str, period_s: float) -> None:
+        super().__init__(period_s, since_boot_s)
         self._url = url
-        self._period_s = period_s
         self._name = f"{os.uname().nodename}:{os.getpid()}"
         self._connection: Connection | None = None
         self._pulse: Pulse | None = None
-        self._deadline_s = 0.0
-        self._lost = ""
-        self._looked_s: float | None = None
         self.epoch = 0
         self.found_epoch = 0
         self.commits = 0
@@ -119,11 +114,11 @@ class Lease:
         if left_s > 0:
             return float(left_s)
         connection.execute(END_OTHERS, (STORE_NAME,))
-        taken = connection.execute(TAKE, (self._name, self._period_s)).fetchone()
+        taken = connection.execute(TAKE, (self._name, self.period_s)).fetchone()
         if taken is None:
             return 0.0  # somebody was faster
         self.epoch, self.commits = taken
-        self._extend(asked_s)
+        self.extend(asked_s)
         self._pulse = Pulse("lease", self._beat)
         return None
 
@@ -145,34 +140,13 @@ class Lease:
 
     # keeping it
 
-    def holds(self) -> bool:
-        """Whether it is ours now, by our own clock. Raises Ended once another backend has taken it."""
-        if self._lost:
-            raise Ended(self._lost)
-        self._looked_s = since_boot_s()
-        return self._looked_s < self._deadline_s
-
-    @property
-    def left_s(self) -> float:
-        return max(0.0, self._deadline_s - since_boot_s())
-
-    def lose(self, why: str) -> Ended:
-        """It will not come back in this life."""
-        self._lost = self._lost or why
-        self._deadline_s = 0.0
-        return Ended(self._lost)
-
-    def _extend(self, asked_s: float) -> None:
-        """The database counts from a moment after `asked_s`, so this deadline is the earlier one."""
-        self._deadline_s = asked_s + self._period_s * (1 - MARGIN_SHARE)
-
     def _beat(self) -> float | None:
         """Renew; the pause until the next time."""
         asked_s = since_boot_s()
         if self._looked_s is not None and asked_s - self._looked_s > MAX_STALL_S:
-            return self._period_s * RENEW_SHARE
+            return self.period_s * RENEW_SHARE
         try:
-            renewed = self._connected().execute(RENEW, (self._period_s, self.epoch, self._name)).rowcount
+            renewed = self._connected().execute(RENEW, (self.period_s, self.epoch, self._name)).rowcount
             if not renewed:
                 row = self._connected().execute(READ).fetchone()
                 assert row is not None, "the schema has one row"
@@ -180,15 +154,15 @@ class Lease:
                 return None
         except psycopg.Error:
             self.disconnect()  # the store says what is the matter
-            return self._period_s * RETRY_SHARE
-        self._extend(asked_s)
-        return self._period_s * RENEW_SHARE
+            return self.period_s * RETRY_SHARE
+        self.extend(asked_s)
+        return self.period_s * RENEW_SHARE
 
     def release(self) -> None:
         """Let go, and say so to whoever waits."""
         if self._pulse is not None:
             self._pulse.stop(CONNECT_TIMEOUT_S)
-        self._deadline_s = 0.0
+        self.resign()
         try:
             if self.epoch and not self._lost:
                 self._connected().execute(RELEASE, (self.epoch, self._name))
@@ -196,10 +170,6 @@ class Lease:
         except psycopg.Error:
             self._lost = "the lease ran out"  # it does so by itself
         self.disconnect()
-
-
-def taken_over(holder: str) -> str:
-    return f"{holder} leads now: another backend took over; started again with --standby this one waits for its turn"
 
 
 def refusal(error: psycopg.Error) -> Refused:

@@ -16,6 +16,7 @@ from node.backend.store.store import (
     StoreAway,
 )
 from node.backend.store.tables import META, Parameters
+from node.backend.store.term import taken_over
 from node.errors import Ended, Refused
 
 TYPES = ((" BLOB", " BYTEA"), (" INTEGER", " BIGINT"), (" WITHOUT ROWID", ""))
@@ -138,7 +139,7 @@ class PostgresStore(Store):
         """Our words for it; what is no fault of the database's stays what it is."""
         code, text = error.sqlstate or "", " ".join(str(error).split())
         if code == leases.TAKEN:
-            return self._lease.lose(leases.taken_over(error.diag.message_primary or "somebody"))
+            return self._lease.lose(taken_over(error.diag.message_primary or "somebody"))
         if code == leases.ROLLED_BACK:
             return self._lease.lose(
                 "the database went back behind what it had confirmed (a restored backup, or a replica that lagged); "

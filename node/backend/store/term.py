@@ -1,0 +1,51 @@
+"""A term of leadership by our own clock: until when we may speak, which is never later than the database says."""
+
+from collections.abc import Callable
+
+from node.errors import Ended
+
+RENEW_SHARE = 1 / 3  # of the period: two renewals may fail before the term is in danger
+MARGIN_SHARE = 1 / 10  # of the period: what two clocks may differ in their speed, many times over
+RETRY_SHARE = 1 / 20
+TAKEN_OVER = "another backend took over"
+
+
+class Term:
+    """Mutable; whoever renews the lease extends it. It knows no database, so that a simulated world has the same."""
+
+    def __init__(self, period_s: float, clock: Callable[[], float]) -> None:
+        """`clock`: in seconds, and counts also while the process stands still."""
+        self.period_s = period_s
+        self._clock = clock
+        self._deadline_s = 0.0
+        self._lost = ""
+        self._looked_s: float | None = None
+
+    def holds(self) -> bool:
+        """Whether it is ours now. Raises Ended once another backend has taken it."""
+        if self._lost:
+            raise Ended(self._lost)
+        self._looked_s = self._clock()
+        return self._looked_s < self._deadline_s
+
+    @property
+    def left_s(self) -> float:
+        return max(0.0, self._deadline_s - self._clock())
+
+    def extend(self, asked_s: float) -> None:
+        """The database counts from a moment after `asked_s`, so this deadline is the earlier one."""
+        self._deadline_s = asked_s + self.period_s * (1 - MARGIN_SHARE)
+
+    def resign(self) -> None:
+        """Before the lease is given back: from then on another may lead."""
+        self._deadline_s = 0.0
+
+    def lose(self, why: str) -> Ended:
+        """It will not come back in this life."""
+        self._lost = self._lost or why
+        self.resign()
+        return Ended(self._lost)
+
+
+def taken_over(holder: str) -> str:
+    return f"{holder} leads now: {TAKEN_OVER}; started again with --standby this one waits for its turn"
