@@ -1,6 +1,6 @@
 """Between frontends and backend: a small process that can cut, clog and delay the link of each frontend.
 
-`python -m lnsim.link_proxy BACKEND FRONTEND=ADDRESS ...`: frontends connect to an address each, the proxy to the
+`python -m lnsim.link_proxy BACKEND[,STANDBY] FRONTEND=ADDRESS ...`: frontends connect to an address each, the proxy to the
 backend. Commanded by JSON lines (`lnsim.json_lines`): target a frontend, name `set`, `{state, delay_s}`. Bytes stay in
 order whatever happens, and nobody can send more than the other end takes.
 """
@@ -10,6 +10,7 @@ import os
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping
+from itertools import cycle
 from typing import Annotated, Any, cast
 
 import msgspec
@@ -195,7 +196,7 @@ class Link:
     def __init__(self, runtime: Runtime, address: str, backend: str) -> None:
         self._runtime = runtime
         self._address = address
-        self._backend = backend
+        self._backends = cycle(backend.split(","))  # in turn, as a frontend tries them
         self._setting = Setting()
         self._listener: Listener | None = None
         self._connections: set[Connection] = set()
@@ -227,7 +228,7 @@ class Link:
 
     async def _carry(self, connection: Connection) -> None:
         try:
-            await connection.run(self._runtime, self._backend)
+            await connection.run(self._runtime, next(self._backends))
         finally:
             self._connections.discard(connection)
 

@@ -175,8 +175,8 @@ class Stage(Protocol):
         """Of each of the backend's commits; 0 for none."""
         ...
 
-    async def set_database_away(self, *, is_away: bool) -> None:
-        """Whether the backend's database answers no more."""
+    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
+        """Whether the backend's database answers no more; `leader_alone`: but for the standby."""
         ...
 
 

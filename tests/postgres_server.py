@@ -12,16 +12,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-DEBIAN = Path("/usr/lib/postgresql")
-USER = "lnnode"
+from lnsim.cluster.postgres import USER, binaries
+
 SETTINGS = "-c listen_addresses= -c fsync=on -c synchronous_commit=on -c full_page_writes=on"
-
-
-def binaries() -> Path | None:
-    """Where the server's programs are: Debian keeps them out of the PATH."""
-    found = shutil.which("postgres")
-    versions = sorted(DEBIAN.glob("*/bin/postgres"), key=lambda path: int(path.parts[-3]))
-    return Path(found).parent if found else versions[-1].parent if versions else None
 
 
 def require() -> Path:

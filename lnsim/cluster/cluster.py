@@ -15,6 +15,7 @@ from lnsim.cluster.page import HubPage
 from lnsim.cluster.peer import Peer, bitcoind_config, peer_config
 from lnsim.cluster.ports import LOOPBACK, ReservedPort
 from lnsim.cluster.process import Supervisor, command
+from lnsim.scenario.clusters import BACKENDS
 from lnsim.stage import PeerNode
 from node.runtime.addresses import join_address
 from node.runtime.certificates import Role
@@ -139,7 +140,12 @@ class Hub:
 
     async def start_backend(self, more: Mapping[str, Any], argv: Sequence[str] = ()) -> None:
         """`more` is added to its configuration; `argv` runs it, in place of `lnnode backend`."""
-        config = {
+        argv = [*(argv or [*command("lnnode"), "backend"]), self.write("backend", self.backend_config(more))]
+        child = await self.supervisor.start("backend", argv, restart=True)
+        self.node_id = child.ready["node_id"]
+
+    def backend_config(self, more: Mapping[str, Any]) -> dict[str, Any]:
+        return {
             "data_dir": str(self.directory / HUB),
             "alias": HUB,
             "flush_interval_s": FLUSH_INTERVAL_S,
@@ -149,9 +155,6 @@ class Hub:
             **({} if self.page is None else {"web": self.page.config}),
             **more,
         }
-        argv = [*(argv or [*command("lnnode"), "backend"]), self._write("backend", config)]
-        child = await self.supervisor.start("backend", argv, restart=True)
-        self.node_id = child.ready["node_id"]
 
     async def start_frontend(self, name: str, more: Mapping[str, Any]) -> None:
         """`more` is added to its configuration."""
@@ -163,13 +166,13 @@ class Hub:
             "log": {"level": "warning"},
             **more,
         }
-        argv = [*command("lnnode"), "frontend", self._write(name, config)]
+        argv = [*command("lnnode"), "frontend", self.write(name, config)]
         await self.supervisor.start(name, argv, restart=True)
 
     async def stop(self, first: Sequence[str] = ()) -> None:
         """Everything down, in the order in which it does not miss each other: peers first."""
         supervisor = self.supervisor
-        for group in (first, self.frontends, ["backend"], ["chain"]):
+        for group in (first, self.frontends, BACKENDS, ["chain"]):
             await supervisor.stop([name for name in group if name in supervisor.children])
         await supervisor.stop()
         self._port.close()
@@ -178,7 +181,8 @@ class Hub:
         if self.page is not None:
             self.page.close()
 
-    def _write(self, name: str, config: dict[str, Any]) -> str:
+    def write(self, name: str, config: dict[str, Any]) -> str:
+        """The configuration of a process; its path."""
         path = self.directory / f"{name}.yaml"
         path.write_bytes(msgspec.yaml.encode(config))
         return str(path)

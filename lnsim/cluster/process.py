@@ -52,6 +52,7 @@ class Child:
     """One process that we started. Its first line on stdout says that it is ready."""
 
     ready_timeout_s = READY_TIMEOUT_S
+    stop_signal = signal.SIGTERM
 
     def __init__(self, name: str, argv: Sequence[str], directory: Path) -> None:
         self.name = name
@@ -146,7 +147,7 @@ class Child:
         if self._process is None:
             return
         self.usage()
-        self._signal(signal.SIGTERM)
+        self._signal(self.stop_signal)
         try:
             async with asyncio.timeout(grace_s):
                 await self._process.wait()
@@ -155,6 +156,10 @@ class Child:
             await self._process.wait()
         if self._watch is not None:
             await self._watch
+
+    def had_to_end(self, status: int) -> bool:
+        """Whether this end is no fault of its own."""
+        return status == -signal.SIGKILL
 
     def log_tail(self) -> str:
         with contextlib.suppress(OSError):
@@ -268,7 +273,7 @@ class Supervisor:
     def _restart(self, child: Child, status: int) -> None:
         if child.stopping:
             return
-        if status != -signal.SIGKILL:
+        if not child.had_to_end(status):
             self._report("bad", f"{child.name} ended with status {status}")
         task = asyncio.create_task(self._bring_up(child, RESTART_PAUSE_S), name=f"restart {child.name}")
         self._restarts.add(task)

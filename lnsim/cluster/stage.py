@@ -6,6 +6,8 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from lnsim.api_client import CallFailed, Node
@@ -14,9 +16,12 @@ from lnsim.chain_control import rpc_calls
 from lnsim.cluster.cluster import FLUSH_INTERVAL_S, HUB, Hub, Purse, all_of
 from lnsim.cluster.gauges import Gauges, Measured, answered
 from lnsim.cluster.generator import GeneratorGauge
+from lnsim.cluster.others import OtherClusters
 from lnsim.cluster.peer import peer_config
 from lnsim.cluster.ports import LOOPBACK, ReservedPort
+from lnsim.cluster.postgres import Postgres
 from lnsim.cluster.process import Child
+from lnsim.cluster.standby import Pair, note_takeover
 from lnsim.demo.place import make_place, remove_place
 from lnsim.foreign.bitcoind import Bitcoind, version
 from lnsim.foreign.neighbourhood import Neighbourhood
@@ -25,15 +30,17 @@ from lnsim.json_lines import Remote
 from lnsim.link_proxy import ARGV as LINKS_ARGV
 from lnsim.metrics.recorder import Recorder
 from lnsim.onion.needed import require_tor
+from lnsim.scenario.clusters import BACKENDS
 from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, wallets
-from lnsim.scenario.workloads import BACKEND, DatabaseAway, LinkFault, Rude, SlowDisk
+from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.slow_backend import ARGV as SLOW_ARGV
 from lnsim.slow_backend import write_away, write_delay
 from lnsim.stage import Chain, Group, LinkState, Onion, fill_blocks
 from lnsim.worker.fleet import Fleet, Host, Processes
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE
+from node.errors import Refused
 from node.runtime.addresses import join_address
 from node.runtime.config import BackendConfig
 from node.standalone import open_store
@@ -82,9 +89,15 @@ class ClusterStage:
         topology = scenario.topology
         self._neighbours = Neighbourhood(topology)
         bitcoind = require("bitcoind", "topology.chain.bitcoind") if topology.chain.bitcoind else None
+        if web and topology.cluster.standby:
+            raise Refused("--web: the page is that of one backend; leave it out, or topology.cluster.standby")
+        self._postgres = Postgres("topology.cluster.standby") if topology.cluster.standby else None
+        self._others = OtherClusters(topology, listen)
         self._place = make_place("run")
         self._hub = Hub(self._place, topology.cluster.frontends, self._say, listen)
-        self.hub = self._hub.api
+        self._pair = Pair(self._hub, partial(note_takeover, recorder)) if self._postgres else None
+        self._backend_links = self._pair.links if self._pair else [self._hub.link]
+        self.hub = self._api = self._pair or self._hub.api
         if bitcoind is not None:
             self._hub.chain_program = Bitcoind(bitcoind)
         if web:
@@ -116,7 +129,7 @@ class ClusterStage:
         self.hub_id = self._hub.node_id
         groups = await self._fleet.populate(self.hub_id, self._node_config, self._swarm_config)
         # the protocol's attributes could be set, those of a frozen group can't, and nobody does
-        self.groups = {**groups, **cast(Mapping[str, Group], self._neighbours.groups)}
+        self.groups = {**groups, **self._others.groups, **cast(Mapping[str, Group], self._neighbours.groups)}
         self._gauges.before(self._rows())
         if self._onion is not None:
             self._onion.knock(self.hub_id, REGTEST_HASH)
@@ -132,7 +145,11 @@ class ClusterStage:
         finally:
             if self._onion is not None:
                 await self._onion.close()
-            await self._hub.stop(self._neighbours.names)
+            standby = [self._pair.standby] if self._pair else []  # before the leader, or it would take over
+            await self._hub.stop([*self._neighbours.names, *self._others.processes, *standby])
+            self._others.close()
+            if self._postgres is not None:
+                self._postgres.close()
             await self._neighbours.leave()
             for port in self._admin.values():
                 port.close()
@@ -156,7 +173,7 @@ class ClusterStage:
         if self._onion is not None:
             self._onion.sample()
         info, height, _ = await asyncio.gather(
-            answered(self._hub.api.call("getinfo")),
+            answered(self._api.call("getinfo")),
             answered(self.chain.height()),
             self._fleet.read(self._gauges),
         )
@@ -190,14 +207,16 @@ class ClusterStage:
     async def restart(self, what: str) -> None:
         """Raises ProcessFailed where it does not come back."""
         self._target_down(what)
-        await self._hub.supervisor.restart(what)
+        await self._hub.supervisor.restart(self._child(what).name)
+        if self._pair is not None and what == BACKEND:
+            await self._pair.led()
 
     async def pause(self, what: str, for_s: float) -> None:
         self._target_down(what)
         await self._child(what).pause(for_s)
 
     def is_up(self, what: str) -> bool:
-        return self._child(what).is_up
+        return self._pair.is_led if self._pair and what == BACKEND else self._child(what).is_up
 
     async def set_link(self, frontend: str, state: LinkState, delay_s: float = 0.0) -> None:
         """Raises CallFailed where the scenario has no link faults: then there is nothing between the two."""
@@ -211,13 +230,17 @@ class ClusterStage:
             raise CallFailed("the disk can be slow where the scenario has a workload `run: slow_disk`")
         write_delay(self._place / HUB, delay_s)
 
-    async def set_database_away(self, *, is_away: bool) -> None:
+    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
         """Raises CallFailed where the scenario has no such fault."""
         if not self._has(DatabaseAway):
             raise CallFailed(
                 "the database can be away where the scenario has a workload `run: database_away`"
             )
-        write_away(self._place / HUB, is_away=is_away)
+        assert not leader_alone, "the file's check leaves that to the world"
+        if self._postgres is None:
+            write_away(self._place / HUB, is_away=is_away)
+        else:
+            await self._postgres.set_away(is_away=is_away)
 
     # the processes
 
@@ -230,33 +253,46 @@ class ClusterStage:
         await fill_blocks(self.chain, self.scenario)
         if spec.chain.bitcoind:
             self._chain_version = {CHAIN: await version(hub.chain)}
+        if self._postgres is not None:
+            await self._postgres.start(hub.supervisor, self._place)
         if spec.graph is not None:
             await asyncio.to_thread(self._plant, time.time)
         if self._links is not None:
             await self._links.spawn(hub.supervisor)
-        backend = {
-            "channels": spec.cluster.channels,
-            "assume_channels_valid": spec.graph is not None,
-            **self._serves_admin(BACKEND),
-            **spec.cluster.backend,
-        }
-        argv = SLOW_ARGV if self._has(SlowDisk) or self._has(DatabaseAway) else ()
         await all_of(
-            hub.start_backend(backend, argv),
+            self._start_backends(),
             *(hub.start_frontend(name, self._frontend_config(name)) for name in self.frontends),
             self._neighbours.start(hub, self._say),
+            self._others.start(hub),
         )
+
+    async def _start_backends(self) -> None:
+        if self._pair is not None and self._postgres is not None:
+            await self._pair.start(self._postgres.url, self._backend_config)
+        else:
+            argv = SLOW_ARGV if self._has(SlowDisk) or self._has(DatabaseAway) else ()
+            await self._hub.start_backend(self._backend_config(BACKEND), argv)
+
+    def _backend_config(self, name: str) -> dict[str, Any]:
+        topology = self.scenario.topology
+        return {
+            "channels": topology.cluster.channels,
+            "assume_channels_valid": topology.graph is not None,
+            **self._serves_admin(name),
+            **topology.cluster.backend,
+        }
 
     def _plant(self, now: Callable[[], float]) -> None:
         """Everybody knows the graph from the start: dozens of nodes that learn it at once are another scenario."""
         graph = self.scenario.topology.graph
         assert graph is not None
         config = BackendConfig(data_dir=str(self._place / "graph"))
-        store = open_store(config)
-        try:
-            planted = plant(store, deltas(graph, self.seed, now()))
-        finally:
-            store.close()
+        made = partial(deltas, graph, self.seed, now())
+        with closing(open_store(config)) as store:
+            planted = plant(store, made())
+        if self._postgres is not None:
+            with closing(self._postgres.open()) as store:
+                plant(store, made())
         for name in self._purses():
             (self._place / name).mkdir()
             shutil.copyfile(config.directory / DATABASE, self._place / name / DATABASE)
@@ -264,6 +300,7 @@ class ClusterStage:
 
     def _frontend_config(self, name: str) -> dict[str, Any]:
         config: dict[str, Any] = {
+            "backend": self._backend_links,
             "max_connections": self.scenario.topology.cluster.max_connections,
             "limits_exempt": [LOOPBACK],  # all peers of a run are there, but for the rude ones
             **self._serves_admin(name),
@@ -280,7 +317,7 @@ class ClusterStage:
 
     def _link_proxy(self) -> Remote:
         addresses = [f"{name}={self._link_address(name)}" for name in self.frontends]
-        return Remote(LINKS, [*LINKS_ARGV, self._hub.link, *addresses])
+        return Remote(LINKS, [*LINKS_ARGV, ",".join(self._backend_links), *addresses])
 
     def _link_address(self, name: str) -> str:
         return f"unix:{self._place / name}.link"
@@ -288,7 +325,8 @@ class ClusterStage:
     # the peers
 
     def _purses(self) -> dict[str, Purse]:
-        return {HUB: Purse(*wallets(self.scenario.topology)[HUB]), **self._fleet.purses()}
+        coins = wallets(self.scenario.topology)
+        return {name: Purse(*coins[name]) for name in (HUB, *self._others.nodes)} | self._fleet.purses()
 
     def _node_config(self, name: str) -> dict[str, Any]:
         config = peer_config(self._place, name, self._hub.endpoint, FLUSH_INTERVAL_S)
@@ -339,14 +377,18 @@ class ClusterStage:
     def _rows(self) -> dict[str, Sequence[Measured]]:
         children = self._hub.supervisor.children
         rows: dict[str, Sequence[Measured]] = {
-            name: [children[name]] for name in (BACKEND, *self.frontends, CHAIN, LINKS) if name in children
+            BACKEND: [children[name] for name in BACKENDS if name in children]
         }
+        single = (*self.frontends, *self._others.processes, CHAIN, LINKS)
+        rows |= {name: [children[name]] for name in single if name in children}
         of_tor = {} if self._onion is None else self._onion.rows()
         return {**rows, **of_tor, **self._neighbours.rows(), WORKERS: self._fleet.measured()}
 
     def _child(self, what: str) -> Child:
         """Raises CallFailed for a name that no process has."""
-        known = BACKEND, *self.frontends, *self._neighbours.names
+        if self._pair is not None:
+            what = {BACKEND: self._pair.leader, STANDBY: self._pair.standby}.get(what, what)
+        known = *BACKENDS, *self.frontends, *self._neighbours.names, *self._others.processes
         if what not in known or what not in self._hub.supervisor.children:
             raise CallFailed(f"no process {what}; there are {BACKEND} and {', '.join(self.frontends)}")
         return self._hub.supervisor.children[what]

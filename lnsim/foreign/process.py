@@ -18,6 +18,8 @@ ASK_EVERY_S = 0.1
 class Program(Child):
     """Its output is in a log in `directory`."""
 
+    user: int | None = None  # whose it is, where not ours
+
     def __init__(
         self,
         name: str,
@@ -65,6 +67,7 @@ class Program(Child):
                 stdout=asyncio.subprocess.PIPE if self._speaking else log,
                 stderr=log,
                 limit=MAX_LINE_BYTES,
+                user=self.user,
                 start_new_session=True,
                 preexec_fn=lambda: die_with(parent),
                 env={**os.environ, **self._environment},

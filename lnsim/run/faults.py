@@ -51,8 +51,8 @@ class Fault:
                 await asyncio.sleep(spec.for_s)
                 await self._stage.set_disk_delay(0.0)
             case wl.DatabaseAway():
-                self._mark("database away", spec.for_s)
-                await self._stage.set_database_away(is_away=True)
+                self._mark("leader without database" if spec.leader_alone else "database away", spec.for_s)
+                await self._stage.set_database_away(is_away=True, leader_alone=spec.leader_alone)
                 await asyncio.sleep(spec.for_s)
                 await self._stage.set_database_away(is_away=False)
             case _:

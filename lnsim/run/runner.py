@@ -34,6 +34,7 @@ from lnsim.run.payments import Workload as Paying
 from lnsim.run.script import Scripted, ScriptFailed
 from lnsim.run.timing import Clock
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.clusters import TAKEOVERS
 from lnsim.scenario.scopes import scopes
 from lnsim.scenario.workloads import HUB
 from lnsim.stage import Stage, chain_of
@@ -120,6 +121,8 @@ class Run:
         totals_before = await totals.read(nodes)
         self._clock.restart()
         self.judge.begin()
+        if stage.scenario.topology.cluster.standby:
+            stage.recorder.count(TAKEOVERS, 0)  # told also where there is none
         rates = Rates(stage.recorder)
         context = Context(stage, ledger, self._clock, rates, tasks)
         self.phase = "running"

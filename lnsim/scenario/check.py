@@ -9,6 +9,7 @@ from typing import Any, assert_never
 import msgspec
 
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.clusters import cluster_complaints, clustered, other_processes
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.metrics import closest, is_metric
 from lnsim.scenario.model import (
@@ -106,6 +107,7 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
             )
         if spec.implementation != OURS:
             yield from _neighbour(path, spec, scenario)
+    yield from cluster_complaints(scenario)
     funded = [spec for spec in topology.peers.values() if spec.channels is not None]
     between_sat = sum(edge.spec.capacity_sat for edge in edges(topology))
     if sum(_funding_sat(spec) for spec in funded) + between_sat > MAX_TOTAL_SAT:
@@ -209,10 +211,7 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Iterator[tuple[str, 
         case wl.Rude():
             yield from _ways(workload.ways, wl.Rude().ways)
         case wl.Kill() | wl.Restart() | wl.Pause():
-            modes = scenario.modes if isinstance(workload, wl.Kill) else ()
-            peers = mortals(scenario.topology, modes)
-            known = (wl.ANY_FRONTEND, wl.BACKEND, *frontends(scenario), *peers)
-            yield from _process(workload.what, known)
+            yield from _process(workload.what, _exposed(workload, scenario))
         case wl.LinkFault():
             yield from _process(workload.what, (wl.ANY_FRONTEND, *frontends(scenario)))
             if workload.how not in LINK_FAULTS:
@@ -234,6 +233,25 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Iterator[tuple[str, 
             pass
         case _:
             assert_never(workload)
+
+
+def _exposed(workload: wl.Kill | wl.Restart | wl.Pause, scenario: Scenario) -> tuple[str, ...]:
+    """Processes that this can be done to."""
+    topology = scenario.topology
+    backends = (wl.BACKEND, wl.STANDBY) if topology.cluster.standby else (wl.BACKEND,)
+    peers = mortals(topology, scenario.modes if isinstance(workload, wl.Kill) else ())
+    return (wl.ANY_FRONTEND, *backends, *frontends(scenario), *other_processes(topology), *peers)
+
+
+def _simulated(field: str, groups: tuple[str, ...], scenario: Scenario) -> Iterator[tuple[str, str]]:
+    """For what no API offers: somebody within the peer's process does it."""
+    yield from _ours(field, groups, scenario)
+    for name in groups:
+        if name in clustered(scenario.topology):
+            yield (
+                field,
+                f"groups without `frontends`; {name} are clusters, which do only what their API offers",
+            )
 
 
 def _stages(workload: wl.Payments, scenario: Scenario) -> Iterator[tuple[str, str]]:
@@ -270,7 +288,7 @@ def _ours(
 def _by_force(workload: wl.ByForce, scenario: Scenario) -> Iterator[tuple[str, str]]:
     yield from _group(workload.group, scenario, light=False)
     if not isinstance(workload, wl.ForceClose):
-        yield from _ours("group", (workload.group,), scenario)
+        yield from _simulated("group", (workload.group,), scenario)
     if any(workload.group in between.of for between in scenario.topology.channels):
         yield "group", "a group that has channels with the hub alone: topology.channels gives it others"
     if isinstance(workload, wl.ForceClose) and workload.by not in CLOSERS:
@@ -315,7 +333,7 @@ def _payments(workload: wl.Payments, scenario: Scenario) -> Iterator[tuple[str, 
     if workload.prepared and (workload.multipart or wl.HUB in (*workload.payers, *workload.payees)):
         yield "prepared", f"for payments between peers in one part: without {wl.HUB} and multipart"
     if workload.prepared:
-        yield from _ours("prepared", (*workload.payers, *workload.payees), scenario)
+        yield from _simulated("prepared", (*workload.payers, *workload.payees), scenario)
     for name in workload.payers if workload.multipart else ():
         spec = scenario.topology.peers.get(name)
         if spec is not None and spec.channels is not None and spec.channels.each < 2:

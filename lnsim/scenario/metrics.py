@@ -5,6 +5,7 @@ from difflib import get_close_matches
 
 from lnsim.metrics.recorder import FAILURES, PERCENTILE
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.clusters import other_processes
 from lnsim.scenario.model import OURS, Scenario
 from lnsim.scenario.network import node_names
 from lnsim.scenario.scopes import name_of, scopes
@@ -25,6 +26,7 @@ COUNTS = {
         "attempted", "settled", "failed", "unknown", "shed", "multipart", "sent_msat", "settled_unseen",
         "success_ratio", "settled_per_s",
     ),
+    "backend": ("takeovers",),
     "hodl": ("attempted", "settled", "failed", "unknown"),
     "channels": ("opened", "not_opened", "never_usable", "closed"),
     "closes": (
@@ -97,7 +99,8 @@ def _gauges(scenario: Scenario) -> Iterator[str]:
         if spec.implementation != OURS
         for name in node_names(group, spec)
     )
-    yield from (f"{name}.{what}" for name in (*PROCESSES, *neighbours) for what in OF_A_PROCESS)
+    processes = (*PROCESSES, *neighbours, *other_processes(scenario.topology))
+    yield from (f"{name}.{what}" for name in processes for what in OF_A_PROCESS)
     yield from (
         f"swarm.{group}.{what}"
         for group in (*scenario.topology.peers, "rude")

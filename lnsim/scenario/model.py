@@ -39,6 +39,7 @@ class ClusterSpec(Section, frozen=True, kw_only=True):
     """The node under test: one backend and its frontends."""
 
     frontends: Annotated[int, Meta(ge=1, le=MAX_FRONTENDS)] = 2
+    standby: bool = False  # a second backend, which shares a database with the first and waits for its lease
     max_connections: Positive = 20_000  # of one frontend
     backend: dict[str, Any] = {}  # node.runtime.config.BackendConfig, by field
     channels: dict[str, int] = {}  # node.runtime.config.ChannelConfig, by field; simulated peers have it too
@@ -61,6 +62,7 @@ class PeersSpec(Section, frozen=True, kw_only=True):
     count: Annotated[int, Meta(ge=1, le=MAX_LIGHT_PEERS)]
     channels: ChannelsSpec | None = None
     implementation: str = OURS  # one of IMPLEMENTATIONS
+    frontends: Annotated[int, Meta(ge=0, le=MAX_FRONTENDS)] = 0  # with any, each peer is a cluster
     through: str = DIRECT  # or onion: to the onion service, each peer on circuits of its own
     ping_interval_s: Annotated[float, Meta(gt=0)] = 20.0  # of light peers
     listens: bool = False  # light peers: asks for gossip from now on (gossip_timestamp_filter)

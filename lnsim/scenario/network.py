@@ -60,7 +60,7 @@ def mortals(topology: Topology, modes: Sequence[str] = ()) -> list[str]:
     return [
         name
         for group, spec in topology.peers.items()
-        if spec.implementation in MORTAL or (modes == ("world",) and spec.channels)
+        if spec.implementation in MORTAL or (modes == ("world",) and spec.channels and not spec.frontends)
         for name in node_names(group, spec)
     ]
 

@@ -16,7 +16,8 @@ AmountRange = tuple[Positive, Positive]
 MAX_USERS = 10_000  # of a Python file: each is a task
 HUB = "hub"  # the node under test, where a workload names payers and payees
 ANY_FRONTEND = "frontend"  # a fault's `what`: any of them, drawn from the seed
-BACKEND = "backend"
+BACKEND = "backend"  # of two, the one that leads just then
+STANDBY = "standby"  # and the other
 
 
 class Timed(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, tag_field="run"):
@@ -205,6 +206,7 @@ class DatabaseAway(Fault, frozen=True, kw_only=True, tag="database_away"):
     """The backend's database does not answer; of the last transaction before that nobody heard that it was taken."""
 
     for_s: Rate = 3.0
+    leader_alone: bool = False  # the standby reaches it, and takes over from a backend that is still there
 
 
 class TorRestart(Fault, frozen=True, kw_only=True, tag="tor_restart"):

@@ -138,7 +138,7 @@ class TargetStage:
     async def set_disk_delay(self, delay_s: float) -> None:
         raise _not_ours("the target's disk")
 
-    async def set_database_away(self, *, is_away: bool) -> None:
+    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
         raise _not_ours("the target's database")
 
     # the peers

@@ -117,6 +117,8 @@ def _complaints(scenario: Scenario, *, has_chain: bool) -> Iterator[tuple[str, s
             yield f"topology.peers.{name}.through", "a target is reached at its address"
         if spec.implementation != OURS:
             yield f"topology.peers.{name}.implementation", f"around a target all peers are {OURS}"
+        if spec.frontends:
+            yield f"topology.peers.{name}.frontends", "around a target no peer is a cluster; leave it out"
     for number, between in enumerate(scenario.topology.channels):
         if wl.HUB in between.of[:-1] or (wl.HUB in between.of and between.shape != "layers"):
             yield (

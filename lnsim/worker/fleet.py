@@ -78,7 +78,9 @@ class Fleet:
     def __init__(self, scenario: Scenario, seed: int, host: Host) -> None:
         self._topology = scenario.topology
         self.peers: dict[str, PeersSpec] = {
-            group: spec for group, spec in self._topology.peers.items() if spec.implementation == OURS
+            group: spec
+            for group, spec in self._topology.peers.items()
+            if spec.implementation == OURS and not spec.frontends
         }
         if any(isinstance(workload, Rude) for workload in scenario.workloads):
             self.peers.setdefault(RUDE, PeersSpec(count=1))

@@ -7,6 +7,7 @@ from typing import Any, Protocol
 from msgspec import Struct
 
 from lnsim.scenario.model import PeersSpec
+from lnsim.stage import PeerNode
 
 SHARED_RATES = frozenset({"per_s"})  # arguments of a swarm's commands that its parts divide among themselves
 SHARED_COUNTS = frozenset({"count", "max_open"})
@@ -60,7 +61,7 @@ class HostedGroup(Struct, frozen=True):
 
     name: str
     spec: PeersSpec
-    nodes: tuple[HostedNode, ...] = ()
+    nodes: tuple[PeerNode, ...] = ()
     swarm: SwarmHandle | None = None
 
 

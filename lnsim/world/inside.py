@@ -9,7 +9,6 @@ from node.channel.model import ENDED
 from node.frontend.frontend import Frontend
 from node.gossip.graph import Graph
 from node.gossip.raw import node_features
-from node.standalone import Standalone
 
 Key = TypeVar("Key", int, bytes)
 
@@ -21,11 +20,11 @@ OF_HTLCS = (
 Frontends = Mapping[str, Frontend]  # by their names
 
 
-def discrepancies(hub: Backend, frontends: Frontends, peers: Mapping[str, Standalone]) -> Iterator[str]:
-    """In words; nothing where all fits."""
-    yield from _node("hub", hub, frontends)
-    for name, peer in peers.items():
-        yield from _node(name, peer.backend, {peer.frontend.id: peer.frontend})
+def discrepancies(name: str, backend: Backend, frontends: Frontends) -> Iterator[str]:
+    """Between the processes of one node, in words; nothing where all fits."""
+    for frontend_id, frontend in frontends.items():
+        yield from _graphs(f"{name}: {frontend_id} and the backend", frontend.gossip.graph, backend.graph)
+    yield from _sessions(name, backend, frontends)
 
 
 def remnants(hub: Backend) -> Iterator[str]:
@@ -39,21 +38,15 @@ def remnants(hub: Backend) -> Iterator[str]:
             yield f"hub: {name} has {held[name]} entries, and there is no HTLC"
 
 
-def missed_gossip(hub: Backend, peers: Mapping[str, Standalone]) -> Iterator[str]:
+def missed_gossip(hub: Backend, peers: Mapping[str, Backend]) -> Iterator[str]:
     """What the hub knows of the network and a peer of its does not, or the other way round."""
     for name, peer in peers.items():
-        if hub.switchboard.session_of(peer.backend.node_id) is None:
+        if hub.switchboard.session_of(peer.node_id) is None:
             continue  # its last channel was closed, and it heard no more
-        who, graph = f"{name} and the hub", peer.backend.graph
+        who, graph = f"{name} and the hub", peer.graph
         yield from _differences(who, "channels", graph.channels, hub.graph.channels)
         yield from _differences(who, "nodes", _said(graph), _said(hub.graph))
         yield from _differences(who, "spent channels", graph.spent, hub.graph.spent)
-
-
-def _node(name: str, backend: Backend, frontends: Frontends) -> Iterator[str]:
-    for frontend_id, frontend in frontends.items():
-        yield from _graphs(f"{name}: {frontend_id} and the backend", frontend.gossip.graph, backend.graph)
-    yield from _sessions(name, backend, frontends)
 
 
 def _graphs(who: str, one: Graph, other: Graph) -> Iterator[str]:

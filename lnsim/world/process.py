@@ -46,6 +46,7 @@ class Process:
         self.tasks: dict[asyncio.Task[Any], None] = {}
         self.fuse: int | None = None  # so many writes to the network are left to it
         self.failure: BaseException | None = None
+        self.may_end_with: Callable[[BaseException], bool] = lambda _: False  # what is no failure of its own
         self.detach: list[Callable[[], None]] = []
         self._loop = loop
         self._network = network

@@ -40,7 +40,6 @@ class Service:
         self.name = name
         self.runtime: WorldRuntime | None = None
         self.up = asyncio.Event()
-        self.ended: list[Callable[[], None]] = []  # told when a life is over
         self._world = world
         self._make = make
         self._program: Program | None = None
@@ -108,8 +107,6 @@ class Service:
     def _over(self, process: Process) -> None:
         self.runtime = self._program = self._stopping = None
         self.up.clear()
-        for tell in list(self.ended):
-            tell()
         if self._wanted:
             self._world.loop.call_later(RESTART_PAUSE_S, self._begin, context=Context())
 

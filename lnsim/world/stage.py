@@ -1,68 +1,54 @@
-"""A scenario's stage in one world: the chain, the backend, its frontends, and a worker that hosts the peers."""
+"""A scenario's stage in one world: the chain, its clusters, and a worker that hosts the other peers."""
 
 import asyncio
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
 import msgspec
-from msgspec.structs import replace
 
 from lnsim import chain_control
 from lnsim.api_client import Node
 from lnsim.background_graph import deltas, plant
 from lnsim.cluster.cluster import FLUSH_INTERVAL_S, HUB
 from lnsim.cluster.gauges import Gauges, answered
+from lnsim.cluster.standby import note_takeover
+from lnsim.clustered_peer import ClusteredPeer, groups_of
 from lnsim.metrics.recorder import Recorder
-from lnsim.neighbour.forwards import Asked, Forwards
-from lnsim.neighbour.listener import Neighbour
-from lnsim.scenario.model import PeersSpec, Scenario
+from lnsim.scenario.clusters import clustered
+from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, wallets
-from lnsim.scenario.workloads import BACKEND, Rude
+from lnsim.scenario.workloads import STANDBY, Rude
 from lnsim.stage import Chain, Group, LinkState, fill_blocks
 from lnsim.worker.pool import Crew, populate
 from lnsim.worker.worker import RUNTIME, WORKER
 from lnsim.world.audit import Audit
 from lnsim.world.chain import WorldChain
-from lnsim.world.hub import Hub
+from lnsim.world.cluster import Ground, WorldCluster
 from lnsim.world.idle import may_lose_sessions
 from lnsim.world.inside import discrepancies, missed_gossip, remnants
 from lnsim.world.overheard import Overheard
 from lnsim.world.peers import Peers
-from lnsim.world.runtime import WorldRuntime
-from lnsim.world.service import Service
 from lnsim.world.sizes import sizes
-from lnsim.world.store import WorldStore
 from lnsim.world.world import World
 from node.backend.backend import Backend
-from node.backend.graph.graph_keeper import CHUNK_BYTES
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.store import Store
-from node.channel.model import ENDED
 from node.frontend.frontend import Frontend
 from node.gossip.graph import Delta
-from node.link.messages import Limits
 from node.runtime.config import (
     BackendConfig,
     BitcoindConfig,
     ChannelConfig,
-    FrontendConfig,
     StandaloneConfig,
 )
-from node.runtime.release import release
-from node.wire.ids import ChannelId
 
-ADDRESS = "127.0.0.1:9735"
-LINK_PATH = "/hub/link"
-LINK = f"unix:{LINK_PATH}"
-RECONNECT_S = 0.1
+PORT = 9735  # of the node under test; other clusters have the next ones
 POLL_INTERVAL_S = 5.0  # of the chain, beside its notices
 RUDE = "rude"  # the group that rude connections come from, where the topology has none
-# A session's credit, drawn for each world: with little of it whatever is not given back is missed soon.
-WINDOWS_BYTES = (8_192, Limits().session_window_bytes)
-CHUNKS_BYTES = (200, CHUNK_BYTES)  # and so with the graph, of which these networks have little
 MINED = 102  # blocks until a coinbase can be spent, and what the first funding costs
 COINBASE_SAT = 5_000_000_000
 
@@ -83,14 +69,12 @@ class WorldStage:
         self.recorder = recorder
         self.world = World(seed, trace_file)
         self.hub_id = ""
-        self.hub_address = ADDRESS
-        self.frontends: Sequence[str] = [f"f{n}" for n in range(1, scenario.topology.cluster.frontends + 1)]
         self.groups: Mapping[str, Group] = {}
         self.versions: Mapping[str, str] = {}
         self.complaints: Sequence[str] = self.world.complaints
         self.world.before = recorder.last_fault
         self._say = say
-        self._specs = dict(scenario.topology.peers)
+        self._specs = {group: spec for group, spec in scenario.topology.peers.items() if not spec.frontends}
         if any(isinstance(workload, Rude) for workload in scenario.workloads):
             self._specs.setdefault(RUDE, PeersSpec(count=1))
         purses = wallets(scenario.topology)
@@ -98,25 +82,19 @@ class WorldStage:
         self._chain = WorldChain(self.world, blocks)
         self._chain.endow(purses)
         self.chain: Chain = chain_control.embedded(self._chain.node)
-        self._services = {BACKEND: Service(self.world, BACKEND, self._backend)}
-        self._services |= {name: Service(self.world, name, self._frontend) for name in self.frontends}
-        self._api = Hub(self._services[BACKEND], self.world.trace, self.world.random("api"))
-        self.hub: Node | None = self._api
-        self._gauges = Gauges(recorder, self.world.loop.time)
-        self._disk_delay_s = 0.0
-        self._store: WorldStore | None = None  # of the backend's last life
-        self._is_database_away = False
         self._deltas: tuple[Delta, ...] = ()  # of the graph around, made once
-        self._chunk_bytes = self.world.random("chunks").choice(CHUNKS_BYTES)
-        self._window_bytes = self.world.random("credit").choice(WINDOWS_BYTES)
+        self._clusters = self._make_clusters()
+        self._hub = self._clusters[HUB]
+        self._cluster_of = {name: each for each in self._clusters.values() for name in each.services}
+        self._cluster_of[STANDBY] = self._hub
+        self.hub: Node | None = self._hub.api
+        self.hub_address = self._hub.address
+        self.frontends: Sequence[str] = self._hub.frontends
+        self._gauges = Gauges(recorder, self.world.loop.time)
         self._peers = Peers(self.world, self._chain, self._plant)
-        self._fronts: dict[str, Frontend] = {}  # of the lives that are up
         self.overheard = Overheard(self.world.complain, self._honest)
-        fees = msgspec.convert(scenario.topology.cluster.backend, BackendConfig).fees
-        forwards = Forwards(Asked(fees.base_msat, fees.ppm, fees.cltv_delta), self._is_over)
         self.audit = Audit(self._backends, self.world.reader, self.world.complain)
         self._auditing: asyncio.Task[None] | None = None
-        self.world.network.taps[LINK_PATH, 0] = Neighbour(self.world.complain, forwards).link
 
     @property
     def onion(self) -> None:
@@ -126,9 +104,9 @@ class WorldStage:
     async def start(self) -> None:
         """All processes up; nothing connected yet. Raises CallFailed."""
         await fill_blocks(self.chain, self.scenario)
-        await self._services[BACKEND].start()
-        for name in self.frontends:
-            await self._services[name].start()
+        for cluster in self._clusters.values():
+            await cluster.start()
+        self.hub_id = self._hub.node_id
         crew = Crew(
             nodes=tuple((g, name) for g, spec in self._specs.items() for name in _nodes(g, spec)),
             light={group: spec.count for group, spec in self._specs.items() if spec.channels is None},
@@ -136,8 +114,12 @@ class WorldStage:
         groups = await populate(
             [self._peers], [crew], self._specs, self.seed, self._node_config, self._swarm_config
         )
+        others = {
+            name: ClusteredPeer(name, each.node_id, each.address, each.api)
+            for name, each in self._clusters.items()
+        }
         # the protocol's attributes could be set, those of a frozen group can't, and nobody does
-        self.groups = {name: cast(Group, group) for name, group in groups.items()}
+        self.groups = {**cast(Mapping[str, Group], groups), **groups_of(self.scenario.topology, others)}
         await self._peers.worker.call(WORKER, "watch", {"hub_id": self.hub_id})
         self._auditing = asyncio.create_task(self.audit.run(), name="audit")
         self._say("info", f"backend and {len(self.frontends)} frontends up")
@@ -147,19 +129,23 @@ class WorldStage:
             self._auditing.cancel()
         await self._read_worker()
         await self._peers.stop()
-        for name in (*self.frontends, BACKEND):
-            await self._services[name].stop()
+        for cluster in reversed(self._clusters.values()):
+            await cluster.stop()
         self._chain.close()
         self.world.close()
 
     async def inspect(self) -> Sequence[str]:
         """What does not fit together within the processes."""
-        hub, peers = self._api.backend, self._peers.worker.nodes
-        if hub is None:
-            return ["the backend is away"]
-        found = [*discrepancies(hub, self._fronts, peers), *remnants(hub)]
+        backends = self._backends()
+        if away := [f"{name}: the backend is away" for name in self._clusters if name not in backends]:
+            return away
+        fronts = {name: cluster.fronts for name, cluster in self._clusters.items()}
+        fronts |= {name: {peer.frontend.id: peer.frontend} for name, peer in self._peers.worker.nodes.items()}
+        found = [each for name, own in fronts.items() for each in discrepancies(name, backends[name], own)]
+        hub = backends.pop(HUB)
+        found += remnants(hub)
         if self.scenario.topology.graph is None:  # of a large one nobody is told all of it
-            found += missed_gossip(hub, peers)
+            found += missed_gossip(hub, backends)
         if not may_lose_sessions(self.scenario):
             await self._read_worker()
             if lost := self.recorder.counter("swarm.lost"):
@@ -167,7 +153,7 @@ class WorldStage:
         return found
 
     async def sizes(self) -> Counter[str]:
-        backend = self._api.backend
+        backend = self._hub.api.backend
         if backend is None:
             return Counter()
         await backend.journal.settled()
@@ -175,28 +161,26 @@ class WorldStage:
 
     def frontend(self, name: str) -> Frontend:
         """Of the life that is up, or was last."""
-        return self._fronts[name]
+        return self._hub.fronts[name]
 
     def _backends(self) -> dict[str, Backend]:
         """Of all nodes that are up."""
-        own = {} if self._api.backend is None else {HUB: self._api.backend}
+        own = {name: backend for name, each in self._clusters.items() if (backend := each.api.backend)}
         return own | self._peers.backends()
-
-    def _is_over(self, channel_id: bytes) -> bool:
-        """As the backend has it; while that is away it says nothing that could be wrong."""
-        hub = self._api.backend
-        record = None if hub is None else hub.channels.by_id.get(ChannelId(channel_id))
-        return record is None or record.channel.phase in ENDED
 
     def _honest(self) -> set[str]:
         return {self.hub_id, *(node.node_id for group in self.groups.values() for node in group.nodes)}
 
     def left_over(self) -> int:
-        return sum(service.runtime is not None for service in self._services.values())
+        return sum(
+            service.runtime is not None
+            for each in self._clusters.values()
+            for service in each.services.values()
+        )
 
     async def sample(self) -> None:
         """Whoever does not answer has no figures this time."""
-        info = await answered(self._api.call("getinfo"))
+        info = await answered(self._hub.api.call("getinfo"))
         if info is not None:
             self._gauges.backend(info, self.frontends)
         self._gauges.chain(self._chain.node.chain.height)
@@ -211,78 +195,54 @@ class WorldStage:
     # faults
 
     async def kill(self, what: str) -> None:
-        await (self._services[what].kill() if what in self._services else self._peers.kill(what))
+        cluster = self._cluster_of.get(what)
+        await (self._peers.kill(what) if cluster is None else cluster.service(what).kill())
 
     async def restart(self, what: str) -> None:
         """Returns when it is back. Raises CallFailed."""
-        await self._services[what].restart()
+        await self._cluster_of[what].restart(what)
 
     async def pause(self, what: str, for_s: float) -> None:
-        await self._services[what].pause(for_s)
+        await self._cluster_of[what].service(what).pause(for_s)
 
     def is_up(self, what: str) -> bool:
-        return self._services[what].up.is_set() if what in self._services else self._peers.is_up(what)
+        return self._cluster_of.get(what, self._peers).is_up(what)
 
     async def set_link(self, frontend: str, state: LinkState, delay_s: float = 0.0) -> None:
         network = self.world.network
-        network.mend(frontend, BACKEND)
-        match state:
-            case LinkState.CUT:
-                network.cut(frontend, BACKEND)
-            case LinkState.CLOGGED:
-                network.clog(frontend, BACKEND)
-            case LinkState.DELAYED:
-                network.delay(frontend, BACKEND, delay_s)
-            case LinkState.OPEN:
-                pass
+        for backend in self._hub.backends:
+            network.mend(frontend, backend)
+            match state:
+                case LinkState.CUT:
+                    network.cut(frontend, backend)
+                case LinkState.CLOGGED:
+                    network.clog(frontend, backend)
+                case LinkState.DELAYED:
+                    network.delay(frontend, backend, delay_s)
+                case LinkState.OPEN:
+                    pass
 
     async def set_disk_delay(self, delay_s: float) -> None:
-        self._disk_delay_s = delay_s
-        runtime = self._services[BACKEND].runtime
-        if runtime is not None:
-            runtime.disk_delay_s = delay_s
+        self._hub.set_disk_delay(delay_s)
 
-    async def set_database_away(self, *, is_away: bool) -> None:
-        self._is_database_away = is_away
-        if self._store is not None:
-            self._store.is_away = is_away
+    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
+        self._hub.set_database_away(is_away=is_away, leader_alone=leader_alone)
 
     # the processes
 
-    def _backend(self, runtime: WorldRuntime) -> Backend:
+    def _make_clusters(self) -> dict[str, WorldCluster]:
+        """By the names of their nodes, that under test first."""
         topology = self.scenario.topology
-        runtime.disk_delay_s = self._disk_delay_s
-        own = {
-            **msgspec.to_builtins(self._config(HUB)),
-            "link": LINK,
-            "announce_addresses": [ADDRESS],
-        }
-        # Each life asks for a little more than the last: restarts are made to change something, and everybody has to hear.
-        own["fees"]["base_msat"] += runtime.process.life - 1
-        config = msgspec.convert(own | topology.cluster.backend, BackendConfig)
-        store = self._store = self.world.store(runtime.process, config.directory / "lnnode.sqlite")
-        if runtime.process.life == 1:
-            self._plant(store)
-        store.is_away = self._is_database_away
-        client, hints = self._chain.client(HUB, runtime)
-        backend = Backend(runtime, config, client, store, release(), hints)
-        backend.limits = replace(backend.limits, session_window_bytes=self._window_bytes)
-        backend.keeper.chunk_bytes = self._chunk_bytes
-        self._api.backend = backend
-        self.hub_id = backend.node_id.hex()
-        return backend
-
-    def _frontend(self, runtime: WorldRuntime) -> "_Listening":
-        name = runtime.process.name
-        config = FrontendConfig(
-            id=name,
-            listen=ADDRESS,
-            backend=LINK,
-            max_connections=self.scenario.topology.cluster.max_connections,
-            reconnect_s=RECONNECT_S,
-        )
-        frontend = self._fronts[name] = Frontend(runtime, config, name, release())
-        return _Listening(frontend)
+        ground = Ground(self.world, self._chain, self._plant, partial(note_takeover, self.recorder))
+        specs = {HUB: topology.cluster}
+        for group, peers in clustered(topology).items():
+            specs |= dict.fromkeys(node_names(group, peers), ClusterSpec(frontends=peers.frontends))
+        clusters = {}
+        for port, (name, spec) in enumerate(specs.items(), PORT):
+            address = f"127.0.0.1:{port}"
+            own = {**msgspec.to_builtins(self._config(name)), "announce_addresses": [address], **spec.backend}
+            clusters[name] = WorldCluster(ground, name, address, spec, msgspec.convert(own, BackendConfig))
+        return clusters
 
     def _config(self, name: str) -> BackendConfig:
         return BackendConfig(
@@ -311,25 +271,11 @@ class WorldStage:
     def _swarm_config(self, spec: PeersSpec) -> dict[str, Any]:
         return {
             "hub_id": self.hub_id,
-            "addresses": [ADDRESS],
+            "addresses": [self.hub_address],
             "chain_hash": CHAIN_HASHES["regtest"].hex(),
             "ping_interval_s": spec.ping_interval_s,
             "listens": spec.listens,
         }
-
-
-class _Listening:
-    """A frontend is ready when its port is open."""
-
-    def __init__(self, frontend: Frontend) -> None:
-        self._frontend = frontend
-
-    async def start(self) -> None:
-        await self._frontend.start()
-        await self._frontend.listening.wait()
-
-    async def stop(self) -> None:
-        await self._frontend.stop()
 
 
 def _nodes(group: str, spec: PeersSpec) -> list[str]:

@@ -61,7 +61,7 @@ class World:
     def _ended(self, on_end: Callable[[Process], None] | None) -> Callable[[Process], None]:
         def ended(process: Process) -> None:
             self.trace.note(process.name, process.name, "end")
-            if process.failure is not None:
+            if process.failure is not None and not process.may_end_with(process.failure):
                 self.complain(f"{process.name}: {process.failure!r}")
             if on_end is not None:
                 on_end(process)

@@ -66,7 +66,7 @@ class Pair(Cluster):
             "log": {"level": "info"},
         }
         child = Child(
-            name, [*command("lnnode"), "backend", self._write(name, config), *options], self.directory
+            name, [*command("lnnode"), "backend", self.write(name, config), *options], self.directory
         )
         self.supervisor.children[name] = child
         child.on_line = lambda line: self._leads(name, json.loads(line))

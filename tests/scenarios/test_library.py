@@ -4,6 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import postgres_server
 import pytest
 
 from lnsim.foreign.neighbourhood import Neighbourhood
@@ -13,6 +14,20 @@ from node.errors import Refused
 LIBRARY = sorted((Path(__file__).parents[2] / "scenarios").glob("*.yaml"))
 RUNS = [(path, mode) for path in LIBRARY for mode in load(path).modes]
 TIMEOUT_S = 600
+TWO_CLUSTERS = """# A standby takes over from a leader that stands still, beside another cluster that loses its backend.
+duration_s: 8
+topology:
+  cluster: {frontends: 1, standby: true, backend: {lease_s: 2}}
+  peers:
+    banks: {count: 1, frontends: 1, channels: {}}
+workloads:
+  - {run: payments, payers: [banks, hub], payees: [banks, hub], rate_per_s: 10}
+  - {run: pause, what: backend, start_s: 2, for_s: 4}
+  - {run: kill, what: banks1.backend, start_s: 3}
+expect:
+  - backend.takeovers >= 1
+  - banks1.f1.rss_mb.max > 10
+"""
 
 
 @pytest.mark.scenarios
@@ -23,6 +38,8 @@ def test_a_scenario_keeps_what_it_claims(path, mode):
         Neighbourhood(load(path).topology)
     except Refused as missing:
         pytest.skip(str(missing))
+    if mode == "cluster" and load(path).topology.cluster.standby:
+        postgres_server.require()
     run(path, mode)
 
 
@@ -32,6 +49,13 @@ def test_the_smoke_scenario_holds(mode, tmp_path):
     (smoke,) = (path for path in LIBRARY if path.stem == "smoke")
     run(smoke, mode, "--report", str(tmp_path))
     assert "<html" in (tmp_path / "report.html").read_text()
+
+
+@pytest.mark.e2e
+def test_a_standby_and_a_second_cluster_are_real_processes(tmp_path):
+    postgres_server.require()
+    (path := tmp_path / "two.yaml").write_text(TWO_CLUSTERS)
+    run(path, "cluster")
 
 
 def run(path, mode, *more):

@@ -1,15 +1,16 @@
-"""The API of the node under test: its commands run within its process, and are lost with it."""
+"""The API of a cluster: its commands run within the process of the backend that leads, and are lost with it."""
 
 import asyncio
 import random
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from lnsim.api_client import CALL_TIMEOUT_S, CallFailed, Unreachable
+from lnsim.world.database import LeasedStore
 from lnsim.world.runtime import Moment, WorldRuntime
-from lnsim.world.service import Service
 from lnsim.world.trace import Trace
 from node.backend.api.commands import CALLS, READS
 from node.backend.backend import Backend
@@ -19,28 +20,43 @@ LATENCY_S = (0.000_2, 0.002)  # each way
 CALLER = "api"
 
 
-class Hub:
+class WorldApi:
     """A `lnsim.api_client.Node`; arguments and answers are plain data, as over HTTP."""
 
-    def __init__(self, service: Service, trace: Trace, chance: random.Random) -> None:
-        self.backend: Backend | None = None  # of the life that is up
-        self._service = service
+    def __init__(self, trace: Trace, chance: random.Random) -> None:
         self._trace = trace
         self._random = chance
-        self._waiting: dict[asyncio.Future[Any], None] = {}
-        service.ended.append(self._lost)
+        self._serving: dict[WorldRuntime, Backend] = {}
+        self._waiting: dict[asyncio.Future[Any], WorldRuntime] = {}
+
+    def serve(self, backend: Backend, runtime: WorldRuntime) -> None:
+        """It has started, and answers until its life or its term is over."""
+        self._serving[runtime] = backend
+        runtime.process.detach.append(partial(self._lost, runtime))
+
+    @property
+    def backend(self) -> Backend | None:
+        """The one that leads."""
+        runtime = self._leading()
+        return None if runtime is None else self._serving[runtime]
+
+    def _leading(self) -> WorldRuntime | None:
+        for runtime, backend in self._serving.items():
+            if not (isinstance(backend.store, LeasedStore) and backend.store.is_deposed):
+                return runtime
+        return None
 
     async def call(self, name: str, **arguments: Any) -> Any:
         """Raises CallFailed with the node's words, Unreachable where nobody answers."""
         await asyncio.sleep(self._random.uniform(*LATENCY_S))
-        runtime = self._service.runtime
-        if runtime is None or self.backend is None or not self._service.up.is_set():
+        runtime = self._leading()
+        if runtime is None:
             raise Unreachable(f"backend/{name}: connection refused")
         body = msgspec.json.encode(arguments)
-        self._trace.note(CALLER, self._service.name, name, body)
+        self._trace.note(CALLER, runtime.process.name, name, body)
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self._waiting[answer] = None
-        answering = _answer(self.backend, name, msgspec.json.decode(body), answer)
+        self._waiting[answer] = runtime
+        answering = _answer(self._serving[runtime], name, msgspec.json.decode(body), answer)
         runtime.process.spawn(_and_die(answering, name, runtime), f"api {name}")
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S):
@@ -52,10 +68,10 @@ class Hub:
             del self._waiting[answer]
         return result
 
-    def _lost(self) -> None:
-        self.backend = None
-        for answer in self._waiting:
-            if not answer.done():
+    def _lost(self, runtime: WorldRuntime) -> None:
+        del self._serving[runtime]
+        for answer, asked in self._waiting.items():
+            if asked is runtime and not answer.done():
                 answer.set_exception(Unreachable("backend: connection reset"))
 
 

@@ -1,0 +1,57 @@
+"""Clusters in a scenario beyond one backend with its frontends: a standby, and peers that are clusters themselves."""
+
+from collections.abc import Iterator
+
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import DIRECT, OURS, PeersSpec, Scenario, Topology
+from lnsim.scenario.network import node_names
+
+MAX_CLUSTERS = 16  # beside the node under test: each is several processes of a hundred megabytes
+BACKENDS = (wl.BACKEND, "backend2")  # as processes; which of them leads changes
+TAKEOVERS = "backend.takeovers"
+IN_THE_WORLD = "[world] for this: a real PostgreSQL, which a standby needs,"
+
+
+def clustered(topology: Topology) -> dict[str, PeersSpec]:
+    """Groups whose peers are clusters."""
+    return {group: spec for group, spec in topology.peers.items() if spec.frontends}
+
+
+def process_names(node: str, frontends: int) -> list[str]:
+    """Its backend, then its frontends: `backend`, `f1` ... of the node under test, `banks1.backend` ... of others."""
+    own = [wl.BACKEND, *(f"f{number}" for number in range(1, frontends + 1))]
+    return own if node == wl.HUB else [f"{node}.{name}" for name in own]
+
+
+def other_processes(topology: Topology) -> list[str]:
+    """Of all peers that are clusters."""
+    return [
+        process
+        for group, spec in clustered(topology).items()
+        for node in node_names(group, spec)
+        for process in process_names(node, spec.frontends)
+    ]
+
+
+def cluster_complaints(scenario: Scenario) -> Iterator[tuple[str, str]]:
+    """Paths of fields, each with what it should be."""
+    groups, has_standby = clustered(scenario.topology), scenario.topology.cluster.standby
+    for name, spec in groups.items():
+        path = f"topology.peers.{name}"
+        if spec.implementation != OURS:
+            yield f"{path}.frontends", f"for nodes of ours; leave it out for {spec.implementation}"
+        if spec.channels is None:
+            yield f"{path}.channels", "{} for channels with the hub, or name the group in topology.channels"
+        if spec.through != DIRECT:
+            yield f"{path}.through", "clusters come directly"
+    if sum(spec.count for spec in groups.values()) > MAX_CLUSTERS:
+        yield "topology.peers", f"at most {MAX_CLUSTERS} peers with frontends: each is several processes"
+    for number, workload in enumerate(scenario.workloads):
+        is_for_one = isinstance(workload, wl.DatabaseAway) and workload.leader_alone
+        if is_for_one and not has_standby:
+            yield f"workloads[{number}].leader_alone", "needs topology.cluster.standby: true"
+        if has_standby and scenario.modes != ("world",):
+            if is_for_one:
+                yield "modes", f"{IN_THE_WORLD} is away for both backends or for none"
+            if isinstance(workload, wl.SlowDisk):
+                yield "modes", f"{IN_THE_WORLD} can't be given a slow disk"
