@@ -7,7 +7,9 @@ import msgspec
 
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import MIN_FULL_PER_KW, frontends
+from lnsim.scenario.clusters import other_processes
 from lnsim.scenario.model import (
+    BetweenSpec,
     ChainSpec,
     ChannelsSpec,
     ClusterSpec,
@@ -17,6 +19,7 @@ from lnsim.scenario.model import (
     Topology,
 )
 from lnsim.scenario.network import at_hub_alone, mortals
+from node.runtime.config import BackendConfig
 
 MAX_FAULTS = 6  # more would only hide one another
 FIRST_FAULT_S = 1.0
@@ -43,6 +46,10 @@ OWN = (*(wl.BACKEND,) * 4, wl.ANY_FRONTEND)  # the backend has most to lose
 PLANNED_SHARE = 0.5  # of these that are of our own: stopped in order, with payments under way
 MAX_MORTALS = 2  # peers among which the next to die is drawn, beside our own processes
 FEES_SHARE = 0.4  # of seeds with fees that move all the time
+STANDBY_SHARE = 0.25  # of networks whose node has a second backend
+LEASE_S = (0.5, 4.0)  # shorter than frontends wait for a silent backend, so that two of them meet
+CLUSTERS_SHARE = 0.2  # of networks with another cluster, and somebody who is reached through it
+OTHER, BEYOND = "other", "beyond"
 
 Draw = random.Random
 
@@ -59,7 +66,8 @@ def scenario_of(seed: int) -> Scenario:
     idle = PeersSpec(count=draw.randint(2, 6), ping_interval_s=IDLE_PING_S, listens=draw.random() < 0.5)
     peers = {"payers": PeersSpec(count=draw.randint(2, 4), channels=channels), IDLE: idle}
     slots = draw.choice((3, 10, 30))  # few run out
-    workloads: list[wl.Workload] = [_payments(draw, channels)]
+    others, between = _other_cluster(seed, channels)
+    workloads: list[wl.Workload] = [_payments(draw, channels, ("payers", wl.HUB, *others))]
     if draw.random() < HODL_SHARE:
         in_flight = draw.randint(1, 2 * slots)
         hold_s = _seconds(draw, 0.1, 8.0)
@@ -75,7 +83,11 @@ def scenario_of(seed: int) -> Scenario:
         modes=("world",),
         duration_s=DURATION_S,
         topology=Topology(
-            cluster=cluster, peers=peers, chain=ChainSpec(block_interval_s=3.0), graph=_graph(seed)
+            cluster=_standby(seed, cluster),
+            peers=peers | others,
+            channels=between,
+            chain=ChainSpec(block_interval_s=3.0),
+            graph=_graph(seed),
         ),
         workloads=tuple(workloads),
     )
@@ -87,15 +99,32 @@ def _graph(seed: int) -> GraphSpec | None:
     return GraphSpec(channels=draw.randint(*GRAPH_CHANNELS)) if draw.random() < GRAPH_SHARE else None
 
 
-def _payments(draw: Draw, channels: ChannelsSpec) -> wl.Payments:
+def _standby(seed: int, cluster: ClusterSpec) -> ClusterSpec:
+    draw = random.Random(f"standby {seed}")
+    if draw.random() >= STANDBY_SHARE:
+        return cluster
+    return msgspec.structs.replace(cluster, standby=True, backend={"lease_s": _seconds(draw, *LEASE_S)})
+
+
+def _other_cluster(seed: int, channels: ChannelsSpec) -> tuple[dict[str, PeersSpec], tuple[BetweenSpec, ...]]:
+    """Both ends of one channel then hold sessions and adopt them, and a payment is forwarded twice."""
+    draw = random.Random(f"clusters {seed}")
+    if draw.random() >= CLUSTERS_SHARE:
+        return {}, ()
+    one = PeersSpec(count=1, channels=ChannelsSpec(each=0))
+    row = BetweenSpec(of=(wl.HUB, OTHER, BEYOND), capacity_sat=channels.capacity_sat, type=channels.type)
+    return {OTHER: msgspec.structs.replace(one, frontends=draw.randint(1, 2)), BEYOND: one}, (row,)
+
+
+def _payments(draw: Draw, channels: ChannelsSpec, groups: tuple[str, ...]) -> wl.Payments:
     """Unannounced channels are found through the hints of invoices alone."""
     return wl.Payments(
-        payers=("payers", "hub"),
-        payees=("payers", "hub"),
+        payers=groups,
+        payees=groups,
         rate_per_s=_seconds(draw, 2.0, 15.0),
         amount_msat=(1_000, channels.capacity_sat * 100),
         keysend=0.5 if channels.announce else 0.0,
-        multipart=0.1 if channels.each > 1 else 0.0,
+        multipart=0.1 if channels.each > 1 and OTHER not in groups else 0.0,
         timeout_s=20.0,
     )
 
@@ -105,12 +134,15 @@ def with_faults(scenario: Scenario, seed: int) -> Scenario:
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
     is_alone = random.Random(f"alone {seed}").random() < ALONE_SHARE
     faults = list((_alone if is_alone else _mixed)(scenario, seed, end_s))
+    faults += (*_takeovers(scenario, seed, end_s), *_elsewhere(scenario, seed, end_s))
     if any(isinstance(fault, wl.Contest) for fault in faults):  # which may leave things for no block to take
         chain = msgspec.structs.replace(scenario.topology.chain, min_feerate_per_kw=MIN_FULL_PER_KW)
         topology = msgspec.structs.replace(scenario.topology, chain=chain)
         scenario = msgspec.structs.replace(scenario, topology=topology)
     faults.sort(key=lambda fault: fault.start_s)
-    return msgspec.structs.replace(scenario, workloads=(*scenario.workloads, *faults), seed=seed)
+    return msgspec.structs.replace(
+        scenario, workloads=(*scenario.workloads, *faults), seed=seed, modes=("world",)
+    )
 
 
 def _alone(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
@@ -145,12 +177,39 @@ def _mixed(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]
 def _closes(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
     """Of some seeds: channels that end by force. Drawn apart, so that the other faults of a seed stay what they were."""
     draw = random.Random(f"closes {seed}")
-    groups = at_hub_alone(scenario.topology)
+    groups = [name for name in at_hub_alone(scenario.topology) if not scenario.topology.peers[name].frontends]
     if not groups or draw.random() >= BY_FORCE_SHARE:
         return
     for _ in range(draw.randint(1, MAX_BY_FORCE)):
         made = draw.choice(BY_FORCE)(draw, draw.choice(groups))
         yield msgspec.structs.replace(made, start_s=round(draw.uniform(FIRST_FAULT_S, end_s), 2))
+
+
+def _takeovers(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
+    """Of a leader that lives on: it stands still, or loses its database, for about as long as its lease lasts."""
+    cluster = scenario.topology.cluster
+    if not cluster.standby:
+        return
+    draw = random.Random(f"takeovers {seed}")
+    for_s = round(msgspec.convert(cluster.backend, BackendConfig).lease_s * draw.uniform(0.6, 2.0), 2)
+    start_s, every_s = (
+        round(draw.uniform(FIRST_FAULT_S, end_s / 2), 2),
+        round(for_s + draw.uniform(2.0, 6.0), 2),
+    )
+    if draw.random() < 1 / 2:
+        yield wl.Pause(what=wl.BACKEND, start_s=start_s, for_s=for_s, every_s=every_s)
+    else:
+        yield wl.DatabaseAway(leader_alone=True, start_s=start_s, for_s=for_s, every_s=every_s)
+
+
+def _elsewhere(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
+    """Other clusters lose their processes, too."""
+    draw = random.Random(f"elsewhere {seed}")
+    if processes := other_processes(scenario.topology):
+        start_s, every_s = round(draw.uniform(FIRST_FAULT_S, end_s / 2), 2), _seconds(draw, 3.0, 8.0)
+        yield draw.choice((wl.Kill, wl.Restart))(
+            what=draw.choice(processes), start_s=start_s, every_s=every_s
+        )
 
 
 def _outages(seed: int, end_s: float) -> Iterator[wl.Workload]:

@@ -65,6 +65,8 @@ def _fewer(scenario: Scenario) -> Iterator[Scenario]:
     topology = scenario.topology
     if topology.graph is not None:
         yield _with(scenario, replace(topology, graph=None))
+    if topology.cluster.standby:
+        yield _with(scenario, replace(topology, cluster=replace(topology.cluster, standby=False)))
     named = {getattr(workload, "what", "") for workload in scenario.workloads}
     count = topology.cluster.frontends
     if count > 1 and f"f{count}" not in named:
@@ -74,6 +76,10 @@ def _fewer(scenario: Scenario) -> Iterator[Scenario]:
         if spec.channels is None and name not in {getattr(each, "group", "") for each in scenario.workloads}:
             others = {other: kept for other, kept in topology.peers.items() if other != name}
             yield _with(scenario, replace(topology, peers=others))
+        if spec.frontends:
+            yield _with(
+                scenario, replace(topology, peers={**topology.peers, name: replace(spec, frontends=0)})
+            )
         if spec.count > 1:
             peers = {**topology.peers, name: replace(spec, count=spec.count - 1)}
             yield _with(scenario, replace(topology, peers=peers))
