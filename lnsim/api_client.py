@@ -2,7 +2,7 @@
 
 import asyncio
 import base64
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import Any, Protocol
 from urllib.parse import urlsplit
@@ -57,6 +57,10 @@ class ChainRpc:
 
     async def call(self, method: str, *params: Any) -> Any:
         """Raises CallFailed with the chain's own words."""
+        return await self.request(method, params)
+
+    async def request(self, method: str, params: Sequence[Any] | Mapping[str, Any]) -> Any:
+        """The same with arguments in a row or by their names."""
         request = {"jsonrpc": "1.0", "id": next(self._ids), "method": method, "params": params}
         body = msgspec.json.encode(request)
         status, answer_body = await post(self._address, self._path, body, self._headers)

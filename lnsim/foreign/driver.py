@@ -51,6 +51,7 @@ class PeerChannel(Struct, frozen=True, kw_only=True):
     offered: int = 0  # HTLCs that are pending,
     received: int = 0
     pending_msat: int = 0  # and what is in them
+    fees_kept_msat: int = 0  # that its owner does not spend, where that is much more than others keep
 
 
 class KnownEdge(Struct, frozen=True):

@@ -11,6 +11,7 @@ VARIABLES = {
     "lnd": "LND",
     "lightningd": "LIGHTNINGD",
     "eclair-node.sh": "ECLAIR",
+    "electrum": "ELECTRUM",
     "node": "NODE",  # Node.js, which runs LDK
 }
 

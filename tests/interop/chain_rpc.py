@@ -18,7 +18,7 @@ class RpcFailed(Exception):  # noqa: N818 - the server's answer
 
 
 class JsonRpc:
-    """A JSON-RPC server over HTTP with Basic authentication: bitcoind's, and Electrum's daemon's."""
+    """A JSON-RPC server over HTTP with Basic authentication."""
 
     def __init__(self, url: str, user: str, password: str) -> None:
         self.url, self.user, self.password = url, user, password
@@ -27,22 +27,15 @@ class JsonRpc:
 
     async def call(self, method: str, *args, **named):
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": named or list(args)}
-        return await asyncio.to_thread(self._call, method, json.dumps(body).encode(), TIMEOUT_S)
+        return await asyncio.to_thread(self._call, method, json.dumps(body).encode())
 
-    async def call_long(self, timeout_s: float, method: str, **named):
-        """A call whose answer may take its time, such as a payment."""
-        body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": named}
-        return await asyncio.to_thread(self._call, method, json.dumps(body).encode(), timeout_s)
-
-    def _call(self, method: str, body: bytes, timeout_s: float):
+    def _call(self, method: str, body: bytes):
         request = urllib.request.Request(self.url, body, self._headers)
         try:
-            with urllib.request.urlopen(request, timeout=timeout_s) as answer:
+            with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
                 text = answer.read()
         except urllib.error.HTTPError as refusal:
-            with (
-                refusal
-            ):  # bitcoind sends its errors as status 500 with the usual JSON, Electrum as bare text
+            with refusal:  # bitcoind sends its errors as status 500 with the usual JSON
                 text = refusal.read()
         try:
             reply = json.loads(text)

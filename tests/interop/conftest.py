@@ -40,10 +40,8 @@ def electrum(chain, peers):
     """`await electrum()`: a started ElectrumPeer with coins in its wallet."""
     require("electrum")
 
-    async def start(name: str = "electrum", **settings) -> ElectrumPeer:
-        peer = await peers.enter_async_context(ElectrumPeer(chain.rpc, name, **settings))
-        await peer.fund()
-        return peer
+    async def start(name: str = "electrum") -> ElectrumPeer:
+        return await peers.enter_async_context(ElectrumPeer(chain.rpc, name))
 
     return start
 

@@ -2,7 +2,7 @@
 # Installs the real peers and servers that tests talk to, by name from the ordinary package registries:
 #   LDK (npm)                      -> lnsim/foreign/ldk_node/node_modules, where the simulator has it too
 #   a BOLT 8 and an LND client     -> tests/interop/npm/node_modules
-#   Electrum (Debian's packages)   -> .peers/electrum, unpacked only, so that it needs no root
+#   Electrum (Debian's packages)   -> .peers/electrum/electrum, unpacked only, so that it needs no root
 #   PostgreSQL (Debian's package)  -> the system; the tests start a cluster of their own with it
 #   Prometheus, HAProxy (Debian)   -> the system; the tests start their own on ports of their own
 #   Chromium (Debian)              -> the system; a headless one looks at the node's page
@@ -64,7 +64,7 @@ install_npm() {
 }
 
 install_electrum() {
-    [ ! -e "$peers/electrum/usr/bin/electrum" ] || return 0
+    [ ! -e "$peers/electrum/electrum" ] || return 0
     if ! has apt-get || ! has dpkg || [ ! -x /usr/bin/python3 ]; then
         lacks "Electrum comes from Debian's packages; this is not Debian, so its tests cannot run" electrum
         return
@@ -92,10 +92,15 @@ unpack() {
     for package in "$work"/*.deb; do
         dpkg -x "$package" "$work/tree" || return 1
     done
+    cat >"$work/tree/electrum" <<'SCRIPT'
+#!/bin/sh
+tree=$(dirname "$(readlink -f "$0")")
+export PYTHONPATH="$tree/usr/lib/python3/dist-packages" LD_LIBRARY_PATH="$(echo "$tree"/usr/lib/*-linux-*)"
+exec /usr/bin/python3 "$tree/usr/bin/electrum" "$@"
+SCRIPT
+    chmod +x "$work/tree/electrum"
     # Electrum must start with Debian's own Python, here and now.
-    PYTHONPATH="$work/tree/usr/lib/python3/dist-packages" \
-        LD_LIBRARY_PATH="$(echo "$work"/tree/usr/lib/*-linux-*)" \
-        /usr/bin/python3 "$work/tree/usr/bin/electrum" --regtest -D "$work/home" --offline version >/dev/null
+    "$work/tree/electrum" --regtest -D "$work/home" --offline version >/dev/null
 }
 
 install_operations() {

@@ -1,13 +1,11 @@
 """LDK as a process of a test: the simulator's driver, and what tests want to know besides."""
 
 import asyncio
-from urllib.parse import urlsplit
 
 from chain_rpc import JsonRpc
 from peers import PAYMENT_S, START_S, Payment, Peer
 from processes import until
 
-from lnsim.foreign.driver import BitcoindAt
 from lnsim.foreign.ldk import EVENT_S, Ldk, LdkFailed
 
 __all__ = ["LdkFailed", "LdkPeer", "hop"]
@@ -20,19 +18,9 @@ class LdkPeer(Ldk, Peer):
         self, chain: JsonRpc, name: str = "ldk", seed: bytes | None = None, **options: object
     ) -> None:
         Peer.__init__(self, chain, name)
-        at = urlsplit(chain.url)
-        bitcoind = BitcoindAt(
-            host=at.hostname,
-            port=at.port,
-            user=chain.user,
-            password=chain.password,
-            zmq_blocks="",
-            zmq_transactions="",
-            cli="",
-        )
         if seed:
             options["seed"] = seed.hex()
-        Ldk.__init__(self, "node", name, self.child.directory, bitcoind, **options)
+        Ldk.__init__(self, "node", name, self.child.directory, self.chain_at, **options)
         self._reading: asyncio.Task | None = None
 
     @property

@@ -1,11 +1,12 @@
 """Real Lightning nodes of other implementations behind one small API; amounts in millisatoshi, ids in hex."""
 
 from abc import ABC, abstractmethod
+from urllib.parse import urlsplit
 
 from chain_rpc import JsonRpc
 from processes import Child, until
 
-from lnsim.foreign.driver import Payment, PaymentFailed, PeerChannel
+from lnsim.foreign.driver import BitcoindAt, Payment, PaymentFailed, PeerChannel
 
 __all__ = ["CHANNEL_S", "PAYMENT_S", "START_S", "Payment", "PaymentFailed", "Peer", "PeerChannel"]
 
@@ -35,6 +36,20 @@ class Peer(ABC):
 
     async def __aexit__(self, *_exc: object) -> None:
         await self.stop()
+
+    @property
+    def chain_at(self) -> BitcoindAt:
+        """As the simulator's drivers are told of it."""
+        at = urlsplit(self.chain.url)
+        return BitcoindAt(
+            host=at.hostname,
+            port=at.port,
+            user=self.chain.user,
+            password=self.chain.password,
+            zmq_blocks="",
+            zmq_transactions="",
+            cli="",
+        )
 
     @property
     def address(self) -> str:

@@ -24,7 +24,7 @@ MAX_LINE = 1 << 24  # a graph in one JSON line
 WHERE = {
     "ldk": LDK_PACKAGE,
     "noise": HERE / "npm/node_modules/@node-dlc/noise/package.json",
-    "electrum": PEERS / "electrum/usr/bin/electrum",
+    "electrum": PEERS / "electrum/electrum",
     "ray": Path(sysconfig.get_path("purelib")) / "ray/__init__.py",
     "pyln": ROOT / ".venv-peers/bin/python",
 }

@@ -5,18 +5,19 @@ import contextlib
 import json
 from collections import defaultdict
 from hashlib import sha256
-from typing import Self
+from typing import Any
 
-from chain_rpc import JsonRpc, RpcFailed
-
+from lnsim.api_client import CallFailed, ChainRpc
+from lnsim.cluster.ports import LOOPBACK
 from node.bitcoin.block import Block, ChainTransaction, parse_block, parse_transaction
 
 POLL_S = 0.1
-MAX_LINE = 1 << 22  # a broadcast transaction in hex
-SAT = 100_000_000
+MAX_LINE_BYTES = 1 << 22  # a broadcast transaction in hex
 RELAY_FEE_BTC = 0.00001
-MAX_HEADERS = 2016
+MAX_HEADERS = 2016  # of one answer: what the protocol calls a chunk
 NO_BLOCK = bytes(32)  # what the genesis block follows
+
+Json = dict[str, Any]
 
 
 def script_hash(script: bytes) -> str:
@@ -57,7 +58,7 @@ class Index:
         waiting = sorted(txid for txid, tx in self.mempool.items() if script in self._scripts(tx))
         return self._touching.get(script, []) + [(self._waiting_height(txid), txid) for txid in waiting]
 
-    def unspent(self, script: str) -> list[dict]:
+    def unspent(self, script: str) -> list[Json]:
         history = self.history(script)
         spent = {i.outpoint for _, txid in history for i in self.find(txid).inputs}
         return [
@@ -67,7 +68,7 @@ class Index:
             if script_hash(output.script) == script and (txid, vout) not in spent
         ]
 
-    def entry(self, height: int, txid: bytes) -> dict:
+    def entry(self, height: int, txid: bytes) -> Json:
         entry = {"tx_hash": text(txid), "height": height}
         if height > 0:
             return entry
@@ -77,6 +78,12 @@ class Index:
 
     def find(self, txid: bytes) -> ChainTransaction:
         return self.mempool.get(txid) or self.transactions[txid]
+
+    def output_sat(self, outpoint: str) -> int | None:
+        """Of "txid:index"; None while that is not in a block."""
+        txid, _, index = outpoint.partition(":")
+        tx = self.transactions.get(bytes.fromhex(txid)[::-1])
+        return None if tx is None else tx.outputs[int(index)].sat
 
     def status(self, script: str) -> str | None:
         history = self.history(script)
@@ -104,19 +111,19 @@ class Client:
         self.follows_headers = False
         self.scripts: dict[str, str | None] = {}
 
-    async def answer(self, request: dict) -> None:
+    async def answer(self, request: Json) -> None:
         name = request["method"].removeprefix("blockchain.").replace(".", "_")
         method = getattr(self, f"do_{name}", self.unknown)
         try:
             reply = {"result": await method(*request.get("params", []))}
-        except (RpcFailed, KeyError, IndexError) as why:
+        except (CallFailed, KeyError, IndexError) as why:
             reply = {"error": {"code": 1, "message": f"{request['method']}: {why}"}}
         self.send({"jsonrpc": "2.0", "id": request["id"], **reply})
 
-    async def unknown(self, *_params):
+    async def unknown(self, *_params: object) -> None:
         raise KeyError("no such method")
 
-    def send(self, message: dict) -> None:
+    def send(self, message: Json) -> None:
         self.writer.write(json.dumps(message).encode() + b"\n")
 
     def notify(self) -> None:
@@ -130,116 +137,126 @@ class Client:
                 params = [script, now]
                 self.send({"jsonrpc": "2.0", "method": "blockchain.scripthash.subscribe", "params": params})
 
-    async def do_server_version(self, *_names):
-        return ["lnsim test server", "1.4"]
+    async def do_server_version(self, *_names: object) -> list[str]:
+        return ["lnsim", "1.4"]
 
-    async def do_server_features(self):
+    async def do_server_features(self) -> Json:
         genesis = text(self.index.blocks[0].hash)
         return {"genesis_hash": genesis, "hash_function": "sha256", "protocol_max": "1.4", "hosts": {}}
 
-    async def do_server_ping(self):
+    async def do_server_ping(self) -> None:
         return None
 
-    async def do_server_banner(self):
+    async def do_server_banner(self) -> str:
         return ""
 
-    async def do_server_donation_address(self):
+    async def do_server_donation_address(self) -> str:
         return ""
 
-    async def do_server_peers_subscribe(self):
+    async def do_server_peers_subscribe(self) -> list[str]:
         return []
 
-    async def do_mempool_get_fee_histogram(self):
+    async def do_mempool_get_fee_histogram(self) -> list[list[int]]:
         return []
 
-    async def do_estimatefee(self, _blocks):
+    async def do_estimatefee(self, _blocks: int) -> float:
         return RELAY_FEE_BTC
 
-    async def do_relayfee(self):
+    async def do_relayfee(self) -> float:
         return RELAY_FEE_BTC
 
-    async def do_headers_subscribe(self):
+    async def do_headers_subscribe(self) -> Json:
         self.follows_headers = True
         return self.server.tip()
 
-    async def do_block_header(self, height, _checkpoint=0):
+    async def do_block_header(self, height: int, _checkpoint: int = 0) -> str:
         return self.index.blocks[height].header.hex()
 
-    async def do_block_headers(self, start, count, _checkpoint=0):
+    async def do_block_headers(self, start: int, count: int, _checkpoint: int = 0) -> Json:
         blocks = self.index.blocks[start : start + min(count, MAX_HEADERS)]
         joined = b"".join(b.header for b in blocks)
         return {"hex": joined.hex(), "count": len(blocks), "max": MAX_HEADERS}
 
-    async def do_scripthash_subscribe(self, script):
+    async def do_scripthash_subscribe(self, script: str) -> str | None:
         self.scripts[script] = self.index.status(script)
         return self.scripts[script]
 
-    async def do_scripthash_unsubscribe(self, script):
+    async def do_scripthash_unsubscribe(self, script: str) -> bool:
         return self.scripts.pop(script, "") != ""
 
-    async def do_scripthash_get_history(self, script):
+    async def do_scripthash_get_history(self, script: str) -> list[Json]:
         return [self.index.entry(height, txid) for height, txid in self.index.history(script)]
 
-    async def do_scripthash_get_mempool(self, script):
+    async def do_scripthash_get_mempool(self, script: str) -> list[Json]:
         return [self.index.entry(h, txid) for h, txid in self.index.history(script) if h <= 0]
 
-    async def do_scripthash_listunspent(self, script):
+    async def do_scripthash_listunspent(self, script: str) -> list[Json]:
         return self.index.unspent(script)
 
-    async def do_scripthash_get_balance(self, script):
+    async def do_scripthash_get_balance(self, script: str) -> Json:
         unspent = self.index.unspent(script)
         confirmed = sum(coin["value"] for coin in unspent if coin["height"])
         return {"confirmed": confirmed, "unconfirmed": sum(coin["value"] for coin in unspent) - confirmed}
 
-    async def do_transaction_get(self, txid, _verbose=False):
+    async def do_transaction_get(self, txid: str, _verbose: bool = False) -> str:
         return self.index.find(bytes.fromhex(txid)[::-1]).raw.hex()
 
-    async def do_transaction_broadcast(self, raw):
+    async def do_transaction_broadcast(self, raw: str) -> str:
         txid = await self.server.rpc.call("sendrawtransaction", raw)
-        await self.server.refresh()
-        return txid
+        with contextlib.suppress(CallFailed):  # it is out all the same
+            await self.server.refresh()
+        return str(txid)
 
-    async def do_transaction_get_merkle(self, txid, height):
+    async def do_transaction_get_merkle(self, txid: str, height: int) -> Json:
         hashes = [tx.txid for tx in self.index.blocks[height].transactions]
         position = hashes.index(bytes.fromhex(txid)[::-1])
         return {"block_height": height, "pos": position, "merkle": merkle_branch(hashes, position)}
 
-    async def do_transaction_id_from_pos(self, height, position, merkle=False):
+    async def do_transaction_id_from_pos(
+        self, height: int, position: int, merkle: bool = False
+    ) -> Json | str:
         hashes = [tx.txid for tx in self.index.blocks[height].transactions]
         txid = text(hashes[position])
         return {"tx_hash": txid, "merkle": merkle_branch(hashes, position)} if merkle else txid
 
 
 class ElectrumServer:
-    def __init__(self, rpc: JsonRpc) -> None:
+    """Follows the chain by calls that any bitcoind has, and keeps all of it in memory."""
+
+    def __init__(self, rpc: ChainRpc) -> None:
         self.rpc, self.index = rpc, Index()
-        self.host, self.port = "127.0.0.1", 0
         self._clients: set[Client] = set()
         self._refreshing = asyncio.Lock()
+        self._running: tuple[asyncio.Server, asyncio.Task[None]] | None = None
 
-    async def __aenter__(self) -> Self:
+    async def start(self) -> int:
+        """Its port. Raises CallFailed."""
         await self.refresh()
-        self._server = await asyncio.start_server(self._serve, self.host, 0, limit=MAX_LINE)
-        self.port = self._server.sockets[0].getsockname()[1]
-        self._polling = asyncio.create_task(self._poll())
-        return self
+        server = await asyncio.start_server(self._serve, LOOPBACK, 0, limit=MAX_LINE_BYTES)
+        self._running = server, asyncio.create_task(self._poll(), name="chain for Electrum")
+        return int(server.sockets[0].getsockname()[1])
 
-    async def __aexit__(self, *_exc: object) -> None:
-        self._polling.cancel()
-        self._server.close()
+    async def close(self) -> None:
+        if self._running is None:
+            return
+        server, polling = self._running
+        polling.cancel()
+        server.close()
         for client in self._clients:
             client.writer.close()
-        await asyncio.gather(self._polling, return_exceptions=True)
+        await asyncio.gather(polling, return_exceptions=True)
 
-    def tip(self) -> dict:
+    def tip(self) -> Json:
         height = len(self.index.blocks) - 1
         return {"height": height, "hex": self.index.blocks[height].header.hex()}
 
     async def refresh(self) -> None:
         """Take over what is new on the chain and in the mempool, and tell the clients."""
         async with self._refreshing:
+            waiting = await self._mempool()  # first: what is mined meanwhile must not be missing from both
             kept, fresh = await self._changed_blocks()
-            mempool = await self._mempool()
+            mined = {tx.txid for block in fresh for tx in block.transactions}
+            mempool = {txid: tx for txid, tx in waiting.items() if txid not in mined}
             if kept == len(self.index.blocks) and not fresh and set(mempool) == set(self.index.mempool):
                 return
             # From here on nothing waits: no client ever sees one part new and the other old.
@@ -272,9 +289,7 @@ class ElectrumServer:
     async def _poll(self) -> None:
         while True:
             await asyncio.sleep(POLL_S)
-            with contextlib.suppress(
-                OSError, RpcFailed
-            ):  # the chain may end before we do, or reorganise meanwhile
+            with contextlib.suppress(CallFailed):  # the chain may end before we do, or reorganise meanwhile
                 await self.refresh()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
