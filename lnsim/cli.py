@@ -88,7 +88,9 @@ def demo(
     with_: Annotated[
         str,
         typer.Option(
-            "--with", metavar="lnd,cln", help="A node of each beside the peers: lnd, cln, eclair, ldk."
+            "--with",
+            metavar="lnd,cln",
+            help="A node of each beside the peers: lnd, cln, eclair, ldk, electrum.",
         ),
     ] = "",
     web: Annotated[

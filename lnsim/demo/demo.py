@@ -23,6 +23,7 @@ from lnsim.foreign.neighbourhood import Neighbourhood
 from lnsim.onion.needed import require_tor
 from lnsim.peer_load import percentile
 from lnsim.run.accounts import Accounts, Verdict
+from lnsim.scenario.foreign import leaves
 from lnsim.scenario.model import ChannelsSpec, PeersSpec, Topology
 
 if TYPE_CHECKING:
@@ -53,10 +54,13 @@ class Demo:
         self._place = place
         self._cluster = Cluster(place, options.frontends, list(NAMES[: options.peers]), self._say)
         self._page = self._cluster.serve_page() if options.web else None
-        self._neighbours = self._cluster.neighbours = Neighbourhood(_beside(options.neighbours))
+        beside = _beside(options.neighbours)
+        self._leaves = leaves(beside)
+        self._neighbours = self._cluster.neighbours = Neighbourhood(beside)
         self._onion = self._entrance() if options.tor else None
-        self._network = Network(self._cluster, self._say)
+        self._network = Network(self._cluster, self._say, self._leaves)
         self._monitor = Monitor(self._cluster, options.seed, self._onion)
+        self._monitor.has_leaves = bool(self._leaves)
         self._thieves: Thieves | None = None  # as soon as there is something to steal
         self._monitor.theft = lambda: self._thieves.theft if self._thieves else None
         self._stop = asyncio.Event()
@@ -122,7 +126,7 @@ class Demo:
 
     async def _pay(self, accounts: Accounts, background: list[asyncio.Task[None]]) -> None:
         ledger, options = accounts.ledger, self._options
-        traffic = Traffic(ledger, options.seed, options.rate_per_s, self._monitor.paid)
+        traffic = Traffic(ledger, options.seed, options.rate_per_s, self._monitor.paid, self._leaves)
         thieves = Thieves(self._cluster, ledger, self._monitor.now_s, self._say)
         self._traffic = self._monitor.traffic = traffic
         self._thieves = thieves

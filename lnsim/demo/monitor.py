@@ -65,6 +65,7 @@ class Monitor:
         self._away: dict[str, float] = {}  # peers that lost their session, and when
         self._channels: dict[str, dict[str, Any]] = {}  # by node id of the peer
         self._failures: Counter[str] = Counter()  # since the last look, by reason
+        self.has_leaves = False
         self.guests: dict[str, str] = {}
         shown = ("backend", *cluster.frontends, "chain", _peers(cluster), *((TOR,) if onion else ()))
         self._processes = {n: ProcessState(name=n, health=Health.STARTING) for n in shown}
@@ -250,6 +251,8 @@ class Monitor:
         """Peers that somebody else connected: they are drawn like ours."""
         own = {peer.node_id for peer in self._cluster.everyone}
         for node_id, frontend in held.items():
+            if self.has_leaves and node_id not in channels:
+                continue  # Electrum's gossip is fetched by strangers; beside a guest books prove less
             if node_id not in own and node_id not in self.guests and len(self.guests) < MAX_GUESTS:
                 name = self.guests[node_id] = f"guest{len(self.guests) + 1}"
                 self.say("good", f"{name} connected via {frontend}")

@@ -20,7 +20,11 @@ HUB_COINS = 3  # channels that the hub opens at most: what its wallet has coins 
 class Network:
     """Builds it, step by step; `say` hears what a person may want to read."""
 
-    def __init__(self, cluster: Cluster, say: Callable[[str, str], None]) -> None:
+    def __init__(
+        self, cluster: Cluster, say: Callable[[str, str], None], leaves: frozenset[str] = frozenset()
+    ) -> None:
+        """Channels of `leaves` are not announced."""
+        self._leaves = leaves
         self._cluster = cluster
         self._say = say
         self._dialled_by_hub = dialled_by_hub(cluster)
@@ -61,14 +65,15 @@ class Network:
     async def _open(self) -> None:
         """One channel with each peer, opened by whoever dialled, half of it on either side."""
         hub_id, hub = self._cluster.node_id, self._cluster.api
-        terms: dict[str, Any] = {
-            "funding_sat": CAPACITY_SAT,
-            "push_msat": CAPACITY_SAT * 500,
-            "announce": True,
-        }
-        await all_of(*(peer.call("open", node_id=hub_id, **terms) for peer in self._dialled_in))
+        terms: dict[str, Any] = {"funding_sat": CAPACITY_SAT, "push_msat": CAPACITY_SAT * 500}
+        await all_of(
+            *(
+                peer.call("open", node_id=hub_id, announce=peer.name not in self._leaves, **terms)
+                for peer in self._dialled_in
+            )
+        )
         for peer in self._dialled_by_hub:  # one after the other: they share a wallet
-            await hub.call("open", node_id=peer.node_id, **terms)
+            await hub.call("open", node_id=peer.node_id, announce=True, **terms)
         height = await self._cluster.mine(DEPTH)
         self._say("info", f"{len(self._cluster.everyone)} channels funded, block {height}")
 
@@ -84,7 +89,7 @@ class Network:
     async def _learn(self) -> None:
         """Gossip reaches everyone: each can route to each."""
         everyone: list[Node] = [self._cluster.api, *self._cluster.everyone]
-        wanted = len(self._cluster.everyone)
+        wanted = len(self._cluster.everyone) - len(self._leaves)
 
         async def complete() -> bool:
             graphs = await asyncio.gather(*(node.call("graph") for node in everyone))

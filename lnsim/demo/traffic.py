@@ -37,7 +37,14 @@ class Outcome(Struct, frozen=True):
 class Traffic:
     """Makes payments at a rate until stopped, and books them."""
 
-    def __init__(self, ledger: Ledger, seed: int, rate_per_s: float, told: Callable[[Outcome], None]) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        seed: int,
+        rate_per_s: float,
+        told: Callable[[Outcome], None],
+        leaves: frozenset[str] = frozenset(),
+    ) -> None:
         self.attempted = 0
         self.counts: Counter[str] = Counter()  # by status
         self.reasons: Counter[str] = Counter()
@@ -48,7 +55,7 @@ class Traffic:
         self._ledger = ledger
         names = list(ledger.nodes)
         self._random = random.Random(seed)
-        self._plan = Plan(SPEC, names, names, self._random)
+        self._plan = Plan(SPEC, names, names, self._random, leaves)
         self._rate_per_s = rate_per_s
         self._told = told
         self._tasks: set[asyncio.Task[None]] = set()

@@ -13,6 +13,7 @@ from lnsim.cluster.gauges import Measured
 from lnsim.foreign.core_lightning import CoreLightning
 from lnsim.foreign.driver import BitcoindAt, Driver
 from lnsim.foreign.eclair import Eclair
+from lnsim.foreign.electrum import Electrum
 from lnsim.foreign.ldk import Ldk
 from lnsim.foreign.lnd import Lnd
 from lnsim.foreign.node import NeighbourNode
@@ -22,7 +23,13 @@ from lnsim.scenario.model import OURS, PeersSpec, Topology
 from lnsim.scenario.network import mortals, node_names, wallets
 from node.errors import Refused
 
-KINDS: Mapping[str, type[Driver]] = {"lnd": Lnd, "cln": CoreLightning, "eclair": Eclair, "ldk": Ldk}
+KINDS: Mapping[str, type[Driver]] = {
+    "lnd": Lnd,
+    "cln": CoreLightning,
+    "eclair": Eclair,
+    "ldk": Ldk,
+    "electrum": Electrum,
+}
 COINS_TIMEOUT_S = 120.0  # until a node has seen what it was given
 POLL_S = 0.2
 

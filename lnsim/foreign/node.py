@@ -83,11 +83,11 @@ class NeighbourNode:
         funding_sat: int,
         push_msat: int = 0,
         announce: bool = True,
-        channel_type: str = "anchors",
+        channel_type: str = "",
     ) -> View:
         """Returns once the funding transaction is on its way."""
         opened = await self._driver.open_channel(
-            node_id, funding_sat, push_msat, kind=channel_type, announce=announce
+            node_id, funding_sat, push_msat, kind=channel_type or self._driver.kinds[0], announce=announce
         )
         return {"channel_id": _opened_id(opened)}
 
@@ -232,7 +232,9 @@ def _view(channel: PeerChannel, within_msat: int) -> View:
         "capacity_sat": channel.capacity_sat,
         "local_msat": channel.local_msat,
         "remote_msat": channel.remote_msat,
-        "spendable_msat": max(0, channel.local_msat - kept_msat) if channel.usable else 0,
+        "spendable_msat": max(0, channel.local_msat - kept_msat - channel.fees_kept_msat)
+        if channel.usable
+        else 0,
         "receivable_msat": max(0, channel.remote_msat - kept_msat) if channel.usable else 0,
         "offered": channel.offered,
         "received": channel.received,

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from lnsim.api_client import CallFailed, Node
 from lnsim.cluster.cluster import DEPTH, all_of, wait_until
+from lnsim.scenario.foreign import for_leaf, leaves
 from lnsim.scenario.model import ONION, OURS, BetweenSpec, ChannelsSpec
 from lnsim.scenario.network import edges
 from lnsim.scenario.workloads import HUB
@@ -54,6 +55,7 @@ class Builder:
         by_onion = [group for group in self._whole if group.spec.through == ONION]
         self._by_onion = {node.name for group in by_onion for node in group.nodes}
         self._between = edges(stage.scenario.topology)
+        self._leaves = leaves(stage.scenario.topology)
         # of several opens at once Eclair, for one, answers only some
         self._has_strangers = stage.hub is None or any(g.spec.implementation != OURS for g in self._whole)
 
@@ -69,7 +71,10 @@ class Builder:
             await all_of(*(self._crowd(group) for group in self._light))
 
     def _ties(self) -> list[Tie]:
-        """To the node under test, but for those who have channels with others only; and along these."""
+        """To the node under test, but for those who have channels with others only; and along these.
+
+        A leaf dials, whoever opens: its gossip comes from where it has dialled.
+        """
         elsewhere = {name for edge in self._between for name in (edge.opener, edge.acceptor)}
         return [
             *(
@@ -78,7 +83,12 @@ class Builder:
                 for node in group.nodes
                 if _each(group) or node.name not in elsewhere
             ),
-            *(self._tie(edge.opener, edge.acceptor) for edge in self._between),
+            *(
+                self._tie(edge.acceptor, edge.opener)
+                if edge.acceptor in self._leaves
+                else self._tie(edge.opener, edge.acceptor)
+                for edge in self._between
+            ),
         ]
 
     def _tie(self, name: str, other: str) -> Tie:
@@ -89,8 +99,8 @@ class Builder:
         peer = self._peers[other]
         return Tie(name, node, other, peer.node_id, peer.address)
 
-    async def _open(self) -> None:
-        """All channels, a bounded number at once, confirmed as they come."""
+    def _channels(self) -> list[tuple[Tie, ChannelsSpec | BetweenSpec]]:
+        """Who opens one with whom, and on which terms."""
         todo: list[tuple[Tie, ChannelsSpec | BetweenSpec]] = [
             (self._tie(node.name, HUB), group.spec.channels)
             for turn in range(max(_each(group) for group in self._whole))
@@ -99,6 +109,11 @@ class Builder:
             if turn < _each(group) and group.spec.channels is not None
         ]
         todo += [(self._tie(edge.opener, edge.acceptor), edge.spec) for edge in self._between]
+        return [(tie, for_leaf(spec) if self._leaves & {tie.name, tie.other} else spec) for tie, spec in todo]
+
+    async def _open(self) -> None:
+        """All channels, a bounded number at once, confirmed as they come."""
+        todo = self._channels()
         height = 0
         for start in range(0, len(todo), MAX_OPENING):
             part = todo[start : start + MAX_OPENING]
@@ -155,11 +170,7 @@ class Builder:
 
     async def _learn(self) -> None:
         """Gossip reaches everyone: each can route to each."""
-        wanted = sum(edge.spec.announce for edge in self._between) + sum(
-            len(group.nodes) * _each(group)
-            for group in self._whole
-            if group.spec.channels and group.spec.channels.announce
-        )
+        wanted = sum(spec.announce for _, spec in self._channels())
         if not wanted or self._stage.scenario.topology.graph is not None:
             return  # of a large graph nobody is asked for all of it
 

@@ -11,6 +11,7 @@ from lnsim.metrics.recorder import Recorder
 from lnsim.metrics.window import Window
 from lnsim.run.context import Context
 from lnsim.run.figures import FINAL
+from lnsim.scenario.foreign import leaves, rounded_msat
 from lnsim.scenario.scopes import ALL
 from lnsim.scenario.workloads import HUB
 
@@ -74,6 +75,7 @@ class Cashier:
         self._timeout_s = timeout_s
         self._scopes = (ALL, f"{name}.") if name else (ALL,)
         self._stages = stages
+        self._leaves = leaves(context.stage.scenario.topology)
         self._invoices: dict[str, str] = {}  # of each payee, where payments are prepared
         for figure in FINAL:  # told also where there is none
             Tale(self._recorder, (*self._scopes, *stages), 0.0).count(figure, 0)
@@ -123,6 +125,8 @@ class Cashier:
             return amount_msat, *await _timed(paying)
         if payment.kind == "multipart":
             amount_msat = await self._large_msat(payment) or amount_msat
+        if payment.payee in self._leaves:
+            amount_msat = rounded_msat(amount_msat)
         made = await self._context.node(payment.payee).call(
             "invoice", amount_msat=amount_msat, description="lnsim", expiry_s=INVOICE_EXPIRY_S
         )

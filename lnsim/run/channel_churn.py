@@ -37,12 +37,13 @@ class Churn:
     async def _one(self, node: PeerNode) -> None:
         ledger, spec = self._context.ledger, self._spec
         capacity_sat = spec.capacity_sat
+        push_msat = capacity_sat // PUSH_SHARE * 1_000  # whole satoshis: Electrum pushes nothing finer
         try:
             made = await node.call(
                 "open",
                 node_id=self._context.stage.hub_id,
                 funding_sat=capacity_sat,
-                push_msat=capacity_sat * 1_000 // PUSH_SHARE,
+                push_msat=push_msat,
                 announce=False,
             )
         except CallFailed as error:
@@ -51,7 +52,7 @@ class Churn:
             return
         channel_id = made["channel_id"]
         ledger.opened.add(channel_id)
-        ledger.pushed(node.name, capacity_sat * 1_000 // PUSH_SHARE)
+        ledger.pushed(node.name, push_msat)
         self._recorder.count("channels.opened")
         try:
             await wait_until(lambda: self._usable(node, channel_id), USABLE_TIMEOUT_S, "usable", POLL_S)

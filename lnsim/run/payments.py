@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 from lnsim.run.cashier import Cashier, Payment
 from lnsim.run.context import Context
 from lnsim.run.timing import Slope, sloping, ticks
+from lnsim.scenario.foreign import SAT, leaves, rounded_msat
 from lnsim.scenario.scopes import timed
 from lnsim.scenario.workloads import HUB, Payments
 
@@ -19,7 +20,16 @@ RETRY_S = 0.5  # for a user whose node is away
 class Plan:
     """An endless sequence of payments, the same for the same seed and nodes."""
 
-    def __init__(self, spec: Payments, payers: list[str], payees: list[str], draw: random.Random) -> None:
+    def __init__(
+        self,
+        spec: Payments,
+        payers: list[str],
+        payees: list[str],
+        draw: random.Random,
+        leaves: frozenset[str] = frozenset(),
+    ) -> None:
+        """`leaves` pay and are paid by invoices, and ask for whole satoshis."""
+        self._leaves = leaves
         self._spec = spec
         self._payers = payers
         self._payees = payees
@@ -29,9 +39,14 @@ class Plan:
     def next(self) -> Payment:
         payer, payee = self._pair()
         amount_msat = self._amount_msat()
+        if payee in self._leaves:
+            amount_msat = min(rounded_msat(amount_msat), self._spec.amount_msat[1] // SAT * SAT)
         self._balance[payer] -= amount_msat
         self._balance[payee] += amount_msat
-        return Payment(payer, payee, amount_msat, self._kind())
+        kind = self._kind()
+        if kind == "keysend" and self._leaves & {payer, payee}:
+            kind = "invoice"
+        return Payment(payer, payee, amount_msat, kind)
 
     def _pair(self) -> tuple[str, str]:
         draw = self._draw
@@ -67,7 +82,8 @@ class Workload:
         self._recorder = context.stage.recorder
         self._spec = spec
         payers, payees = context.names(spec.payers), context.names(spec.payees)
-        self._plan = Plan(spec, payers, payees, context.draw(number, "who pays whom"))
+        draw = context.draw(number, "who pays whom")
+        self._plan = Plan(spec, payers, payees, draw, leaves(context.stage.scenario.topology))
         self._when = context.draw(number, "when")
         stages = {f"{stage.name}.": window for stage, window in timed(spec) if stage.name}
         self._cashier = Cashier(context, spec.name, spec.timeout_s, stages)

@@ -9,6 +9,7 @@ import msgspec
 import yaml
 
 from lnsim.scenario.check import check
+from lnsim.scenario.foreign import check_leaves
 from lnsim.scenario.model import PeersSpec, Scenario
 from lnsim.scenario.network import whole
 from lnsim.scenario.workloads import Script, Workload
@@ -38,6 +39,7 @@ def load(path: Path, overrides: Sequence[str] = ()) -> Scenario:
     )
     try:
         check(scenario)
+        check_leaves(scenario, raw)
     except Refused as error:
         raise Refused(f"{path}: {error}") from error
     return scenario

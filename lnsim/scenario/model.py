@@ -13,7 +13,7 @@ MAX_CAPACITY_SAT = 1_000_000_000  # of a channel: no node of ours takes a larger
 MAX_DURATION_S = 24 * 3_600.0
 
 OURS = "ours"  # what a peer with channels runs; the others are `lnsim.foreign`
-IMPLEMENTATIONS = (OURS, "lnd", "cln", "eclair", "ldk")
+IMPLEMENTATIONS = (OURS, "lnd", "cln", "eclair", "ldk", "electrum")
 MORTAL = frozenset({"lnd"})  # may be killed in a run: it was seen to go on where it was
 HOLDING = frozenset({OURS, "ldk"})  # may be told to keep a payment for a while
 DIRECT, ONION = "direct", "onion"  # how peers get to the node

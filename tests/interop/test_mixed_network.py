@@ -1,7 +1,7 @@
-"""`lnsim run` with LDK in the middle of a network: started by it, and commanded like a peer of ours."""
+"""`lnsim run` with LDK in the middle of a network, or Electrum at its edge: started by it, and commanded like a peer of ours."""
 
 import pytest
-from processes import require
+from processes import WHERE, require
 from test_target_ldk import lnsim_run
 
 pytestmark = pytest.mark.interop
@@ -65,6 +65,33 @@ workloads:
 expect:
   - closes.forced == 2
 """
+
+
+ELECTRUM = """
+# Electrum pays and is paid through this node. The one frontend dies; that all can pay afterwards is an invariant.
+duration_s: 4
+modes: [cluster]
+topology:
+  cluster: {frontends: 1}
+  peers:
+    wallets: {count: 1, implementation: electrum, channels: {}}
+    shops: {count: 1, channels: {}}
+workloads:
+  - {run: payments, name: spent, payers: [wallets], payees: [shops], rate_per_s: 4}
+  - {run: payments, name: earned, payers: [shops], payees: [wallets], rate_per_s: 4}
+  - {run: kill, what: frontend, start_s: 3}
+expect:
+  - spent.payments.settled >= 2
+  - earned.payments.settled >= 2
+"""
+
+
+async def test_electrum_pays_and_is_paid_and_outlives_a_frontend(tmp_path, monkeypatch):
+    require("electrum")
+    monkeypatch.setenv("ELECTRUM", str(WHERE["electrum"]))
+    status, result, err = await lnsim_run(tmp_path / "wallets.yaml", ELECTRUM)
+    assert (status, result and result["complaints"]) == (0, []), (err, result)
+    assert result["versions"]["wallets"].startswith("Electrum ")
 
 
 @pytest.mark.timeout(400)

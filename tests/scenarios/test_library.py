@@ -13,6 +13,7 @@ from node.errors import Refused
 
 LIBRARY = sorted((Path(__file__).parents[2] / "scenarios").glob("*.yaml"))
 RUNS = [(path, mode) for path in LIBRARY for mode in load(path).modes]
+ELECTRUM = Path(__file__).parents[2] / ".peers/electrum/electrum"  # of `make peers`
 TIMEOUT_S = 600
 TWO_CLUSTERS = """# A standby takes over from a leader that stands still, beside another cluster that loses its backend.
 duration_s: 8
@@ -33,7 +34,9 @@ expect:
 @pytest.mark.scenarios
 @pytest.mark.timeout(TIMEOUT_S + 60)
 @pytest.mark.parametrize(("path", "mode"), RUNS, ids=[f"{path.stem}-{mode}" for path, mode in RUNS])
-def test_a_scenario_keeps_what_it_claims(path, mode):
+def test_a_scenario_keeps_what_it_claims(path, mode, monkeypatch):
+    if ELECTRUM.exists():
+        monkeypatch.setenv("ELECTRUM", str(ELECTRUM))
     try:
         Neighbourhood(load(path).topology)
     except Refused as missing:

@@ -82,6 +82,7 @@ class Opener:
     """As much of a driver as one channel needs; `said` is how it tells of a new one."""
 
     node_id, host, port = "03" * 33, "127.0.0.1", 9735
+    kinds = ("anchors",)
 
     def __init__(self, said):
         self.said, self.closed = said, []
