@@ -52,6 +52,7 @@ class Dialogue:
         self._base_msat = [push_msat, push_msat]  # of either side, without HTLCs that are still to be counted
         self._base_msat[opener] = terms.funding_sat * 1_000 - push_msat
         self._returning: dict[int, bolt2.ChannelReestablish] = {}  # who has said where it is
+        self._owing_ready: set[int] = set()  # who has to say channel_ready once more
 
     def open(self, by: int, signature: bytes) -> None:
         """Somebody signs the first commitment of the other. Raises BrokenRule."""
@@ -78,6 +79,7 @@ class Dialogue:
                 self._revoke(by, message)
             case bolt2.ChannelReady():
                 self.halves[by].points[1] = message.second_per_commitment_point
+                self._owing_ready.discard(by)
             case bolt2.ChannelReestablish():
                 self._return(by, message)
             case bolt2.Shutdown():
@@ -157,6 +159,7 @@ class Dialogue:
     def _sign(self, by: int, message: bolt2.CommitmentSigned) -> None:
         own, other = self.halves[by], self.halves[1 - by]
         covered = self._next(by)
+        rule(by not in self._owing_ready, "a commitment_signed, and no channel_ready since the reconnection")
         rule(covered != own.covered[own.signed], "a commitment_signed without any update")
         rule(other.revoked == own.signed, "a commitment_signed while a revoke_and_ack is owed for the last")
         self._check(by, covered, own.signed + 1, message.signature, message.htlc_signatures)
@@ -249,6 +252,8 @@ class Dialogue:
         rule(message.your_last_per_commitment_secret == secret, "your_last_per_commitment_secret is another")
         self._returning[by] = message
         if len(self._returning) == 2:
+            is_unused = all(each.next_commitment_number == 1 for each in self._returning.values())
+            self._owing_ready = {US, PEER} if is_unused else set()
             for side in (US, PEER):
                 self._undo(side, self._returning[1 - side])
             self._returning.clear()

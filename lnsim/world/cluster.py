@@ -14,6 +14,7 @@ from lnsim.neighbour.listener import Neighbour
 from lnsim.scenario.clusters import BACKENDS, process_names
 from lnsim.scenario.model import ClusterSpec
 from lnsim.scenario.workloads import STANDBY
+from lnsim.world import stutter
 from lnsim.world.api import WorldApi
 from lnsim.world.chain import WorldChain
 from lnsim.world.database import LeasedStore, SharedDatabase
@@ -181,6 +182,8 @@ class WorldCluster:
             reconnect_s=RECONNECT_S,
         )
         frontend = self.fronts[name] = Frontend(runtime, config, name, release())
+        if self._world.random("stutter").random() < stutter.SHARE:
+            runtime.spawn(stutter.stutter(frontend), "stutter")
         return _Listening(frontend)
 
     def _is_over(self, channel_id: bytes) -> bool:

@@ -5,13 +5,16 @@ from typing import Any, TypeVar
 
 from lnsim.world.sizes import sizes
 from node.backend.backend import Backend
+from node.backend.store.tables import LAST, NOT_FORWARDED_IN_ORDER, Page
 from node.channel.model import ENDED
 from node.frontend.frontend import Frontend
 from node.gossip.graph import Graph
 from node.gossip.raw import node_features
+from node.wire.bolt4 import FeeInsufficient
 
 Key = TypeVar("Key", int, bytes)
 
+MAX_REFUSALS = 1_000  # the newest: a wrong rule shows in any thousand
 OF_HTLCS = (
     *("Ties._forwards", "Ties._by_upstream", "Htlcs._waiting", "Sending._parts"),
     *("table forwards", "table payment_parts"),
@@ -36,6 +39,18 @@ def remnants(hub: Backend) -> Iterator[str]:
     for name in OF_HTLCS:
         if held[name]:
             yield f"hub: {name} has {held[name]} entries, and there is no HTLC"
+
+
+def unjust_refusals(hub: Backend) -> Iterator[str]:
+    """A failed payment is data, but not one that paid what BOLT 7 makes of the terms; in a world these only rise."""
+    fees = hub.config.fees
+    for row in NOT_FORWARDED_IN_ORDER.read(hub.store, Page(None, LAST, MAX_REFUSALS)):
+        paid_msat, asked_msat = (
+            row.in_msat - row.out_msat,
+            fees.base_msat + row.out_msat * fees.ppm // 1_000_000,
+        )
+        if row.failure == FeeInsufficient.name and paid_msat >= asked_msat:
+            yield f"hub: refused to forward {row.out_msat:,} msat for {paid_msat:,}, and it asks for {asked_msat:,}"
 
 
 def missed_gossip(hub: Backend, peers: Mapping[str, Backend]) -> Iterator[str]:
@@ -97,6 +112,8 @@ def _sessions(name: str, backend: Backend, frontends: Frontends) -> Iterator[str
         if to_peer.unacked_bytes or from_peer.unacked_bytes:
             bytes_ = f"{to_peer.unacked_bytes} bytes to the peer and {from_peer.unacked_bytes} from it"
             yield f"{name}: session {key[0]}/{key[1]}: {bytes_} were never acknowledged"
+        if not session.is_settled:
+            yield f"{name}: session {session.name}: {session.decided} messages decided on, {to_peer.sequence} sent"
         if (to_peer.sequence, session.receive_window.sequence) != (
             connection.receive_window.sequence,
             from_peer.sequence,

@@ -81,7 +81,8 @@ class Rehearsal:
             ended = _ended(end, tx)
             ours = claims(ended, end.record.keys)
             taken += ours
-            yield from (f"{end.name} {each}" for each in (*_unheard(end, ended), *_untold(end, ended, ours)))
+            found = (*_unheard(end, ended), *_untold(end, ended, ours), *_too_soon(end, ended, ours))
+            yield from (f"{end.name} {each}" for each in found)
         yield from _ownerless(channel, tx, taken)
 
     def _once(self, channel_id: ChannelId, holder: _End, other: _End) -> Iterator[str]:
@@ -131,6 +132,15 @@ def _untold(end: _End, ended: Channel, ours: Iterable[Claim]) -> Iterator[str]:
     _, effects = _step(end, after, ev.Block(ended.height + SETTLED_BLOCKS + 1))
     failed = {effect.htlc_id for effect in (*told, *effects) if isinstance(effect, fx.HtlcFailed)}
     yield from (f"never fails HTLC {each}, which it took back" for each in set(_open(ended)) - failed)
+
+
+def _too_soon(end: _End, ended: Channel, ours: Iterable[Claim]) -> Iterator[str]:
+    """While its output is there the peer may take an HTLC, however deep the commitment is."""
+    there = {claim.htlc_id for claim in ours}.intersection(_open(ended))
+    for blocks in (1, SETTLED_BLOCKS + 1) if there else ():
+        for effect in _step(end, ended, ev.Block(ended.height + blocks))[1]:
+            if isinstance(effect, fx.HtlcFailed) and effect.htlc_id in there:
+                yield f"fails HTLC {effect.htlc_id}, which the peer can still take"
 
 
 def _open(channel: Channel) -> list[int]:

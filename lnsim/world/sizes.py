@@ -16,16 +16,9 @@ CONTAINERS = (dict, set, list, deque)
 def sizes(backend: Backend) -> Counter[str]:
     """By `Class.attribute`, all objects of a class together; tables by `table NAME`."""
     found: Counter[str] = Counter()
-    seen, left = {id(backend)}, [backend]
-    while left:
-        thing = left.pop()
-        for name, value in _attributes(thing):
-            if isinstance(value, CONTAINERS):
-                found[f"{type(thing).__name__}.{name}"] += len(value)
-            for each in _held(value):
-                if type(each).__module__.startswith(OURS) and id(each) not in seen:
-                    seen.add(id(each))
-                    left.append(each)
+    for name, value in attributes_within(backend):
+        if isinstance(value, CONTAINERS):
+            found[name] += len(value)
     for name in TABLES:
         ((count,),) = backend.store.rows(f"SELECT COUNT(*) FROM {name}")  # noqa: S608 - names of tables, all ours
         assert isinstance(count, int)
@@ -33,9 +26,22 @@ def sizes(backend: Backend) -> Counter[str]:
     return found
 
 
-def place(backend: Backend, path: str) -> Any:
+def attributes_within(process: object) -> Iterator[tuple[str, Any]]:
+    """`Class.attribute` and its value, of every object of the node that can be reached from this one."""
+    seen, left = {id(process)}, [process]
+    while left:
+        thing = left.pop()
+        for name, value in _attributes(thing):
+            yield f"{type(thing).__name__}.{name}", value
+            for each in members(value):
+                if type(each).__module__.startswith(OURS) and id(each) not in seen:
+                    seen.add(id(each))
+                    left.append(each)
+
+
+def place(process: object, path: str) -> Any:
     """What is there, also where a part of the node keeps it to itself."""
-    return attrgetter(path)(backend)
+    return attrgetter(path)(process)
 
 
 def _attributes(thing: Any) -> Iterator[tuple[str, Any]]:
@@ -47,7 +53,7 @@ def _attributes(thing: Any) -> Iterator[tuple[str, Any]]:
                 yield name, getattr(thing, name)
 
 
-def _held(value: Any) -> Iterator[Any]:
+def members(value: Any) -> Iterator[Any]:
     """What a value is made of, as far as it is a container of ours to look into."""
     if isinstance(value, Mapping):
         yield from value.keys()

@@ -28,8 +28,9 @@ from lnsim.worker.worker import RUNTIME, WORKER
 from lnsim.world.audit import Audit
 from lnsim.world.chain import WorldChain
 from lnsim.world.cluster import Ground, WorldCluster
+from lnsim.world.departed import unforgotten
 from lnsim.world.idle import may_lose_sessions
-from lnsim.world.inside import discrepancies, missed_gossip, remnants
+from lnsim.world.inside import discrepancies, missed_gossip, remnants, unjust_refusals
 from lnsim.world.overheard import Overheard
 from lnsim.world.peers import Peers
 from lnsim.world.sizes import sizes
@@ -143,7 +144,7 @@ class WorldStage:
         fronts |= {name: {peer.frontend.id: peer.frontend} for name, peer in self._peers.worker.nodes.items()}
         found = [each for name, own in fronts.items() for each in discrepancies(name, backends[name], own)]
         hub = backends.pop(HUB)
-        found += remnants(hub)
+        found += (*remnants(hub), *unjust_refusals(hub), *unforgotten(hub, self._hub.fronts))
         if self.scenario.topology.graph is None:  # of a large one nobody is told all of it
             found += missed_gossip(hub, backends)
         if not may_lose_sessions(self.scenario):

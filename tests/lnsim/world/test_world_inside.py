@@ -10,9 +10,10 @@ from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario,
 from lnsim.world.loop import run
 from lnsim.world.overheard import MAX_SAME, Overheard
 from lnsim.world.stage import WorldStage
-from node.backend.store.tables import FORWARDS, ForwardRow
+from node.backend.store.tables import FORWARDS, NOT_FORWARDED, ForwardRow, NotForwardedRow
 from node.runtime import logs
 from node.runtime.config import LogConfig
+from node.wire.bolt4 import FeeInsufficient
 
 TOPOLOGY = Topology(
     cluster=ClusterSpec(frontends=1), peers={"payers": PeersSpec(count=1, channels=ChannelsSpec())}
@@ -42,7 +43,30 @@ def keep_a_tie(hub, frontend):
     hub.store.commit([(FORWARDS.put, [ForwardRow(b"out", 1, b"in", 1, b"")])])
 
 
+def keep_a_connection(hub, frontend):
+    connection = next(iter(frontend.connections.values()))
+    connection.close("gone")
+    frontend.queue.put(connection, b"")
+
+
+def keep_a_link(hub, frontend):
+    hub.switchboard.links.clear()
+
+
+def miscount_handshakes(hub, frontend):
+    frontend.admission.handshakes += 1
+
+
+def refuse_what_was_paid_for(hub, frontend):
+    row = NotForwardedRow(0, 1, 1, 2, 20_000, 10_000, 0, FeeInsufficient.name)
+    hub.store.commit([(NOT_FORWARDED.put, [row])])
+
+
 FLAWS = {
+    keep_a_connection: "f1: Queue._said keeps connection",
+    keep_a_link: "GraphKeeper._feeds keeps a link of f1 that is gone",
+    miscount_handshakes: "f1 counts 1 connections and 1 handshakes, and has 1 and 0",
+    refuse_what_was_paid_for: "refused to forward 10,000 msat for 10,000",
     keep_a_tie: "hub: table forwards has 1 entries, and there is no HTLC",
     forget_a_channel: "hub: f1 and the backend differ in 1 channels",
     keep_an_old_update: "hub: f1 and the backend differ in 1 channels",
