@@ -36,18 +36,19 @@ def run_world(
     most_s: float = math.inf,
     *,
     may_be_stopped: bool = False,
+    settling_s: float = MAX_SETTLING_S,
 ) -> RunResult:
     """The same in every detail for the same scenario and seed; `trace_file` gets a line for each thing that happened.
 
-    A run that does not end has failed, also where it takes more than `most_s` of the processor's time. Where it
-    `may_be_stopped`, Ctrl-C ends the run and not its caller.
+    A run that has not ended `settling_s` after its scenario has failed, also where it takes more than `most_s` of the
+    processor's time. Where it `may_be_stopped`, Ctrl-C ends the run and not its caller.
     """
     began_s = time.perf_counter()
     with _rare_collections():
         begun: list[Run] = []
         work = _run(scenario, seed, origin, show, trace_file, most_s, begun)
         try:
-            result = run(work, scenario.duration_s + MAX_SETTLING_S)
+            result = run(work, scenario.duration_s + settling_s)
         except Stuck as stuck:
             result = begun[0].broken_off(str(stuck))
         except KeyboardInterrupt:
