@@ -49,6 +49,9 @@ FEES_SHARE = 0.4  # of seeds with fees that move all the time
 STANDBY_SHARE = 0.25  # of networks whose node has a second backend
 LEASE_S = (0.5, 4.0)  # shorter than frontends wait for a silent backend, so that two of them meet
 CLUSTERS_SHARE = 0.2  # of networks with another cluster, and somebody who is reached through it
+PATIENCE_S = (1.0, 20.0)  # of payers: the first ends while parts are out
+EXPIRY_SHARE = 0.08  # of seeds in which nothing breaks, and blocks race past the expiry of held payments
+RACE_BLOCKS, RACE_EVERY_S = 5, 0.25  # in ten seconds more than an HTLC has, in a round trip next to none
 OTHER, BEYOND = "other", "beyond"
 
 Draw = random.Random
@@ -75,8 +78,14 @@ def scenario_of(seed: int) -> Scenario:
             wl.Hodl(payers=("payers",), payees=("payers", wl.HUB), in_flight=in_flight, hold_s=hold_s)
         )
     if draw.random() < CHURN_SHARE:
-        workloads.append(wl.ChannelChurn(group="payers", rate_per_s=0.3, open_for_s=_seconds(draw, 0.5, 6.0)))
-    cluster = ClusterSpec(frontends=draw.randint(1, 3), channels={"max_accepted_htlcs": slots})
+        workloads.append(
+            wl.ChannelChurn(
+                group="payers", rate_per_s=0.3, open_for_s=_seconds(draw, 0.5, 6.0), interrupted=0.7
+            )
+        )
+    # with one confirmation, channels come and go while the faults last
+    settings = {"max_accepted_htlcs": slots, "minimum_depth": draw.choice((1, 1, 3))}
+    cluster = ClusterSpec(frontends=draw.randint(1, 3), channels=settings)
     return Scenario(
         name="explore",
         claim="Whatever breaks, no msat is lost.",
@@ -125,16 +134,14 @@ def _payments(draw: Draw, channels: ChannelsSpec, groups: tuple[str, ...]) -> wl
         amount_msat=(1_000, channels.capacity_sat * 100),
         keysend=0.5 if channels.announce else 0.0,
         multipart=0.1 if channels.each > 1 and OTHER not in groups else 0.0,
-        timeout_s=20.0,
+        timeout_s=draw.choice(PATIENCE_S),
     )
 
 
 def with_faults(scenario: Scenario, seed: int) -> Scenario:
     """The scenario with faults of this seed beside its own workloads."""
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
-    is_alone = random.Random(f"alone {seed}").random() < ALONE_SHARE
-    faults = list((_alone if is_alone else _mixed)(scenario, seed, end_s))
-    faults += (*_takeovers(scenario, seed, end_s), *_elsewhere(scenario, seed, end_s))
+    faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))
     if any(isinstance(fault, wl.Contest) for fault in faults):  # which may leave things for no block to take
         chain = msgspec.structs.replace(scenario.topology.chain, min_feerate_per_kw=MIN_FULL_PER_KW)
         topology = msgspec.structs.replace(scenario.topology, chain=chain)
@@ -143,6 +150,32 @@ def with_faults(scenario: Scenario, seed: int) -> Scenario:
     return msgspec.structs.replace(
         scenario, workloads=(*scenario.workloads, *faults), seed=seed, modes=("world",)
     )
+
+
+def _faults(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
+    is_alone = random.Random(f"alone {seed}").random() < ALONE_SHARE
+    yield from (_alone if is_alone else _mixed)(scenario, seed, end_s)
+    yield from _takeovers(scenario, seed, end_s)
+    yield from _elsewhere(scenario, seed, end_s)
+
+
+def _expiries(scenario: Scenario, seed: int) -> Iterator[wl.Workload]:
+    """What is held goes back in time, and no channel is closed for it. Beside a fault one would be, and rightly."""
+    groups = tuple(at_hub_alone(scenario.topology))
+    is_calm = all(isinstance(each, wl.Payments | wl.Hodl) for each in scenario.workloads)
+    if groups and is_calm and random.Random(f"expiries {seed}").random() < EXPIRY_SHARE:
+        start_s = max(0.0, scenario.duration_s - DURATION_S)
+        large_msat = (5_000_000, 10_000_000)  # for less nobody closes a channel
+        for payees in (*groups, wl.HUB), (wl.HUB,):
+            yield wl.Hodl(
+                payers=groups,
+                payees=payees,
+                in_flight=1,
+                hold_s=DURATION_S,
+                amount_msat=large_msat,
+                start_s=start_s,
+            )
+        yield wl.Mine(blocks=RACE_BLOCKS, every_s=RACE_EVERY_S, start_s=start_s)
 
 
 def _alone(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:

@@ -1,6 +1,7 @@
 """Channels that come and go while the others are in use."""
 
 import asyncio
+import contextlib
 from typing import Any
 
 from lnsim.api_client import CallFailed
@@ -14,6 +15,7 @@ USABLE_TIMEOUT_S = 120.0  # from the funding transaction to the channel: some bl
 CLOSE_TIMEOUT_S = 60.0
 PUSH_SHARE = 4  # a part of the capacity that the node under test gets
 POLL_S = 0.5
+MAX_EXCHANGE_S = 0.1  # in which the few messages of a close go to and fro
 
 
 class Churn:
@@ -59,8 +61,16 @@ class Churn:
         except CallFailed:
             self._recorder.count("channels.never_usable")
             return
+        await self._interrupt(node)
         await asyncio.sleep(spec.open_for_s)
-        await self._close(node, channel_id)
+        await asyncio.gather(self._close(node, channel_id), self._interrupt(node))
+
+    async def _interrupt(self, node: PeerNode) -> None:
+        """A fault at a time of its own would hardly ever hit these moments."""
+        if self._spec.interrupted and self._draw.random() < self._spec.interrupted:
+            await asyncio.sleep(self._draw.uniform(0.0, MAX_EXCHANGE_S))
+            with contextlib.suppress(CallFailed):  # it is away already
+                await node.call("disconnect", node_id=self._context.stage.hub_id)
 
     async def _close(self, node: PeerNode, channel_id: str) -> None:
         """Again until it took: the link may be down just then."""

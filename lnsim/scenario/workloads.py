@@ -122,6 +122,7 @@ class ChannelChurn(Lasting, frozen=True, kw_only=True, tag="channel_churn"):
     rate_per_s: Rate = 0.5
     capacity_sat: Annotated[int, Meta(ge=20_000)] = 200_000
     open_for_s: Rate = 5.0
+    interrupted: Share = 0.0  # channels whose peer disconnects when they are new, and amid their close
 
 
 class Rude(Lasting, frozen=True, kw_only=True, tag="rude"):
