@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, TypeVar
 
 from msgspec import Struct
@@ -70,6 +70,10 @@ class Tasks:
         self._tasks[task] = None
         task.add_done_callback(self._ended)
         return task
+
+    async def attend(self, works: Iterable[Coroutine[Any, Any, None]], name: str, for_s: float) -> None:
+        """Begin them, and wait so long at most: what hangs in a closed channel ends with blocks that come afterwards."""
+        await asyncio.wait([self.begin(work, name) for work in works], timeout=for_s)
 
     async def drain(self, timeout_s: float) -> int:
         """Wait for all of them; how many were given up. A fault of ours in one of them is raised here."""

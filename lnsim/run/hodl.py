@@ -29,9 +29,11 @@ class Holding:
         context, spec = self._context, self._spec
         await context.clock.until(spec.start_s)
         self._recorder.mark("info", f"{spec.in_flight} payments held", context.end_s(spec))
-        async with asyncio.TaskGroup() as group:
-            for number in range(spec.in_flight):
-                group.create_task(self._one_after_the_other(spec.hold_s * number / spec.in_flight))
+        holders = (
+            self._one_after_the_other(spec.hold_s * number / spec.in_flight)
+            for number in range(spec.in_flight)
+        )
+        await context.background.attend(holders, "holder", context.end_s(spec) - spec.start_s + spec.hold_s)
 
     async def _one_after_the_other(self, wait_s: float) -> None:
         context = self._context
@@ -41,8 +43,9 @@ class Holding:
                 await asyncio.sleep(RETRY_S)
 
     async def _hold(self) -> bool:
-        """One payment from offer to end; False where a node was away or refused."""
+        """One payment from offer to end; False where it was never held, as a node was away or refused."""
         draw, ledger = self._draw, self._context.ledger
+        began_s = self._context.clock.now_s()
         payer = draw.choice(self._payers)
         payee = draw.choice([name for name in self._payees if name != payer] or self._payees)
         preimage, amount_msat = draw.randbytes(32), draw.randint(*self._spec.amount_msat)
@@ -72,7 +75,7 @@ class Holding:
             self._recorder.count("hodl.failed")
             self._recorder.fail(f"hodl: {result.get('reason')}")
             ledger.failed(payer, payee, payment_hash)
-        return True
+        return self._context.clock.now_s() - began_s >= self._spec.hold_s
 
     async def _pay(self, payer: str, bolt11: str) -> dict[str, Any]:
         timeout_s = self._spec.hold_s + TIMEOUT_MARGIN_S

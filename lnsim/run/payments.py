@@ -120,9 +120,9 @@ class Workload:
             rate_per_s = stage.rate_per_s
 
     async def _users(self, users: int, end_s: float) -> None:
-        async with asyncio.TaskGroup() as group:
-            for number in range(users):
-                group.create_task(self._user(self._spec.ramp_s * number / users, end_s))
+        spec = self._spec
+        everybody = (self._user(spec.ramp_s * number / users, end_s) for number in range(users))
+        await self._context.background.attend(everybody, "user", max(end_s - spec.start_s, spec.ramp_s))
 
     async def _user(self, wait_s: float, end_s: float) -> None:
         clock = self._context.clock

@@ -1,0 +1,42 @@
+"""A run comes to its end, whatever hangs on the chain."""
+
+import pytest
+
+from lnsim.run.runner import Origin
+from lnsim.run.show import Quiet
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
+from lnsim.world.main import run_world
+
+pytestmark = pytest.mark.exploration
+
+
+def complaints(*workloads):
+    topology = Topology(
+        cluster=ClusterSpec(frontends=1, channels={"to_self_delay": 12}),
+        peers={"shops": PeersSpec(count=1, channels=ChannelsSpec())},
+    )
+    scenario = Scenario(duration_s=3, topology=topology, workloads=workloads)
+    return run_world(scenario, 1, Origin("world", "", ""), Quiet(), settling_s=200).complaints
+
+
+HELD = wl.Hodl(
+    payers=("shops",), payees=("hub",), in_flight=1, hold_s=2, fail=1, amount_msat=(9_000_000, 9_000_000)
+)
+CLOSE = wl.ForceClose(group="shops", start_s=1)
+
+
+def test_a_payment_that_is_held_in_a_closed_channel_gets_its_blocks():
+    assert complaints(HELD, CLOSE) == []
+
+
+def test_users_whose_payments_are_in_a_closed_channel_get_their_blocks():
+    users = wl.Payments(
+        payers=("shops", "hub"),
+        payees=("shops", "hub"),
+        users=8,
+        amount_msat=HELD.amount_msat,
+        ramp_s=0.3,
+        duration_s=1.05,
+    )
+    assert complaints(users, CLOSE) == []
