@@ -17,7 +17,7 @@ from lnsim.run import books, totals
 from lnsim.run.afterwards import pay_all
 from lnsim.run.blocks import ChainEvent, Miner
 from lnsim.run.builder import Builder
-from lnsim.run.burial import bury, wait_for_others
+from lnsim.run.burial import RELAYED_PER_KW, bury, wait_for_others
 from lnsim.run.by_force import ByForce
 from lnsim.run.channel_churn import Churn
 from lnsim.run.context import Context, Tasks
@@ -128,6 +128,8 @@ class Run:
         self.phase = "running"
         given_up = await self._workloads(context)
         if stage.chain is not None and ledger.touched_the_chain:
+            if stage.scenario.topology.chain.min_feerate_per_kw is not None:
+                await stage.chain.fill_blocks(RELAYED_PER_KW)  # the books know no fee that is in no block
             await stage.chain.mine(BURY_BLOCKS)
         after = await books.read(nodes, stage.chain, ledger)
         stuck, left = list[str](), list[str]()
