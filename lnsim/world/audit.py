@@ -13,6 +13,7 @@ from node.runtime.runtime import Runtime
 
 LOOK_S = 0.5  # from one look to the next
 POLL_S = 0.05  # until a node has nothing on its way to its database
+LATER_LOOK_S = 3.0  # once the faults are over: little changes then, and it may be long until the end
 MAX_TOLD = 3  # of one look
 
 
@@ -31,10 +32,12 @@ class Audit:
         self._complain = complain
         self._rehearsal = Rehearsal()
 
-    async def run(self) -> None:
-        """Until something is found: the rest would only follow from it."""
+    async def run(self, busy_s: float) -> None:
+        """Until something is found: the rest would only follow from it. `busy_s`: how long faults may come."""
+        loop = asyncio.get_running_loop()
+        calm_s = loop.time() + busy_s
         for turn in count():
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(LOOK_S if loop.time() < calm_s else LATER_LOOK_S)
             names = list(self._backends())
             name = names[turn // 2 % len(names) if turn % 2 else 0] if names else ""
             if found := [*self._contradictions(), *self._ends(), *await self.look(name)]:

@@ -50,6 +50,7 @@ from node.runtime.config import (
 PORT = 9735  # of the node under test; other clusters have the next ones
 POLL_INTERVAL_S = 5.0  # of the chain, beside its notices
 RUDE = "rude"  # the group that rude connections come from, where the topology has none
+AROUND_S = 8.0  # a scenario: building before it, and coming back from its last fault
 MINED = 102  # blocks until a coinbase can be spent, and what the first funding costs
 COINBASE_SAT = 5_000_000_000
 
@@ -122,7 +123,9 @@ class WorldStage:
         # the protocol's attributes could be set, those of a frozen group can't, and nobody does
         self.groups = {**cast(Mapping[str, Group], groups), **groups_of(self.scenario.topology, others)}
         await self._peers.worker.call(WORKER, "watch", {"hub_id": self.hub_id})
-        self._auditing = asyncio.create_task(self.audit.run(), name="audit")
+        self._auditing = asyncio.create_task(
+            self.audit.run(self.scenario.duration_s + AROUND_S), name="audit"
+        )
         self._say("info", f"backend and {len(self.frontends)} frontends up")
 
     async def stop(self) -> None:
