@@ -10,6 +10,7 @@ class Bug(NamedTuple):
     file: str  # below node/
     right: str
     wrong: str
+    test: str = ""  # that has to fail where no seed shows it
 
     @property
     def is_on_chain(self) -> bool:
@@ -217,6 +218,7 @@ BUGS = (
         "backend/peers/checkpoints.py",
         "if held.received != checkpoint.sent:",
         "if held.received < checkpoint.sent:",
+        "tests/node/backend/test_adoption.py::test_a_session_with_a_gap_does_not",
     ),
     Bug(
         "the row of a held session outlives a change of its channel",
@@ -304,6 +306,7 @@ BUGS = (
         "backend/channels/htlcs.py",
         "        elif tie.preimage is None:\n            self._books.forwarded",
         "        else:\n            self._books.forwarded",
+        "tests/node/backend/test_history.py::test_a_preimage_that_is_told_twice_is_earned_once",
     ),
     # two backends
     Bug(

@@ -16,16 +16,17 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, NamedTuple
 
+import pytest
 from bugs import BUGS, Bug
 
 ROOT = Path(__file__).parents[2]
 HUNT = Path(__file__).with_name("hunt.py")
 TABLE = ROOT / "docs" / "mutants.md"
-COPIED = ("node", "lnsim", "tor")
+COPIED = ("node", "lnsim", "lndapi", "tor", "tests")
 SEEDS = 200
 MAX_BUG_S = 3_600.0  # for all seeds of one bug
 WANTED_SHARE = 0.9
-MAX_WORDS = 110  # of a complaint, in the table
+MAX_WORDS = 140  # of a complaint, in the table
 
 
 class Outcome(NamedTuple):
@@ -36,6 +37,10 @@ class Outcome(NamedTuple):
     @property
     def is_caught(self) -> bool:
         return self.found["seed"] is not None and self.is_real
+
+    @property
+    def fails_its_test(self) -> bool:
+        return bool(self.found.get("fails_its_test"))
 
 
 def main() -> int:
@@ -58,8 +63,9 @@ def main() -> int:
             if options.table is not None:  # as far as it is: all of them take hours
                 options.table.write_text(table(outcomes, options.seeds))
     caught = sum(outcome.is_caught for outcome in outcomes)
-    print(f"{caught} of {len(outcomes)} caught")
-    return 0 if caught >= WANTED_SHARE * len(outcomes) else 1
+    print(_summary(outcomes, options.seeds))
+    is_whole = all(outcome.is_caught or outcome.fails_its_test for outcome in outcomes)
+    return 0 if is_whole and caught >= WANTED_SHARE * len(outcomes) else 1
 
 
 def _hunted(bugs: list[Bug], seeds: list[str], tries: int, jobs: int, place: Path) -> Iterator[Outcome]:
@@ -68,7 +74,10 @@ def _hunted(bugs: list[Bug], seeds: list[str], tries: int, jobs: int, place: Pat
     for job in range(jobs):
         copies.put(copy := place / str(job))
         for package in COPIED:
-            shutil.copytree(ROOT / package, copy / package, ignore=shutil.ignore_patterns("__pycache__"))
+            shutil.copytree(
+                ROOT / package, copy / package, ignore=shutil.ignore_patterns("__pycache__", "node_modules")
+            )
+        shutil.copy(ROOT / "pyproject.toml", copy)
 
     holds: dict[int, bool] = {}  # seeds without any bug
 
@@ -97,18 +106,28 @@ def _with(bug: Bug, copy: Path, seeds: list[str]) -> dict[str, Any]:
     assert text.count(bug.right) == 1, f"{bug.file} has changed: {bug.what}"
     path.write_text(text.replace(bug.right, bug.wrong))
     try:
-        return _run(copy, ["chain" if bug.is_on_chain else "other", *seeds])
+        found = _run(copy, ["chain" if bug.is_on_chain else "other", *seeds])
+        fails = found["seed"] is None and bug.test and _test(copy, bug) == pytest.ExitCode.TESTS_FAILED
     finally:
         path.write_text(text)
+    return {**found, "fails_its_test": fails and _test(copy, bug) == pytest.ExitCode.OK}
+
+
+def _test(copy: Path, bug: Bug) -> int:
+    argv = [sys.executable, "-m", "pytest", "-n", "0", bug.test]
+    return subprocess.run(argv, env=_environment(copy), cwd=copy, capture_output=True, check=False).returncode
+
+
+def _environment(copy: Path) -> dict[str, str]:
+    """Bytecode is not kept: a file that is changed twice within a second would be taken for the one before."""
+    return {**os.environ, "PYTHONPATH": str(copy), "PYTHONDONTWRITEBYTECODE": "1"}
 
 
 def _run(copy: Path, arguments: list[str]) -> dict[str, Any]:
-    """Bytecode is not kept: a file that is changed twice within a second would be taken for the one before."""
-    environment = {**os.environ, "PYTHONPATH": str(copy), "PYTHONDONTWRITEBYTECODE": "1"}
     try:
         ended = subprocess.run(
             [sys.executable, str(HUNT), *arguments],
-            env=environment,
+            env=_environment(copy),
             cwd=copy,
             capture_output=True,
             text=True,
@@ -126,29 +145,41 @@ def _run(copy: Path, arguments: list[str]) -> dict[str, Any]:
 def _line(outcome: Outcome) -> str:
     found = outcome.found
     if found["seed"] is None:
-        return f"MISSED  {outcome.bug.what} ({found['tried']} seeds, {found['seconds']:.0f} s)"
+        kind = "tested" if outcome.fails_its_test else "MISSED"
+        return f"{kind}  {outcome.bug.what} ({found['tried']} seeds, {found['seconds']:.0f} s)"
     kind = "caught" if outcome.is_real else "FALSE "
     told = f"seed {found['seed']}, {found['seconds']:.0f} s"
     return f"{kind}  {outcome.bug.what} ({told}): {found['complaints'][0]}"
+
+
+def _summary(outcomes: list[Outcome], seeds: int) -> str:
+    caught, tested = sum(each.is_caught for each in outcomes), sum(each.fails_its_test for each in outcomes)
+    escaped = len(outcomes) - caught - tested
+    return f"Of {len(outcomes)} bugs `explore` caught {caught} within {seeds} seeds, unit tests {tested} more, and {escaped} escaped."
 
 
 def table(outcomes: list[Outcome], seeds: int) -> str:
     """The page, but for what a person wrote above its table."""
     before = TABLE.read_text().partition("<!-- table -->")[0] if TABLE.exists() else ""
     lines = [
-        f"{sum(outcome.is_caught for outcome in outcomes)} of {len(outcomes)} were caught within {seeds} seeds.",
+        _summary(outcomes, seeds),
         "",
         "| bug | in `node/` | seed | after | faults of that seed | what was noticed first |",
         "|---|---|---|---|---|---|",
     ]
-    for bug, found, _ in sorted(
+    for bug, found, is_real in sorted(
         outcomes, key=lambda outcome: (not outcome.is_caught, BUGS.index(outcome.bug))
     ):
         if found["seed"] is None:
-            lines.append(f"| {bug.what} | {bug.file} | none of {found['tried']} | | | |")
+            by = f"`{bug.test.rpartition(':')[2]}` fails" if found["fails_its_test"] else "nothing"
+            lines.append(f"| {bug.what} | {bug.file} | none of {found['tried']} | | | {by} |")
             continue
-        told = found["complaints"][0].replace("|", "/")[:MAX_WORDS]
-        after, faults = f"{found['seconds']:.0f} s", ", ".join(found["faults"])
+        told = (
+            found["complaints"][0].replace("|", "/")[:MAX_WORDS]
+            if is_real
+            else "this seed fails without it, too"
+        )
+        after, faults = f"{found['seconds']:.0f} s, try {found['tried']}", ", ".join(found["faults"])
         lines.append(f"| {bug.what} | {bug.file} | {found['seed']} | {after} | {faults} | {told} |")
     return f"{before}<!-- table -->\n" + "\n".join(lines) + "\n"
 
