@@ -17,6 +17,7 @@ from lnsim.stage import Chain
 
 QUIET_TIMEOUT_S = 60.0
 POLL_S = 0.2
+MAX_NAMED = 4  # ends of channels in one complaint
 PHASE_OPEN = "normal"
 PHASE_CLOSING = "closing"  # the closing transaction is out, or on its way
 PHASE_FORCED = "force_closed"  # by one side alone, or a thief
@@ -83,8 +84,8 @@ async def read(nodes: Mapping[str, Node], chain: Chain | None, ledger: Ledger) -
     try:
         await wait_until(quiet, QUIET_TIMEOUT_S, "all channels at rest", POLL_S)
     except CallFailed as failure:
-        restless = [c["channel_id"][:8] for own in found.values() for c in own if not _at_rest(c, closed)]
-        complaints = (f"{failure}: {', '.join(sorted(set(restless))) or 'a node does not answer'}",)
+        restless = [_restless(name, c) for name, own in found.items() for c in own if not _at_rest(c, closed)]
+        complaints = (f"{failure}: {'; '.join(restless[:MAX_NAMED]) or 'a node does not answer'}",)
     found = refined(found)
     if chain is None:
         return Books(found, {}, complaints=complaints)
@@ -102,6 +103,11 @@ def _at_rest(channel: dict[str, Any], closed: frozenset[str]) -> bool:
         # claims are waited for before, and with what others call a close our end of it
         return bool(channel["phase"] in (PHASE_FORCED, PHASE_CLOSED, OTHER))
     return bool(channel["usable"]) and not htlcs(channel)
+
+
+def _restless(name: str, channel: dict[str, Any]) -> str:
+    state = "usable" if channel["usable"] else f"{channel['phase']} and not usable"
+    return f"{channel['channel_id'][:8]} is {state} at {name}, with {htlcs(channel)} HTLCs"
 
 
 def _is_open(channel: dict[str, Any]) -> bool:

@@ -21,6 +21,7 @@ MAX_COMPLAINTS = 20
 MAX_PROMISES = 500  # the last invoices that are asked for
 USUAL_FEERATE_PER_KW = 2_500  # of a run's chain without spikes, and of channels that were opened on it
 CLAIM_WEIGHT = 1_103  # of an HTLC-success transaction with a coin that pays for it, and change
+NOT_AT_REST = "balances are not at rest, so nothing is known of them"
 
 Found = tuple[str, list[str]]
 
@@ -47,12 +48,13 @@ async def check(
         *more,
     ]
     complaints = [complaint for _, complaints in found for complaint in complaints]
+    complaints.sort(key=NOT_AT_REST.__eq__)  # it only follows from the others
     return [Check(text, not complaints) for text, complaints in found], complaints[:MAX_COMPLAINTS]
 
 
 def _money(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
     if after.complaints:
-        yield "balances are not at rest, so nothing is known of them"
+        yield NOT_AT_REST
     else:
         yield from unexplained(before, after, ledger)
 

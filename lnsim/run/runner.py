@@ -96,7 +96,9 @@ class Run:
         finally:
             self.phase = "stopping"
             await self.stage.stop()
-        self._complaints += self.stage.complaints
+        self._complaints[:0] = (
+            self.stage.complaints
+        )  # what was noticed as it happened is nearest to the cause
         left = self.stage.left_over()
         self._checks.append(Check("no process left behind", left == 0))
         if left:
@@ -107,7 +109,7 @@ class Run:
     def broken_off(self, why: str) -> RunResult:
         """Of a run that did not end by itself; nothing is known of what its nodes had by then."""
         self.phase = "done"
-        self._complaints += [why, *self.stage.complaints]
+        self._complaints += [*self.stage.complaints, why]
         self._lasted_s = min(self._lasted_s, self._clock.now_s())
         return self._result(self._clock.now_s())
 
