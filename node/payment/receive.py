@@ -67,7 +67,7 @@ class PaymentIn(Struct, frozen=True, kw_only=True):
     parts: tuple[Part, ...] = ()
     total_msat: int = 0
     deadline_s: float | None = None  # when a Tick will give an incomplete set up
-    release_height: int | None = None  # when a Tick will give a held set up
+    release_height: int | None = None  # when a Tick will give a set up, held or incomplete
     preimage: bytes | None = None
     phase: Phase = Phase.OPEN
 
@@ -292,7 +292,8 @@ def _pass_time(payment: PaymentIn, tick: Tick) -> Step:
     if payment.phase is Phase.HELD:
         # bolt2.removal.our_expiry
         return _cancel(payment, tick.height) if _is_too_late(payment, tick.height) else (payment, ())
-    if payment.deadline_s is not None and tick.now_s >= payment.deadline_s:  # bolt4.set.timeout
+    is_over = payment.deadline_s is not None and tick.now_s >= payment.deadline_s  # bolt4.set.timeout
+    if is_over or _is_too_late(payment, tick.height):  # bolt2.removal.our_expiry
         return _drop_set(payment, lambda _: MppTimeout())
     return payment, ()
 

@@ -160,6 +160,12 @@ class TestParts:
         assert payment == INVOICED
         assert run(payment, part(2))[1][0] == stored(1_000)
 
+    def test_blocks_run_out_before_the_time_does(self):  # bolt2.removal.our_expiry
+        waiting, _ = run(INVOICED, part(0, 400))
+        assert run(waiting, tick(4_001.0, waiting.release_height - 1)) == (waiting, [])
+        payment, effects = run(waiting, tick(4_001.0, waiting.release_height))
+        assert (payment, [said(e) for e in effects]) == (INVOICED, [MppTimeout()])
+
     def test_two_totals_fail_the_set(self):  # bolt4.set.totals
         payment, effects = run(INVOICED, part(0, 400), part(1, 400, total=1_500))
         assert [e.key for e in effects] == [key(0), key(1)]
