@@ -16,7 +16,7 @@ class Bug(NamedTuple):
     def is_on_chain(self) -> bool:
         """Whether it shows only where channels end by force."""
         return self.file in {"channel/claims.py", "channel/onchain.py"} or any(
-            word in self.what for word in ("revoked", "without channels")
+            word in self.what for word in ("revoked", "without channels", "on the chain")
         )
 
 
@@ -416,6 +416,87 @@ BUGS = (
         "the negotiation of a close does not begin anew after a reconnection",
         "channel/closing_model.py",
         "        started=False,\n",
+        "",
+    ),
+    # and again, once it had learnt from those
+    Bug(
+        "a transaction is published before its channel is durable",
+        "backend/channels/channels.py",
+        "journal.publish(partial(around.publish, tx, why))",
+        "around.publish(tx, why)",
+    ),
+    Bug(
+        "a commitment is signed for the peer without being stored",
+        "channel/signing.py",
+        "return after, (Store(), Send(message), *effects)",
+        "return after, (Send(message), *effects)",
+    ),
+    Bug(
+        "a preimage is forgotten with the removal that was never signed",
+        "channel/updates.py",
+        "learned = htlc.resolution if isinstance(htlc.resolution, Fulfilled) else None",
+        "learned = None",
+    ),
+    Bug(
+        "shutdown is repeated only once the peer's has come",
+        "channel/reestablish.py",
+        "if ch.closing is not None and ch.closing.shutdown_sent:",
+        "if ch.closing is not None and ch.closing.shutdown_received:",
+    ),
+    Bug(
+        "a payer reckons proportional fees on whole satoshis",
+        "gossip/search.py",
+        "return self.base_msat + amount_msat * self.ppm // 1_000_000",
+        "return self.base_msat + amount_msat // 1000 * self.ppm // 1000",
+    ),
+    Bug(
+        "dust that leaves a channel is added to its exposure",
+        "channel/views.py",
+        "view.dust_msat + amount_msat if exposed else view.dust_msat,",
+        "view.dust_msat + htlc.amount_msat if exposed else view.dust_msat,",
+    ),
+    Bug(
+        "a fulfilled HTLC is closed for as late as an offered one",
+        "channel/chain.py",
+        "is_due = ch.height >= htlc.cltv_expiry - deadlines.CLOSE_FOR_FULFILLED_BLOCKS",
+        "is_due = ch.height >= htlc.cltv_expiry + deadlines.CLOSE_FOR_OFFERED_BLOCKS",
+    ),
+    Bug(
+        "credit is looked at before the acknowledgement that gives it back",
+        "frontend/uplink.py",
+        "        connection.send_window.acked(sequence)\n"
+        "        if not connection.send_window.unacked_bytes:\n"
+        "            self._handler.queue.dealt_with(connection)\n"
+        "        if not connection.send_window.exhausted:\n"
+        "            connection.release(Hold.CREDIT)\n",
+        "        if not connection.send_window.exhausted:\n"
+        "            connection.release(Hold.CREDIT)\n"
+        "        connection.send_window.acked(sequence)\n"
+        "        if not connection.send_window.unacked_bytes:\n"
+        "            self._handler.queue.dealt_with(connection)\n",
+    ),
+    Bug(
+        "channels of the graph that are loaded are not watched on the chain",
+        "backend/graph/graph_keeper.py",
+        "                self._outputs.watch_public(gossip.channel_fields(raw))\n",
+        "",
+    ),
+    Bug(
+        "a held session is still waited for after its peer has come back with a new one",
+        "backend/peers/switchboard.py",
+        "        self._held_until_s.pop(session.node_id, None)\n",
+        "",
+    ),
+    Bug(
+        "a backend that starts again goes on in the term that it found",
+        "backend/store/sqlite_store.py",
+        "self.epoch = self.found.epoch + 1",
+        "self.epoch = self.found.epoch or 1",
+    ),
+    Bug(
+        "sessions that are over are still known to those who take turns",
+        "backend/link/turns.py",
+        "        self._known.discard(session)\n",
         "",
     ),
 )
