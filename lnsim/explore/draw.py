@@ -49,6 +49,7 @@ FEES_SHARE = 0.4  # of seeds with fees that move all the time
 STANDBY_SHARE = 0.25  # of networks whose node has a second backend
 LEASE_S = (0.5, 4.0)  # shorter than frontends wait for a silent backend, so that two of them meet
 CLUSTERS_SHARE = 0.2  # of networks with another cluster, and somebody who is reached through it
+PPMS = (200, 777)  # of the node: a round one hides how fees are rounded
 PATIENCE_S = (1.0, 20.0)  # of payers: the first ends while parts are out
 EXPIRY_SHARE = 0.08  # of seeds in which nothing breaks, and blocks race past the expiry of held payments
 RACE_BLOCKS, RACE_EVERY_S = 5, 0.25  # in ten seconds more than an HTLC has, in a round trip next to none
@@ -85,7 +86,11 @@ def scenario_of(seed: int) -> Scenario:
         )
     # with one confirmation, channels come and go while the faults last
     settings = {"max_accepted_htlcs": slots, "minimum_depth": draw.choice((1, 1, 3))}
-    cluster = ClusterSpec(frontends=draw.randint(1, 3), channels=settings)
+    cluster = ClusterSpec(
+        frontends=draw.randint(1, 3),
+        channels=settings,
+        backend={"fees": {"ppm": random.Random(f"ppm {seed}").choice(PPMS)}},
+    )
     return Scenario(
         name="explore",
         claim="Whatever breaks, no msat is lost.",
@@ -112,7 +117,9 @@ def _standby(seed: int, cluster: ClusterSpec) -> ClusterSpec:
     draw = random.Random(f"standby {seed}")
     if draw.random() >= STANDBY_SHARE:
         return cluster
-    return msgspec.structs.replace(cluster, standby=True, backend={"lease_s": _seconds(draw, *LEASE_S)})
+    return msgspec.structs.replace(
+        cluster, standby=True, backend=cluster.backend | {"lease_s": _seconds(draw, *LEASE_S)}
+    )
 
 
 def _other_cluster(seed: int, channels: ChannelsSpec) -> tuple[dict[str, PeersSpec], tuple[BetweenSpec, ...]]:

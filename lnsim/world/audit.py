@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from itertools import count
 
 from lnsim.world.coherent import contradictions
 from lnsim.world.rehearsal import Rehearsal
-from lnsim.world.stored import unstored
+from lnsim.world.stored import premature, unstored
 from node.backend.backend import Backend
 from node.backend.store.store import StoreAway
 from node.runtime.runtime import Runtime
@@ -44,6 +45,13 @@ class Audit:
                 for complaint in found[:MAX_TOLD]:
                     self._complain(complaint)
                 return
+
+    def published(self, name: str, tx: bytes) -> None:
+        """A node hands this to its bitcoind right now."""
+        backend = self._backends().get(name)
+        with suppress(StoreAway):
+            for complaint in premature(backend, tx) if backend else ():
+                self._complain(f"{name} publishes {complaint}")
 
     def _contradictions(self) -> Iterator[str]:
         for name, backend in self._backends().items():

@@ -2,7 +2,10 @@
 
 import asyncio
 import random
+import re
+from collections.abc import Callable
 from decimal import Decimal
+from functools import partial
 from urllib.parse import unquote
 
 from lnsim.chain.embedded import EmbeddedNode, LocalHints
@@ -18,6 +21,7 @@ from node.backend.chain.chain_client import ChainClient
 RPC_LATENCY_S = (0.000_2, 0.003)  # each way
 MAX_OUTPUTS = 1_000  # of one funding transaction: well below what is standard
 MINER = ""
+PUBLISHED = re.compile(rb'"sendrawtransaction", ?"params": ?\["([0-9a-f]+)"')
 
 
 class WorldChain:
@@ -26,6 +30,7 @@ class WorldChain:
     def __init__(self, world: World, blocks: int) -> None:
         """`blocks` beyond the first hundred are coins of 50 BTC that can be given away."""
         self.node = EmbeddedNode(world.now, datadir=world.directory, blocks=blocks)
+        self.on_publish: Callable[[str, bytes], None] = lambda *_: None  # whose wallet, and the transaction
         self._world = world
 
     def endow(self, wallets: dict[str, tuple[int, int]]) -> None:
@@ -42,7 +47,12 @@ class WorldChain:
 
     def client(self, wallet: str, runtime: WorldRuntime) -> tuple[ChainClient, LocalHints]:
         """The production client and its notices, both gone with the process."""
-        line = _Line(self.node, runtime, self._world.random(f"chain {wallet} {runtime.process.life}"))
+        line = _Line(
+            self.node,
+            runtime,
+            self._world.random(f"chain {wallet} {runtime.process.life}"),
+            partial(self.on_publish, wallet),
+        )
         hints = self.node.hints()
         runtime.process.detach.append(hints.close)
         return Bitcoind(BitcoindRpc(line, lambda: ("", ""), wallet=wallet)), hints
@@ -54,14 +64,23 @@ class WorldChain:
 class _Line:
     """A connection to the chain's server: requests and answers are on their way for a while."""
 
-    def __init__(self, node: EmbeddedNode, runtime: WorldRuntime, chance: random.Random) -> None:
+    def __init__(
+        self,
+        node: EmbeddedNode,
+        runtime: WorldRuntime,
+        chance: random.Random,
+        published: Callable[[bytes], None],
+    ) -> None:
         self._node = node
         self._process = runtime.process
         self._random = chance
+        self._published = published
 
     async def post(
         self, path: str, body: bytes, headers: dict[str, str], timeout_s: float
     ) -> tuple[int, bytes]:
+        for tx in PUBLISHED.findall(body):
+            self._published(bytes.fromhex(tx.decode()))
         await asyncio.sleep(self._random.uniform(*RPC_LATENCY_S))
         if self._process.is_over:
             raise asyncio.CancelledError

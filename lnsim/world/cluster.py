@@ -75,7 +75,7 @@ class WorldCluster:
         self._terms = 0
         self._disk_delay_s = 0.0
         self._is_database_away = False
-        fees = config.fees
+        fees = self.first_fees = config.fees
         forwards = Forwards(Asked(fees.base_msat, fees.ppm, fees.cltv_delta), self._is_over)
         self._neighbour = Neighbour(world.complain, forwards)
 
@@ -160,7 +160,7 @@ class WorldCluster:
 
     def _lead(self, runtime: WorldRuntime, store: Store, config: BackendConfig) -> Program:
         # Each term asks for a little more than the last: restarts are made to change something, and everybody has to hear.
-        more_msat = 0 if "fees" in self._spec.backend else self._terms
+        more_msat = 0 if "base_msat" in self._spec.backend.get("fees", ()) else self._terms
         self._terms += 1
         fees = replace(config.fees, base_msat=config.fees.base_msat + more_msat)
         config = replace(config, fees=fees, link=f"unix:{_link(runtime.process.name)}")

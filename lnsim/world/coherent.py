@@ -7,7 +7,7 @@ from itertools import chain
 from lnsim.world.sizes import place
 from node.backend.backend import Backend
 from node.channel import views
-from node.channel.model import UPDATING, Channel, Link, State, View
+from node.channel.model import ENDED, UPDATING, Channel, Link, State, View
 from node.payment.htlc import HtlcKey
 
 
@@ -16,6 +16,13 @@ def contradictions(backend: Backend) -> Iterator[str]:
     ties, parts = place(backend, "htlcs._ties._forwards"), place(backend, "sending._parts")
     channels = [record.channel for record in backend.channels.by_id.values()]
     for channel in channels:
+        if (
+            channel.phase not in ENDED
+            and channel.link is Link.OFFLINE
+            and channel.closing
+            and channel.closing.started
+        ):
+            yield f"channel {channel.channel_id.hex()[:8]}: the talks about its close outlive their connection"
         if channel.phase in UPDATING:
             name = f"channel {channel.channel_id.hex()[:8]}"
             said = chain(_sums(channel), _unsaid(channel), _unowned(backend, channel))

@@ -2,18 +2,23 @@
 
 from collections.abc import Iterator, Mapping
 
+from lnsim.world.runtime import EPOCH_S
 from lnsim.world.sizes import CONTAINERS, attributes_within, members
 from node.backend.backend import Backend
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session, SessionState
 from node.frontend.connection import PeerConnection
-from node.frontend.frontend import Frontend
+from node.frontend.frontend import NUMBER_BITS, Frontend
 
 
 def unforgotten(backend: Backend, frontends: Mapping[str, Frontend]) -> Iterator[str]:
     """In words, of a cluster at rest."""
     links = set(backend.switchboard.links.values())
+    numbers = {number for link in links for number in link.sessions}
+    ever = range(int(EPOCH_S) << NUMBER_BITS, int(backend.runtime.now() + 1) << NUMBER_BITS)
     for where, thing in _kept(backend):
+        if type(thing) is int and thing in ever and thing not in numbers:
+            yield f"{where} keeps the number of session {thing}, which has ended"
         if isinstance(thing, FrontendLink) and thing not in links:
             yield f"{where} keeps a link of {thing.frontend_id} that is gone"
         if isinstance(thing, Session) and thing.state is SessionState.ENDED:

@@ -41,15 +41,16 @@ def remnants(hub: Backend) -> Iterator[str]:
             yield f"hub: {name} has {held[name]} entries, and there is no HTLC"
 
 
-def unjust_refusals(hub: Backend) -> Iterator[str]:
-    """A failed payment is data, but not one that paid what BOLT 7 makes of the terms; in a world these only rise."""
+def unjust_refusals(hub: Backend, first_base_msat: int) -> Iterator[str]:
+    """By BOLT 7's sum a fee is too low only where the payer had older terms; in a world these differ by their base."""
     fees = hub.config.fees
     for row in NOT_FORWARDED_IN_ORDER.read(hub.store, Page(None, LAST, MAX_REFUSALS)):
-        paid_msat, asked_msat = (
-            row.in_msat - row.out_msat,
-            fees.base_msat + row.out_msat * fees.ppm // 1_000_000,
-        )
-        if row.failure == FeeInsufficient.name and paid_msat >= asked_msat:
+        paid_msat, share_msat = row.in_msat - row.out_msat, row.out_msat * fees.ppm // 1_000_000
+        if (
+            row.failure == FeeInsufficient.name
+            and not first_base_msat <= paid_msat - share_msat < fees.base_msat
+        ):
+            asked_msat = fees.base_msat + share_msat
             yield f"hub: refused to forward {row.out_msat:,} msat for {paid_msat:,}, and it asks for {asked_msat:,}"
 
 

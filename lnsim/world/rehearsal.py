@@ -18,7 +18,7 @@ from node.channel import events as ev
 from node.channel import views
 from node.channel.claims import Claim, claims
 from node.channel.commitments import published
-from node.channel.model import UPDATING, Channel
+from node.channel.model import UPDATING, Channel, Fulfilled, State
 from node.channel.onchain import SETTLED_BLOCKS, revoked_unread
 from node.channel.step import step
 from node.crypto.hashes import sha256
@@ -26,6 +26,7 @@ from node.wire.ids import ChannelId
 
 MAX_A_LOOK = 24  # ends of channels: all of a small network, and of a large one some milliseconds' worth
 MAX_KEPT = 8  # old commitments of each end: thieves have time to choose, and a run does not
+GRACE_BLOCKS, CLAIM_BLOCKS = 2, 18  # as BOLT 2 suggests them: after an expiry, and before it
 PREIMAGE = b"\7" * 32
 WALLET = Output(1_000, b"\0\x14" + bytes(20))
 
@@ -84,6 +85,7 @@ class Rehearsal:
             found = (*_unheard(end, ended), *_untold(end, ended, ours), *_too_soon(end, ended, ours))
             yield from (f"{end.name} {each}" for each in found)
         yield from _ownerless(channel, tx, taken)
+        yield from _too_late(holder)
 
     def _once(self, channel_id: ChannelId, holder: _End, other: _End) -> Iterator[str]:
         """With one that it has revoked, once the channel itself knows nothing of its HTLCs any more."""
@@ -141,6 +143,28 @@ def _too_soon(end: _End, ended: Channel, ours: Iterable[Claim]) -> Iterator[str]
         for effect in _step(end, ended, ev.Block(ended.height + blocks))[1]:
             if isinstance(effect, fx.HtlcFailed) and effect.htlc_id in there:
                 yield f"fails HTLC {effect.htlc_id}, which the peer can still take"
+
+
+def _too_late(end: _End) -> Iterator[str]:
+    """BOLT 2, cltv_expiry_delta: with a peer that says no more, what is worth a close has one by its deadline."""
+    channel = end.record.channel
+    if channel.is_doubted:
+        return
+    worth_msat = 2 * views.cost_msat(
+        channel, views.next_feerate(channel, local=True), channel.local_view.untrimmed_count
+    )
+    for is_offered, htlcs in ((True, channel.offered), (False, channel.received)):
+        undecided = (
+            each for each in htlcs.values() if each.state is State.COMMITTED and each.resolution is None
+        )
+        htlc = max(undecided, key=lambda each: each.amount_msat, default=None)
+        if htlc is None or htlc.amount_msat < worth_msat:
+            continue
+        claimed = {} if is_offered else {htlc.id: replace(htlc, resolution=Fulfilled(PREIMAGE))}
+        height = htlc.cltv_expiry + (GRACE_BLOCKS if is_offered else -CLAIM_BLOCKS)
+        after, _ = _step(end, replace(channel, received=channel.received | claimed), ev.Block(height))
+        if after.phase in UPDATING:
+            yield f"at block {height} it does not, and HTLC {htlc.id} expires at {htlc.cltv_expiry}"
 
 
 def _open(channel: Channel) -> list[int]:

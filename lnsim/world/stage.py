@@ -96,6 +96,7 @@ class WorldStage:
         self._peers = Peers(self.world, self._chain, self._plant)
         self.overheard = Overheard(self.world.complain, self._honest)
         self.audit = Audit(self._backends, self.world.reader, self.world.complain)
+        self._chain.on_publish = self.audit.published
         self._auditing: asyncio.Task[None] | None = None
 
     @property
@@ -147,7 +148,11 @@ class WorldStage:
         fronts |= {name: {peer.frontend.id: peer.frontend} for name, peer in self._peers.worker.nodes.items()}
         found = [each for name, own in fronts.items() for each in discrepancies(name, backends[name], own)]
         hub = backends.pop(HUB)
-        found += (*remnants(hub), *unjust_refusals(hub), *unforgotten(hub, self._hub.fronts))
+        found += (
+            *remnants(hub),
+            *unjust_refusals(hub, self._hub.first_fees.base_msat),
+            *unforgotten(hub, self._hub.fronts),
+        )
         if self.scenario.topology.graph is None:  # of a large one nobody is told all of it
             found += missed_gossip(hub, backends)
         if not may_lose_sessions(self.scenario):

@@ -12,7 +12,9 @@ from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.channels.channels import Record
 from node.backend.payments.receiving import Received
 from node.backend.payments.sending import Outgoing
-from node.channel.model import OPENING, Channel
+from node.backend.store.tables import CHANNEL_OF_ID
+from node.bitcoin.transaction import txid
+from node.channel.model import OPENING, UPDATING, Channel, decode
 from node.channel.reestablish import disconnected
 from node.payment.forward import Forward
 from node.payment.htlc import HtlcKey
@@ -37,6 +39,18 @@ def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
     here, there = _known(live), _known(other)
     for what in here:
         yield from _differences(what, here[what], there[what])
+
+
+def premature(live: Backend, tx: bytes) -> Iterator[str]:
+    """Store, then publish: a funding or a commitment, while the database has its channel as it was before."""
+    name = txid(tx)
+    for channel_id, record in live.channels.by_id.items():
+        channel = record.channel
+        is_funding = channel.funding is not None and channel.funding.txid == name
+        if is_funding or (channel.local_commit is not None and channel.local_commit.txid == name):
+            phases = {decode(row.data).phase for row in CHANNEL_OF_ID.read(live.store, channel_id)}
+            if phases <= set(OPENING if is_funding else UPDATING):
+                yield f"{'the funding' if is_funding else 'a commitment'} of {channel_id.hex()[:8]}, and has not stored that"
 
 
 class _NoChain:

@@ -40,6 +40,7 @@ MAX_UNREAD_BYTES = 64 << 20  # written for strangers and not read by them, all t
 MAX_PONG_SIZE = 256  # asked for in our pings: some cover traffic, little cost
 
 _VERDICTS = frozenset(Verdict)
+NUMBER_BITS = 24  # of a session's number, below the second at which its frontend started
 
 log = logs.get("frontend")
 
@@ -90,7 +91,7 @@ class Frontend:
         self.draining: Draining | None = None
         self._emptied = asyncio.Event()
         # (frontend, number) is never used twice, also not after a restart under the same name
-        self._number = int(runtime.now()) << 24
+        self._number = int(runtime.now()) << NUMBER_BITS
         self._listener: Listener | None = None
         self._proxy_listener: Listener | None = None
         self.listening = asyncio.Event()
