@@ -109,7 +109,8 @@ class FrontendLink(asyncio.Protocol):
 
     def _frames(self, data: bytes) -> None:
         for kind, body in self._reader.receive(data):
-            self._frame(kind, body)
+            if not self._deaf:
+                self._frame(kind, body)
 
     def _deal(self, work: Work) -> None:
         try:
@@ -306,8 +307,7 @@ class FrontendLink(asyncio.Protocol):
         elif reason := self._handler.refusal(name, self.process):
             self._reject(reason)
         else:
-            self.frontend_id = name
-            self.protocol = protocol
+            self.frontend_id, self.protocol = name, protocol
             self.capabilities = hello.capabilities[:MAX_FRONTEND_ID]
             self.version = hello.version[:MAX_FRONTEND_ID]
             elsewhere = self._handshakes.elsewhere
@@ -318,6 +318,7 @@ class FrontendLink(asyncio.Protocol):
 
     def _reject(self, reason: str) -> None:
         log.warning("frontend_rejected", member=self._member and self._member.name, reason=reason)
+        self._deaf = True  # also for what came with its hello
         if self._transport is not None:  # fenced or not: this carries nothing to a peer
             self._transport.write(frames.control(Rejected(reason)))
         self.close()

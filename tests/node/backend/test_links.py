@@ -217,6 +217,15 @@ def test_a_frontend_of_another_protocol_hears_why_and_is_let_go(lowest, highest)
     assert not bench.handler.calls
 
 
+def test_what_follows_a_hello_that_was_turned_away_is_not_heard() -> None:
+    bench = Bench(hello=None)
+
+    bench.tell(m.Hello(1, 1, "f1", "test", highest_epoch=4), HELLO)
+
+    assert bench.told(m.Rejected)
+    assert not bench.handler.calls
+
+
 def test_a_backend_whose_term_is_over_says_so() -> None:
     bench = Bench(m.Hello(1, 1, "f1", "test", highest_epoch=4))
 
