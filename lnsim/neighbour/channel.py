@@ -6,7 +6,7 @@ Whoever breaks a rule is named once; what follows on that channel means nothing 
 from collections.abc import Iterator
 from typing import assert_never
 
-from lnsim.neighbour.commitment import Pending, State, Terms, objection
+from lnsim.neighbour.commitment import SUCCESS_WEIGHT, Pending, State, Terms, objection
 from lnsim.neighbour.half import Covered, Half, Htlc
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
@@ -145,6 +145,13 @@ class Dialogue:
         """Whether a signature covers it: else it is over with the connection, and nobody needs to say so."""
         offerer = self.halves[htlc.by]
         return htlc.added < offerer.covered[offerer.signed].own
+
+    def may_be_dust(self, htlc: Htlc) -> bool:
+        """Whether a commitment may have no output for it (BOLT 3, trimmed outputs)."""
+        fee_sat = (
+            0 if self.terms.has_anchors else SUCCESS_WEIGHT * max(rate for _, rate in self._feerates) // 1_000
+        )
+        return htlc.amount_msat // 1_000 < fee_sat + max(half.party.dust_limit_sat for half in self.halves)
 
     def of(self, by: int, htlc_id: int) -> Htlc | None:
         return next((each for each in self.htlcs if each.by == by and each.id == htlc_id), None)

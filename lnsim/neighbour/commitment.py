@@ -19,6 +19,7 @@ ALL, SINGLE_ANYONECANPAY = 1, 0x83
 ANCHOR_SAT = 330
 HTLC_WEIGHT = 172
 MAX_POINTS = 4_096  # derived and remembered: some keys of a commitment return in each
+TIMEOUT_WEIGHT, SUCCESS_WEIGHT = 663, 703  # of HTLC transactions without anchors
 
 
 class Party(Struct, frozen=True):
@@ -126,7 +127,8 @@ def _outputs(terms: Terms, state: State, holder: Party, other: Party, *, of_open
 
 def _htlc_fee_sat(terms: Terms, state: State, htlc: Pending) -> int:
     """Of the transaction that takes it further; with anchors whoever publishes that adds the fee."""
-    return 0 if terms.has_anchors else state.feerate_per_kw * (663 if htlc.offered else 703) // 1_000
+    weight = TIMEOUT_WEIGHT if htlc.offered else SUCCESS_WEIGHT
+    return 0 if terms.has_anchors else state.feerate_per_kw * weight // 1_000
 
 
 def _htlc_digest(

@@ -61,8 +61,10 @@ class Forwards:
         came, went = self._came.get(htlc.payment_hash, []), self._went.get(htlc.payment_hash, [])
         if len(came) == len(went) == 1:
             where, other = went[0]
-            rule(not other.is_paid, f"a failure of HTLC {htlc.id}, and its forward was paid")
             is_open = where.is_open and not self._is_over(where.channel_id)
+            # dust is given up when its channel ends, while its preimage may still wait in a held session
+            is_paid = other.is_paid and (is_open or not where.may_be_dust(other))
+            rule(not is_paid, f"a failure of HTLC {htlc.id}, and its forward was paid")
             is_there = is_open and where.holds(other) and where.is_signed(other)
             rule(not is_there, f"a failure of HTLC {htlc.id}, and its forward is still there")
 
