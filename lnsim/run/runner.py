@@ -138,8 +138,8 @@ class Run:
         if stage.hub is not None and not after.complaints:
             stuck = await pay_all(ledger, after.channels, stage.random("afterwards"))
             left = await leaks(stage, ledger, after.channels)
-            if stage.chain is not None and stage.versions and ledger.touched_the_chain:
-                await stage.chain.mine(1)  # LDK has no wallet that a close could pay to, and has swept by now
+            if stage.chain is not None and ledger.touched_the_chain:
+                await stage.chain.mine(1)  # for what was swept since: by LDK, or as fees have fallen
             after = await books.read(nodes, stage.chain, ledger)
         if learnt := await ledger.learn_unknown():
             stage.recorder.count("payments.settled_unseen", learnt)
