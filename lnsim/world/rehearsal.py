@@ -153,6 +153,7 @@ def _too_late(end: _End) -> Iterator[str]:
     worth_msat = 2 * views.cost_msat(
         channel, views.next_feerate(channel, local=True), channel.local_view.untrimmed_count
     )
+    worth_msat += views.dust(channel, local=True).received_msat
     for is_offered, htlcs in ((True, channel.offered), (False, channel.received)):
         undecided = (
             each for each in htlcs.values() if each.state is State.COMMITTED and each.resolution is None
