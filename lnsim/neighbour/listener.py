@@ -9,7 +9,7 @@ from lnsim.neighbour.commitment import Party, Terms
 from lnsim.neighbour.forwards import Forwards
 from lnsim.neighbour.half import Half
 from node.link import frames
-from node.link.messages import Established, Hello, Present, SessionEnded
+from node.link.messages import CloseSession, Established, Hello, Present, SessionEnded
 from node.wire import bolt1, bolt2
 from node.wire.codec import Message, Unknown, decode
 from node.wire.features import Feature, Features
@@ -191,3 +191,5 @@ class Tap:
                 message = frames.decode_to_frontend(body)
                 if isinstance(message, Established):
                     self._neighbour.established((self._frontend_id, message.session), message.node_id)
+                elif isinstance(message, CloseSession):  # what is still on its way is heard by nobody
+                    self._neighbour.ended((self._frontend_id, message.session))
