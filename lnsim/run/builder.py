@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import product
 from typing import Any
 
 from msgspec import Struct
@@ -171,8 +173,11 @@ class Builder:
     async def _learn(self) -> None:
         """Gossip reaches everyone: each can route to each."""
         wanted = sum(spec.announce for _, spec in self._channels())
-        if not wanted or self._stage.scenario.topology.graph is not None:
-            return  # of a large graph nobody is asked for all of it
+        if not wanted:
+            return
+        if self._stage.scenario.topology.graph is not None:
+            await self._learn_one_by_one()
+            return
 
         async def complete() -> bool:
             graphs = await asyncio.gather(*(node.call("graph") for node in self._everyone.values()))
@@ -182,6 +187,19 @@ class Builder:
             await until_strangers(complete, "all channels in everyone's graph", self._nudge)
         else:
             await wait_until(complete, SETTLE_TIMEOUT_S, "all channels in everyone's graph", POLL_S)
+        self._say("good", "gossip complete")
+
+    async def _learn_one_by_one(self) -> None:
+        """Of a large graph nobody is asked for all of it; only nodes of ours can be asked for less."""
+        if self._has_strangers:
+            return
+        nodes = self._everyone.values()
+        channels = [channel for node in nodes for channel in await node.call("channels")]
+        public = sorted({channel["short_channel_id"] for channel in channels if channel["announce"]})
+        for node, name in product(nodes, public):
+            await wait_until(
+                partial(_knows, node, name), SETTLE_TIMEOUT_S, f"{name} in everyone's graph", POLL_S
+            )
         self._say("good", "gossip complete")
 
     async def _nudge(self, turn: int) -> None:
@@ -218,6 +236,13 @@ async def until_strangers(
             await nudge(turn)
         else:
             return
+
+
+async def _knows(node: Node, short_channel_id: str) -> bool:
+    try:
+        return all((await node.call("graphchannel", short_channel_id=short_channel_id))["terms"])
+    except CallFailed:
+        return False
 
 
 def _each(group: Group) -> int:
