@@ -62,6 +62,8 @@ def _row(check: Check) -> tuple[Text, Text, Text]:
 
 def _invariants(checks: list[Check]) -> Text:
     held = sum(check.holds for check in checks)
+    if held == len(checks) == 1:  # that no process is left
+        return Text("   it ended before its books were read: nothing is known of them", DIM)
     if held == len(checks):
         return Text.assemble(("✓", GOOD), f"  {held} invariants hold: nothing was lost")
     return Text.assemble(

@@ -50,10 +50,16 @@ class User:
             raise ValueError(
                 f'"{group}" is no group; there are {", ".join((HUB, *self._context.stage.groups))}'
             )
+        if group != HUB and not self._context.whole(group):
+            raise ValueError(
+                f"{group} can't be paid: give it channels, topology.peers.{group}.channels: {{}}"
+            )
         return [name for name in self._context.names([group]) if name != self.name]
 
     async def pay(self, payee: str, amount_msat: int, *, keysend: bool = False) -> Outcome:
         """Pay a node, or any of a group. A payment that fails raises nothing: look at `settled` and `reason`."""
+        if type(amount_msat) is not int or amount_msat <= 0:
+            raise ValueError(f"amount_msat is a whole number above 0, not {amount_msat!r}")
         if payee not in self._context.ledger.nodes:
             payee = self.random.choice(self.nodes(payee))
         payment = Payment(self.name, payee, amount_msat, "keysend" if keysend else "invoice")

@@ -185,7 +185,7 @@ def _settings(
 
 def _workload(workload: wl.Workload, scenario: Scenario) -> Iterator[tuple[str, str]]:
     if workload.start_s >= scenario.duration_s:
-        yield "start_s", f"before the end of the scenario at {scenario.duration_s:g} s"
+        yield "start_s", f"has to be before the end of the scenario at {scenario.duration_s:g} s"
     match workload:
         case wl.Payments():
             yield from _payments(workload, scenario)

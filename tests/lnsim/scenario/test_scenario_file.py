@@ -89,7 +89,11 @@ def test_set_reaches_every_field(tmp_path):
             "payers: [idle]",
             'workloads[0].payers: "idle" is no group with channels; there are payers',
         ),
-        ("start_s: 5", "start_s: 25", "workloads[1].start_s: before the end of the scenario at 20 s"),
+        (
+            "start_s: 5",
+            "start_s: 25",
+            "workloads[1].start_s: has to be before the end of the scenario at 20 s",
+        ),
         (
             "{each: 2}",
             "{capacity_sat: 2_000_000_000_000}",
