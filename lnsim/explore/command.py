@@ -32,7 +32,7 @@ def explore(
         int | None, typer.Option(min=1, help="How many; without it, until the time is up.")
     ] = None,
     first: Annotated[int, typer.Option(min=0, help="The first seed; the others follow.")] = 0,
-    time_: Annotated[str, typer.Option("--time", help="At most so long: 60s, 10m.")] = "",
+    time_: Annotated[str, typer.Option("--time", help="No seed is begun later: 60s, 10m.")] = "",
     jobs: Annotated[int, typer.Option(min=1, help="Processes.")] = os.cpu_count() or 1,
     keep_going: Annotated[bool, typer.Option(help="Past failures, and without making them small.")] = False,
     json: Annotated[bool, typer.Option("--json", help="Nothing but a summary on the last line.")] = False,
@@ -55,7 +55,8 @@ def explore(
         done += 1
         if tried.complaints:
             broken.append(tried)
-            typer.echo(f"seed {tried.seed}: {'; '.join(tried.complaints)}", err=json)
+            typer.echo(f"\nseed {tried.seed}: {'; '.join(tried.complaints)}", err=json)
+            typer.echo(f"  as it is: {_write(tried.scenario, tried.seed)}", err=json)
             if not keep_going:
                 break
         elif not json:
@@ -94,15 +95,20 @@ def _told(run: Runs) -> Runs:
 
 def _tell(found: Found, *, quiet: bool) -> str:
     """Write the small scenario where we are, and say how to run it."""
-    path = Path(f"explore-{found.seed}.yaml")
-    path.write_text(dump(found.scenario))
-    line = shlex.join(["lnsim", "run", str(path), "--world", "--seed", str(found.seed)])
+    line = _write(found.scenario, found.seed)
     if not quiet:
         typer.echo(f"\nmade small in {found.runs} runs: {_size(found.scenario)}")
         for complaint in found.complaints:
             typer.echo(f"  {complaint}")
         typer.echo(f"reproduce with: {line}")
     return line
+
+
+def _write(scenario: Scenario, seed: int) -> str:
+    """Into the directory where we are; the command that runs it."""
+    path = Path(f"explore-{seed}.yaml")
+    path.write_text(dump(scenario))
+    return shlex.join(["lnsim", "run", str(path), "--world", "--seed", str(seed)])
 
 
 def _size(scenario: Scenario) -> str:

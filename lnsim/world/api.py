@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -56,7 +56,7 @@ class WorldApi:
         self._trace.note(CALLER, runtime.process.name, name, body)
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._waiting[answer] = runtime
-        answering = _answer(self._serving[runtime], name, msgspec.json.decode(body), answer)
+        answering = partial(_answer, self._serving[runtime], name, msgspec.json.decode(body), answer)
         runtime.process.spawn(_and_die(answering, name, runtime), f"api {name}")
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S):
@@ -75,9 +75,9 @@ class WorldApi:
                 answer.set_exception(Unreachable("backend: connection reset"))
 
 
-async def _and_die(answering: Coroutine[Any, Any, None], name: str, runtime: WorldRuntime) -> None:
+async def _and_die(answering: Callable[[], Awaitable[None]], name: str, runtime: WorldRuntime) -> None:
     """Where that is the moment that a kill waits for: whoever has the answer relies on it."""
-    await answering
+    await answering()
     if name not in READS and runtime.is_due(Moment.AFTER_ANSWER):
         runtime.process.kill()
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from lnsim.metrics.recorder import Recorder
 from lnsim.report.result import RunResult
 from lnsim.run.runner import STOPPED, Origin, Run
-from lnsim.run.show import Show
+from lnsim.run.show import Quiet, Show
 from lnsim.run.timing import Clock
 from lnsim.scenario.model import Scenario
 from lnsim.world.loop import Stuck, VirtualLoop, run
@@ -85,6 +85,7 @@ async def _run(
     assert isinstance(loop, VirtualLoop)
     clock = Clock()
     stage = WorldStage(scenario, seed, Recorder(clock.now_s), show.say, trace_file)
+    stage.overheard.is_silent = isinstance(show, Quiet)
     told = Run(stage, clock, origin, show.say)
     begun.append(told)
     showing = asyncio.create_task(show.run(told), name="show")

@@ -19,21 +19,24 @@ UNSAID = ("event", "part", "exc_info")  # of a line, as words beside the event i
 
 
 class Overheard:
-    """A structlog processor: lines below an error go no further."""
+    """A structlog processor: only errors go on, and of each the first."""
 
     def __init__(self, complain: Callable[[str], None], honest: Callable[[], Collection[str]]) -> None:
         """`honest`: ids of nodes that keep to the rules."""
         self._complain = complain
         self._honest = honest
+        self.is_silent = False  # none of them: among many runs they would bury what was found
+        self._passed: set[tuple[str, str]] = set()
         self._told: Counter[tuple[str, str]] = Counter()
 
     def __call__(self, _logger: Any, method: str, event: structlog.typing.EventDict) -> Any:
-        name = str(event["event"])
+        name, gate = str(event["event"]), GATE.get()
+        who = gate.name if isinstance(gate, Process) else "somebody"
         if name in OWN_FAULTS or (name == PEER_FAULT and event["peer"] in self._honest()):
-            gate = GATE.get()
-            self._tell(gate.name if isinstance(gate, Process) else "somebody", name, event)
-        if method == "warning":
+            self._tell(who, name, event)
+        if method == "warning" or self.is_silent or (who, name) in self._passed:
             raise structlog.DropEvent
+        self._passed.add((who, name))
         return event
 
     def _tell(self, who: str, name: str, event: structlog.typing.EventDict) -> None:
