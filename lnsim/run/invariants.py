@@ -37,7 +37,10 @@ async def check(
     """Each invariant with whether it held, and in words what did not; `more`: those that were looked at before."""
     lost = list(_money(before, after, ledger))
     found: list[Found] = [
-        ("every msat accounted for", [*lost, *(await clues(ledger) if lost else ())]),
+        (
+            "every msat accounted for",
+            [*lost, *(await clues(ledger) if lost and not after.complaints else ())],
+        ),
         ("both ends of every channel agree", list(disagreements(after.channels))),
         ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
         ("no forward paid without its claim", list(_unclaimed(stage.scenario, ledger))),
