@@ -15,7 +15,7 @@ from lnsim.run.ledger import Ledger
 from lnsim.scenario.workloads import HUB
 from lnsim.stage import Chain
 
-QUIET_TIMEOUT_S = 60.0
+QUIET_TIMEOUT_S = 90.0  # more than a payee waits for the parts of a payment whose payer was killed
 POLL_S = 0.2
 MAX_NAMED = 4  # ends of channels in one complaint
 PHASE_OPEN = "normal"
