@@ -21,6 +21,8 @@ MAX_COMPLAINTS = 20
 MAX_PROMISES = 500  # the last invoices that are asked for
 USUAL_FEERATE_PER_KW = 2_500  # of a run's chain without spikes, and of channels that were opened on it
 CLAIM_WEIGHT = 1_103  # of an HTLC-success transaction with a coin that pays for it, and change
+# These two need a look into the processes, which only a world allows.
+AGREEMENT, NO_LEAK = "processes agree about sessions and gossip", "payments leave nothing behind"
 NOT_AT_REST = "balances are not at rest, so nothing is known of them"
 
 Found = tuple[str, list[str]]
@@ -46,7 +48,7 @@ async def check(
         ("no forward paid without its claim", list(_unclaimed(stage.scenario, ledger))),
         ("no channel closed that nobody asked to close", list(_closed(before, after, ledger))),
         ("graphs agree", await _graphs(stage, len(ledger.closed))),
-        ("processes agree about sessions and gossip", await _inside(stage)),
+        (AGREEMENT, await _inside(stage)),
         ("no invoice forgotten", [complaint async for complaint in forgotten(ledger)]),
         *more,
     ]

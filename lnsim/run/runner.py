@@ -24,7 +24,7 @@ from lnsim.run.context import Context, Tasks
 from lnsim.run.faults import Fault, Rolling
 from lnsim.run.figures import Rates
 from lnsim.run.hodl import Holding
-from lnsim.run.invariants import check
+from lnsim.run.invariants import AGREEMENT, NO_LEAK, check
 from lnsim.run.judge import EndedEarly, Judge
 from lnsim.run.leaks import leaks
 from lnsim.run.ledger import Ledger
@@ -150,10 +150,12 @@ class Run:
         odd = list(totals.differences(totals_before, totals_after, ledger))
         more = (
             ("everybody can pay everybody afterwards", stuck),
-            ("payments leave nothing behind", left),
+            (NO_LEAK, left),
             ("every node's totals are those of its payments", odd),
         )
         self._checks, complaints = await check(stage, ledger, before, after, given_up, *more)
+        if self._origin.mode != "world":
+            self._checks = [each for each in self._checks if each.text not in (AGREEMENT, NO_LEAK)]
         self._complaints += complaints
 
     async def _count_losses(self, ledger: Ledger, before: books.Books, after: books.Books) -> None:

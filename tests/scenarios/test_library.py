@@ -51,7 +51,9 @@ def test_a_scenario_keeps_what_it_claims(path, mode, monkeypatch):
 def test_the_smoke_scenario_holds(mode, tmp_path):
     (smoke,) = (path for path in LIBRARY if path.stem == "smoke")
     run(smoke, mode, "--report", str(tmp_path))
-    assert "<html" in (tmp_path / "report.html").read_text()
+    page = (tmp_path / "report.html").read_text()
+    assert "<html" in page
+    assert ("payments leave nothing behind" in page) is (mode == "world")
 
 
 @pytest.mark.e2e
