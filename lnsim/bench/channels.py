@@ -65,7 +65,7 @@ async def _measure(cluster: Cluster, seconds: float) -> Figures:
         "start_cpu_s": start_cpu_s,
         "rss_mb": rss_mb,
         "idle_ms": idle_share * 1_000,
-        "block_cpu_ms": block_share * 2 * seconds / BLOCKS * 1_000,
+        "block_cpu_ms": max(0.0, block_share) * 2 * seconds / BLOCKS * 1_000,  # 0: lost in the noise
         "blocked_ms": turn.blocked_s * 1_000,
         "turn_cpu_ms": turn.cpu_s * 1_000,
         "forward_cpu_ms": load["backend_cpu_ms"],
