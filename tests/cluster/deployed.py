@@ -61,8 +61,8 @@ class HostRpc(JsonRpc):
         super().__init__(*where)
         self._host = host
 
-    def _call(self, method: str, body: bytes, timeout_s: float):
-        return self._host.here(lambda: super(HostRpc, self)._call(method, body, timeout_s))
+    def _call(self, method: str, body: bytes):
+        return self._host.here(lambda: super(HostRpc, self)._call(method, body))
 
 
 class Deployed:

@@ -250,7 +250,7 @@ async def test_a_second_leader_is_refused_and_told_what_to_do(pair: Pair):
         json.dumps({"database": pair.url, "lease_s": LEASE_S, "data_dir": str(pair.directory / "two")})
     )
     config["bitcoind"] = bitcoind_config(pair.endpoint, HUB)
-    argv = [*command("lnnode"), "backend", pair._write("third", config)]
+    argv = [*command("lnnode"), "backend", pair.write("third", config)]
     process = await asyncio.create_subprocess_exec(
         *argv, stderr=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.DEVNULL
     )
@@ -267,7 +267,7 @@ async def test_a_standby_with_another_seed_is_refused_before_its_turn_comes(pair
         "data_dir": str(directory),
         "bitcoind": bitcoind_config(pair.endpoint, HUB),
     }
-    argv = [*command("lnnode"), "backend", pair._write("stranger", config), "--standby"]
+    argv = [*command("lnnode"), "backend", pair.write("stranger", config), "--standby"]
     for seed, words in ((None, b"is not there"), ("11" * 32, b"the database is that of node")):
         if seed:
             (directory / "seed").write_text(seed)
