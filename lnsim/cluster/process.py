@@ -282,11 +282,15 @@ class Supervisor:
     async def _bring_up(self, child: Child, pause_s: float) -> None:
         for _ in range(MAX_QUICK_EXITS):
             await asyncio.sleep(pause_s)
+            if child.stopping:
+                return
             pause_s = RESTART_PAUSE_S
             child.restarts += 1
             try:
                 await child.start()
             except ProcessFailed as failure:
+                if child.stopping:  # the run has ended meanwhile
+                    return
                 self._report("bad", str(failure).splitlines()[0])
                 continue
             self._remember(child)
