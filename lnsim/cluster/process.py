@@ -282,19 +282,20 @@ class Supervisor:
     async def _bring_up(self, child: Child, pause_s: float) -> None:
         for _ in range(MAX_QUICK_EXITS):
             await asyncio.sleep(pause_s)
-            if child.stopping:
+            if child.stopping or await self._comes_back(child):
                 return
             pause_s = RESTART_PAUSE_S
-            child.restarts += 1
-            try:
-                await child.start()
-            except ProcessFailed as failure:
-                if child.stopping:  # the run has ended meanwhile
-                    return
-                self._report("bad", str(failure).splitlines()[0])
-                continue
-            self._remember(child)
-            self._report("good", f"{child.name} up again, pid {child.pid}")
-            return
         self.given_up.append(child.name)
         self._report("bad", f"{child.name} is given up after {MAX_QUICK_EXITS} starts")
+
+    async def _comes_back(self, child: Child) -> bool:
+        child.restarts += 1
+        try:
+            await child.start()
+        except ProcessFailed as failure:
+            if not child.stopping:  # or the run has ended meanwhile
+                self._report("bad", str(failure).splitlines()[0])
+            return False
+        self._remember(child)
+        self._report("good", f"{child.name} up again, pid {child.pid}")
+        return True
