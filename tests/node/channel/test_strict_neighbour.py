@@ -1,4 +1,4 @@
-"""Two channels talk, and somebody who has read the BOLTs for himself reads along: he has nothing to object to."""
+"""Two channels talk, and somebody who has read the BOLTs for himself reads along: he objects to wrongs alone."""
 
 import os
 
@@ -9,16 +9,19 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant
 from test_channel_properties import Channels
 
+from lnsim.neighbour.forwards import Asked, Forwards
 from lnsim.neighbour.listener import Neighbour
+from node.link import frames
+from node.link.messages import CloseSession, Hello
 
 
 class Talkative(End):
     """What she says is heard at once, whether it arrives or not."""
 
-    def __init__(self) -> None:
+    def __init__(self, forwards) -> None:
         super().__init__("alice")
         self.complaints: list[str] = []
-        self.neighbour = Neighbour(self.complaints.append)
+        self.neighbour = Neighbour(self.complaints.append, forwards)
         self.connection = ("f1", 0)
         self.heard = 0
 
@@ -38,8 +41,8 @@ class Talkative(End):
 
 
 class Overheard(Pair):
-    def __init__(self) -> None:
-        super().__init__(Talkative())
+    def __init__(self, forwards=None) -> None:
+        super().__init__(Talkative(forwards))
         self.alice.connect(self.bob.node_id)
 
     def deliver(self, sender):
@@ -67,6 +70,46 @@ def test_payments_both_ways_and_a_new_fee_rate(pair):
             pair.fulfill(pair.other(sender), htlc_id, seed)
     pair.settle()
     assert pair.alice.neighbour.checked >= 12
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+def test_what_comes_late_in_a_session_that_the_node_has_closed_breaks_no_rule(is_closed):
+    pair = Overheard().ready()
+    pair.disconnect()
+    pair.reconnect()
+    (frontend_id, number), late = pair.alice.connection, pair.bob.outbox[0]  # his channel_reestablish
+    link = pair.alice.neighbour.link()
+    link.heard(frames.control(Hello(1, 1, frontend_id, "")))
+    if is_closed:
+        link.said(frames.control(CloseSession(number, "replaced")))
+    pair.disconnect()
+    pair.reconnect()
+    pair.settle()
+    pair.add(pair.alice)
+    pair.settle()
+    link.heard(frames.peer(number, 1, late))
+    assert ["next_commitment_number 1" in each for each in pair.alice.complaints] == (
+        [] if is_closed else [True]
+    )
+
+
+@pytest.mark.parametrize(
+    ("amount_msat", "has_ended", "is_wrong"),
+    [(100_000, True, False), (100_000, False, True), (10_000_000, True, True)],
+)
+def test_of_paid_forwards_only_dust_of_an_ended_channel_may_be_failed(amount_msat, has_ended, is_wrong):
+    forwards = Forwards(Asked(0, 0, 0), lambda _: has_ended)
+    upstream, downstream = Overheard(forwards).ready(), Overheard(forwards).ready()
+    came = upstream.add(upstream.bob, amount_msat)
+    upstream.settle()
+    went = downstream.add(downstream.alice, amount_msat)
+    downstream.settle()
+    downstream.fulfill(downstream.bob, went)
+    downstream.deliver(downstream.bob)
+    upstream.fail(upstream.alice, came)
+    assert ["its forward was paid" in each for each in upstream.alice.complaints] == (
+        [True] if is_wrong else []
+    )
 
 
 class Channelled(Channels):
