@@ -60,7 +60,7 @@ def main() -> int:
         outcomes = []
         for outcome in _hunted(bugs, seeds, options.tries or len(seeds), options.jobs, Path(place)):
             outcomes.append(outcome)
-            if options.table is not None:  # as far as it is: all of them take hours
+            if options.table is not None:  # as far as it is: all of them take half an hour
                 options.table.write_text(table(outcomes, options.seeds))
     caught = sum(outcome.is_caught for outcome in outcomes)
     print(_summary(outcomes, options.seeds))
