@@ -18,7 +18,7 @@ NOBODY = Context()  # of callbacks that are the world's, not a process's
 # for the last payment to end would meet no limit at all.
 CHUNK_S = 0.000_1
 BYTE_S = 0.000_002
-MAX_BYTES_TIMED = 1 << 16  # graphs come in long runs, and are dealt with faster
+MAX_BYTES_TIMED = 1 << 16  # what has piled up is dealt with in batches, and faster
 
 
 class Life(Enum):

@@ -19,6 +19,9 @@ WAY_BYTES = 256 * 1024  # on its way or not yet read: what the buffers of two ke
 HIGH_BYTES = 64 * 1024  # asyncio's own limit of what waits in the transport
 JITTER = 0.5  # of a way's latency, at most, on top of it
 SPLIT_SHARE = 0.05  # of deliveries that come in two pieces
+# So much in one write is a backup or a graph. Timed like HTLCs, a backup would take as long as forty of them.
+BULK_BYTES = 32 * 1024
+BULK_SPEEDUP = 50
 
 
 class Signal(Enum):
@@ -159,7 +162,8 @@ class Way:
             flights.appendleft((now_s + self._latency_s * self._random.random(), data[cut:]))
             data = data[:cut]
         self.arm()
-        self.target.owner.occupy(len(data))
+        timed = sum(size if size < BULK_BYTES else size // BULK_SPEEDUP for size in map(len, due))
+        self.target.owner.occupy(min(timed, len(data)))
         self.target.arrived(data)
 
 

@@ -225,13 +225,20 @@ def test_a_slow_disk_makes_payments_slow():
     run(story())
 
 
-if __name__ == "__main__":
-    kills = under(wl.Kill(what="frontend", start_s=2.0), wl.Kill(what="backend", start_s=4.0))
-    digest(kills, int(sys.argv[1]), Path(sys.argv[2]))
-
-
 def test_with_a_graph_around_them_the_first_payments_find_their_way():
     topology = Topology(peers=PEERS.peers, graph=GraphSpec(channels=50))
     paying = wl.Payments(payers=("payers",), payees=("payers",), rate_per_s=20.0)
     result = run_world(Scenario(duration_s=1, topology=topology, workloads=(paying,)), 3, ORIGIN, Quiet())
     assert result.metrics["payments.success_ratio"] == 1
+
+
+def test_the_backups_of_peers_hold_up_no_payment():
+    """All send theirs in the world's eleventh second, 64 kB each."""
+    topology = Topology(peers={"payers": PeersSpec(count=8, channels=ChannelsSpec())})
+    result = run_world(under(topology=topology, duration_s=10.0), 3, ORIGIN, Quiet())
+    assert result.metrics["payments.p99_s"] < 0.5
+
+
+if __name__ == "__main__":
+    kills = under(wl.Kill(what="frontend", start_s=2.0), wl.Kill(what="backend", start_s=4.0))
+    digest(kills, int(sys.argv[1]), Path(sys.argv[2]))
