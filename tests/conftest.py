@@ -17,6 +17,9 @@ settings.load_profile("lnsim")
 LONG = (
     "tests/tor/test_onion_service.py",
     "tests/lnsim/test_demo.py",
+    "tests/interop/test_mixed_network.py",
+    "tests/lnsim/explore/test_injected_bug.py",
+    "tests/lnsim/test_bench.py",
     "tests/interop/test_cluster_peers.py",
     "tests/tor/test_same_key.py",
     "tests/tor/test_onion_scenario.py",
