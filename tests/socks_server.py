@@ -4,6 +4,8 @@ import asyncio
 from contextlib import suppress
 from typing import NamedTuple
 
+from ports import free_port
+
 GRANTED = b"\x05\x00\x00\x01\x00\x00\x00\x00\x00\x00"
 
 
@@ -32,7 +34,7 @@ class SocksServer:
         self._tasks: set[asyncio.Task] = set()
 
     async def __aenter__(self):
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", free_port())
         host, port = self._server.sockets[0].getsockname()
         self.address = f"{host}:{port}"
         return self

@@ -1,11 +1,11 @@
 """Telling the backend: when, of what, and what is said where it does not take it. No Tor in here."""
 
 import asyncio
-import socket
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
+from ports import free_port
 from starlette.applications import Starlette
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
@@ -321,8 +321,7 @@ async def test_a_standby_is_passed_over_and_whoever_took_it_is_asked_first(place
         serving(api_of(node), place, "main") as leads,
         serving(api_of(other), place, "main") as stands_by,
     ):
-        with socket.create_server(("127.0.0.1", 0)) as taken:
-            dead = f"127.0.0.1:{taken.getsockname()[1]}"
+        dead = f"127.0.0.1:{free_port()}"
         settings = settings_for(place, dead, stands_by, leads)
         assert (await told(settings)).api == leads
         assert (await told(settings, first=leads)).api == leads
@@ -367,8 +366,7 @@ def test_a_host_name_that_is_none_is_no_crash(place):
 
 async def test_check_asks_each_of_them_and_changes_nothing(place, tmp_path):
     node, other = Node(), Node()
-    with closing(socket.create_server(("127.0.0.1", 0))) as taken:
-        silent = f"127.0.0.1:{taken.getsockname()[1]}"
+    silent = f"127.0.0.1:{free_port()}"
     async with serving(api_of(node), place, "main") as leads, serving(api_of(other), place, "f1") as impostor:
         found = await checked(settings_for(place, leads, silent, impostor), tmp_path)
         assert found[0] == (GOOD, f"backend {leads}", "takes the address")

@@ -6,6 +6,7 @@ import sqlite3
 from pathlib import Path
 
 import pytest
+from ports import free_port
 from typer.testing import CliRunner
 
 from node.cli import app
@@ -127,7 +128,7 @@ async def test_a_proxy_that_is_none(answer: bytes | None, level: str, says: str)
         writer.write(answer)
         writer.close()
 
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    server = await asyncio.start_server(serve, "127.0.0.1", free_port())
     address = join_address(*server.sockets[0].getsockname())
     if answer is None:
         server.close()

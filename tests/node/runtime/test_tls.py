@@ -4,7 +4,6 @@ import asyncio
 import datetime as dt
 import os
 import re
-import socket
 import ssl
 import time
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import Self
 
 import pytest
 import uvloop
+from ports import free_port
 from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
@@ -495,9 +495,7 @@ async def answered(scope, receive, send) -> None:
 
 
 async def test_the_api_speaks_tls_where_it_is_told_to(place) -> None:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    port = free_port()
     files = (str(place / "main.pem"), str(place / "main.key"))
     server = HttpServer(answered, f"127.0.0.1:{port}", files)
     await server.start()
