@@ -14,7 +14,7 @@ NODES = [(release, name) for release in RELEASES for name in kept(release).manif
 
 
 def test_there_are_some():
-    assert "0.1.0" in RELEASES
+    assert {"0.1.0", "0.2.0"} <= set(RELEASES)
 
 
 def check(store, found, name):

@@ -89,6 +89,7 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "CREATE INDEX invoices_made ON invoices (made)",
         "CREATE INDEX invoices_paid ON invoices (paid) WHERE paid > 0",
     ),
+    3: (),  # release 0.2.0
 }
 
 
