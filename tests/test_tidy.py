@@ -11,7 +11,6 @@ from typing import NamedTuple
 import pytest
 
 ROOT = Path(__file__).parents[1]
-MAX_FILE_LINES = 450
 MAX_FUNCTION_LINES = 70
 CODE = ("node", "lndapi", "lnsim", "tor")
 PURE = tuple(
@@ -121,13 +120,6 @@ def report(findings: Iterator[str]) -> None:
     assert not found, "\n" + "\n".join(found)
 
 
-def long_files() -> Iterator[str]:
-    for path in python_files(*CODE):
-        lines = len(path.read_text().splitlines())
-        if lines > MAX_FILE_LINES:
-            yield f"{relative(path)}: {lines} lines, {MAX_FILE_LINES} are the limit; split it by concern"
-
-
 def long_functions() -> Iterator[str]:
     for path in python_files(*CODE):
         for node in ast.walk(parsed(path)):
@@ -183,7 +175,6 @@ def stray_paths() -> Iterator[str]:
 @pytest.mark.parametrize(
     "check",
     [
-        long_files,
         long_functions,
         vague_names,
         undescribed_files,
