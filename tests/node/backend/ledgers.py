@@ -1,0 +1,188 @@
+"""The embedded chain and a real bitcoind behind one interface, so that a test runs on both.
+
+The node has a wallet of its own, apart from the miner's. Only `estimatesmartfee` is scripted: regtest has no estimates.
+"""
+
+import asyncio
+import base64
+import http.client
+import json
+import subprocess
+import threading
+import time
+
+from ports import HOST, free_port
+
+from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.rpc import answer
+from node.backend.chain.bitcoind import Bitcoind
+from node.backend.chain.bitcoind_rpc import BitcoindRpc
+
+BLOCKS = 110
+START_S = 120.0
+
+
+def sat(btc) -> int:
+    return round(btc * 100_000_000)
+
+
+class ChainError(Exception):
+    """An error reply to a call that the test made itself."""
+
+    def __init__(self, method, error):
+        super().__init__(f"{method}: {error}")
+        self.code, self.message = error["code"], error["message"]
+
+
+class Ledger:
+    """`wallet` is the wallet that the next backend gets. `failing` maps RPC methods to the error code they return."""
+
+    miner, wallet, sat_per_vbyte = "", "node", 1
+
+    def __init__(self):
+        self.chain = self  # the bench reads `chain.chain.height`
+        self.refusals = []
+        self.calls = []
+        self.failing = {}
+
+    def rpc(self, method, *params, wallet=None):
+        body = json.dumps({"id": 0, "method": method, "params": params}).encode()
+        reply = json.loads(self.exchange(self.miner if wallet is None else wallet, body)[1])
+        if reply.get("error"):
+            raise ChainError(method, reply["error"])
+        return reply["result"]
+
+    async def post(self, path, body, headers, timeout_s):
+        """The node's HTTP client."""
+        wallet, asked = path.partition("/wallet/")[2], json.loads(body)
+        calls = asked if isinstance(asked, list) else [asked]
+        self.calls += [call["method"] for call in calls]
+        if any(self._scripted(call) for call in calls):
+            replies = [
+                self._scripted(call) or json.loads(self.exchange(wallet, json.dumps(call).encode())[1])
+                for call in calls
+            ]
+            return 200, json.dumps(replies if calls is asked else replies[0]).encode()
+        status, said = self.exchange(wallet, body)
+        if calls is not asked and (error := json.loads(said).get("error")):
+            self.refusals.append(f"{asked['method']}: {error['message'][:100]}")
+        return status, said
+
+    def _scripted(self, call):
+        if code := self.failing.get(call["method"]):
+            return {"id": call["id"], "result": None, "error": {"code": code, "message": "injected"}}
+        if call["method"] == "estimatesmartfee":
+            return {"id": call["id"], "result": {"feerate": round(self.sat_per_vbyte / 100_000, 8)}}
+        return None
+
+    def client(self, _=""):
+        return self.client_of(self.wallet)
+
+    def client_of(self, wallet):
+        return Bitcoind(BitcoindRpc(self, lambda: ("", ""), wallet=wallet))
+
+    def mine(self, count=1):
+        self.rpc("generatetoaddress", count, self.rpc("getnewaddress"))
+        self.moved()
+
+    def mine_only(self, *txs):
+        """One block with these transactions and none of the mempool's."""
+        self.rpc("generateblock", self.rpc("getnewaddress"), [tx.hex() for tx in txs])
+        self.moved()
+
+    def moved(self):
+        self.height = self.rpc("getblockcount")
+
+    def give(self, *amounts_sat):
+        """One confirmed UTXO of the node's wallet for each amount."""
+        for amount in amounts_sat:
+            address = self.rpc("getnewaddress", "", "bech32", wallet=self.wallet)
+            self.rpc("sendtoaddress", address, amount / 1e8)
+        self.mine()
+
+    def balance(self, wallet=None):
+        mine = self.rpc("getbalances", wallet=wallet or self.wallet)["mine"]
+        return sat(mine["trusted"]) + sat(mine["untrusted_pending"])
+
+    def mempool_fees(self):
+        return [sat(self.rpc("getmempoolentry", name)["fees"]["base"]) for name in self.rpc("getrawmempool")]
+
+
+class EmbeddedLedger(Ledger):
+    def __init__(self):
+        super().__init__()
+        self.node = EmbeddedNode(lambda: 1_760_000_000.0, blocks=BLOCKS)
+        self.hints, self.end = self.node.hints, self.node.close
+        self.rpc("createwallet", self.wallet)
+        self.moved()
+
+    def exchange(self, wallet, body):
+        return answer(body, self.node.session(wallet))
+
+
+class CoreLedger(Ledger):
+    """On regtest and loopback, with mainnet's relay policy. It serves as its own block notifications."""
+
+    miner = "miner"
+
+    def __init__(self, program, directory, *options):
+        super().__init__()
+        directory.mkdir()
+        self._notices = asyncio.Queue()
+        self._port = free_port()
+        self._command = [
+            *(program, "-regtest", f"-datadir={directory}", "-connect=0", "-dnsseed=0", "-listen=0"),
+            *(f"-rpcbind={HOST}", f"-rpcallowip={HOST}", f"-rpcport={self._port}", "-rpcuser=u"),
+            *("-rpcpassword=p", "-fallbackfee=0.0001", "-keypool=20", "-unsafesqlitesync"),
+            *("-acceptnonstdtxn=0", "-printtoconsole=0", *options),
+        ]
+        self._start()
+        for name in (self.miner, self.wallet):
+            self.rpc("createwallet", name, False, False, "", False, True, True)  # the last: load on start-up
+        self.mine(BLOCKS)
+
+    def _start(self, *options):
+        self._process = subprocess.Popen([*self._command, *options])
+        end_s = time.monotonic() + START_S
+        while not self._answers():
+            assert self._process.poll() is None, "bitcoind ended"
+            assert time.monotonic() < end_s, "bitcoind does not answer"
+            threading.Event().wait(0.05)
+
+    def _answers(self):
+        try:
+            return self.rpc("getmempoolinfo")["loaded"]
+        except (OSError, ChainError):
+            return False
+
+    def restart(self, *options):
+        self.end()
+        self._start(*options)
+
+    def exchange(self, wallet, body):
+        line = http.client.HTTPConnection(HOST, self._port, timeout=START_S)
+        try:
+            line.request(
+                "POST", f"/wallet/{wallet}", body, {"Authorization": b"Basic " + base64.b64encode(b"u:p")}
+            )
+            reply = line.getresponse()
+            return reply.status, reply.read()
+        finally:
+            line.close()
+
+    def moved(self):
+        super().moved()
+        self._notices.put_nowait(None)
+
+    def hints(self):
+        return self
+
+    async def next(self):
+        return await self._notices.get()
+
+    def close(self):
+        """Ends the notifications, not bitcoind."""
+
+    def end(self):
+        self._process.terminate()
+        self._process.wait()
