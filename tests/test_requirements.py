@@ -1,4 +1,4 @@
-"""Each requirement of the BOLTs has a name in `docs/requirements/`: the line that obeys it and the test that shows it
+"""Each requirement of the BOLTs has a name in `docs/develop/requirements/`: the line that obeys it and the test that shows it
 carry that name in a comment, or the table says why there is none.
 """
 
@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 
 ROOT = Path(__file__).parents[1]
-TABLES = sorted((ROOT / "docs" / "requirements").glob("bolt*.md"))
+TABLES = sorted((ROOT / "docs" / "develop" / "requirements").glob("bolt*.md"))
 NAME = r"bolt\d+\.[a-z]\w*\.[a-z]\w*"
 ROW = re.compile(rf"^\| `({NAME})` \| (.+?) \|(.*?)\|$")
 COMMENT = re.compile(r"(?:^|\s)# (.*)$", re.MULTILINE)

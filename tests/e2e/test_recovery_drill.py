@@ -14,7 +14,7 @@ from lnsim.demo.network import Network
 
 pytestmark = pytest.mark.e2e
 
-MANUAL = Path(__file__).parents[2] / "docs" / "operations.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "operate" / "single-host.md"
 COMMAND = re.compile(r"^ {7}(\S.*)$", re.MULTILINE)
 PEERS = ["alice", "bob"]
 FEES_SAT = 5_000  # of each channel

@@ -1,6 +1,6 @@
 """What `lnsim explore` would miss: bugs are planted in copies of the node, one at a time, and hunted with random faults.
 
-`python tests/mutants/plant.py` writes a line for each as it is known, and in the end the table of docs/mutants.md.
+`python tests/mutants/plant.py` writes a line for each as it is known, and in the end the table of docs/develop/mutation-testing.md.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from bugs import BUGS, Bug
 
 ROOT = Path(__file__).parents[2]
 HUNT = Path(__file__).with_name("hunt.py")
-TABLE = ROOT / "docs" / "mutants.md"
+TABLE = ROOT / "docs" / "develop" / "mutation-testing.md"
 COPIED = ("node", "lnsim", "lndapi", "tor", "tests")
 SEEDS = 200
 MAX_BUG_S = 3_600.0  # for all seeds of one bug

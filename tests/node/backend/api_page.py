@@ -1,4 +1,4 @@
-"""docs/api.md, made of the calls as they are: `python tests/node/backend/api_page.py` writes it anew.
+"""docs/reference/api.md, made of the calls as they are: `python tests/node/backend/api_page.py` writes it anew.
 
 What a call answers is asked of a backend that has been through a day: two peers, forwards, payments, a close by force.
 """
@@ -23,7 +23,7 @@ from node.channel import events as ev  # noqa: E402 - as above
 from node.crypto.hashes import sha256  # noqa: E402 - as above
 from node.payment import invoice as bolt11  # noqa: E402 - as above
 
-PAGE = ROOT / "docs" / "api.md"
+PAGE = ROOT / "docs" / "reference" / "api.md"
 HEAD = """# The API of a backend
 
 HTTP on a Unix socket (`api.sock` in the data directory), or on TCP with a password and TLS: `POST /CALL` with a JSON object

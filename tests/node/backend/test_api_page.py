@@ -1,4 +1,4 @@
-"""docs/api.md says what the calls are."""
+"""docs/reference/api.md says what the calls are."""
 
 from api_page import PAGE, page
 

@@ -70,15 +70,15 @@ def test_panels_of_the_dashboard_do_not_overlap():
 
 
 def test_every_weak_point_names_a_test_that_there_is():
-    text = (DEPLOY.parent / "docs" / "from-eclair.md").read_text()
+    text = (DEPLOY.parent / "docs" / "operate" / "from-eclair.md").read_text()
     rows = re.findall(r"^\| (\d+) \|.*`(tests/[\w/]+\.py)` \|$", text, re.MULTILINE)
     assert [int(number) for number, _ in rows] == list(range(1, 26))
     assert [path for _, path in rows if not (DEPLOY.parent / path).is_file()] == []
 
 
-@pytest.mark.parametrize(("page", "at_least"), [("security.md", 40), ("operations.md", 15)])
+@pytest.mark.parametrize(("page", "at_least"), [("security.md", 40), ("single-host.md", 15)])
 def test_what_a_page_claims_names_tests_that_there_are(page, at_least):
-    text = (DEPLOY.parent / "docs" / page).read_text()
+    text = (DEPLOY.parent / "docs" / "operate" / page).read_text()
     named = re.findall(r"`(tests/[\w/]+\.py)::(test_\w+)`", text)
     assert len(named) >= at_least
     missing = [
@@ -100,5 +100,5 @@ def test_the_base_is_young_and_small():
 
 def test_every_alarm_is_in_the_operators_table():
     (group,) = yaml.safe_load((DEPLOY / "prometheus" / "alerts.yml").read_text())["groups"]
-    text = (DEPLOY.parent / "docs" / "operations.md").read_text()
+    text = (DEPLOY.parent / "docs" / "operate" / "single-host.md").read_text()
     assert [rule["alert"] for rule in group["rules"] if rule["alert"] not in text] == []
