@@ -1,16 +1,14 @@
 """Blocks and whole transactions as bitcoind serves them: bytes to values in one pass, and back."""
 
 from collections.abc import Sequence
-from struct import error as StructError  # noqa: N812 - the module's own name says nothing here
 from struct import unpack_from
 
 from msgspec import Struct
 
-from node.bitcoin.transaction import Input, Output
+from node.bitcoin.transaction import Input, Output, read_count, read_transaction
 from node.crypto.hashes import hash256
 from node.errors import MalformedMessage
 
-MAX_ITEMS = 1_000_000  # more inputs, outputs or witness items than any block of 4 MB can hold
 HEADER_SIZE = 80
 
 
@@ -51,14 +49,14 @@ class BlockReader:
     def read(self, most: int) -> Block | None:
         """So many transactions more; the block once it is whole. Raises MalformedMessage."""
         raw = self._raw
-        try:
-            if not self._at:
-                self._left, self._at = _count(raw, HEADER_SIZE)
-            for _ in range(min(most, self._left)):
-                tx, self._at = _transaction(raw, self._at)
-                self._transactions.append(tx)
-        except (StructError, IndexError):
-            raise MalformedMessage("truncated block") from None
+        if not self._at:
+            try:
+                self._left, self._at = read_count(raw, HEADER_SIZE)
+            except IndexError:
+                raise MalformedMessage("truncated block") from None
+        for _ in range(min(most, self._left)):
+            tx, self._at = _transaction(raw, self._at)
+            self._transactions.append(tx)
         self._left -= min(most, self._left)
         if self._left:
             return None
@@ -70,17 +68,14 @@ class BlockReader:
 
 def parse_block(raw: bytes) -> Block:
     """Parse a serialized block; raises MalformedMessage."""
-    block = BlockReader(raw).read(MAX_ITEMS)
-    assert block is not None, "more than any block can hold"
+    block = BlockReader(raw).read(len(raw))
+    assert block is not None, "it has fewer transactions than bytes"
     return block
 
 
 def parse_transaction(raw: bytes) -> ChainTransaction:
     """Parse a serialized transaction; raises MalformedMessage."""
-    try:
-        tx, at = _transaction(raw, 0)
-    except (StructError, IndexError):
-        raise MalformedMessage("truncated transaction") from None
+    tx, at = _transaction(raw, 0)
     if at != len(raw):
         raise MalformedMessage("bytes behind the transaction")
     return tx
@@ -124,72 +119,11 @@ def _serialize_body(inputs: Sequence[Input], outputs: Sequence[Output]) -> bytes
 
 
 def _transaction(raw: bytes, start: int) -> tuple[ChainTransaction, int]:
-    at = start + 4
-    has_witness = raw[at] == 0 and raw[at + 1] == 1
-    body_start = at + 2 if has_witness else at
-    bare, at = _inputs(raw, body_start)
-    outputs, at = _outputs(raw, at)
-    body_end = at
-    witnesses: list[tuple[bytes, ...]] = []
-    if has_witness:
-        for _ in bare:
-            witness, at = _witness(raw, at)
-            witnesses.append(witness)
-    version, locktime = unpack_from("<I", raw, start)[0], unpack_from("<I", raw, at)[0]
-    at += 4
-    whole = raw[start:at]
-    stripped = whole[:4] + raw[body_start:body_end] + whole[-4:] if has_witness else whole
+    tx, outputs_end, end = read_transaction(raw, start)
+    whole = raw[start:end]
+    has_witness = whole[4:6] == b"\x00\x01"
+    stripped = whole[:4] + raw[start + 6 : outputs_end] + whole[-4:] if has_witness else whole
     txid = hash256(stripped)
-    inputs = tuple(Input(*i, witness) for i, witness in zip(bare, witnesses or [()] * len(bare), strict=True))
     wtxid = hash256(whole) if has_witness else txid
     weight = 3 * len(stripped) + len(whole)
-    return ChainTransaction(whole, txid, wtxid, version, inputs, outputs, locktime, weight), at
-
-
-def _inputs(raw: bytes, at: int) -> tuple[list[tuple[bytes, int, int, bytes]], int]:
-    count, at = _count(raw, at)
-    inputs = []
-    for _ in range(count):
-        txid, vout = raw[at : at + 32], unpack_from("<I", raw, at + 32)[0]
-        script, at = _bytes(raw, at + 36)
-        inputs.append((txid, vout, unpack_from("<I", raw, at)[0], script))
-        at += 4
-    return inputs, at
-
-
-def _outputs(raw: bytes, at: int) -> tuple[tuple[Output, ...], int]:
-    count, at = _count(raw, at)
-    outputs = []
-    for _ in range(count):
-        sat = unpack_from("<q", raw, at)[0]
-        script, at = _bytes(raw, at + 8)
-        outputs.append(Output(sat, script))
-    return tuple(outputs), at
-
-
-def _witness(raw: bytes, at: int) -> tuple[tuple[bytes, ...], int]:
-    count, at = _count(raw, at)
-    items = []
-    for _ in range(count):
-        item, at = _bytes(raw, at)
-        items.append(item)
-    return tuple(items), at
-
-
-def _bytes(raw: bytes, at: int) -> tuple[bytes, int]:
-    length, at = _count(raw, at, len(raw))
-    end = at + length
-    if end > len(raw):
-        raise IndexError
-    return raw[at:end], end
-
-
-def _count(raw: bytes, at: int, limit: int = MAX_ITEMS) -> tuple[int, int]:
-    first = raw[at]
-    if first < 0xFD:
-        return first, at + 1
-    size = {0xFD: 2, 0xFE: 4, 0xFF: 8}[first]
-    number = int.from_bytes(raw[at + 1 : at + 1 + size], "little")
-    if number > limit:
-        raise IndexError
-    return number, at + 1 + size
+    return ChainTransaction(whole, txid, wtxid, tx.version, tx.inputs, tx.outputs, tx.locktime, weight), end

@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 from functools import lru_cache
+from struct import error as StructError  # noqa: N812 - the module's own name says nothing here
+from struct import unpack_from
 from typing import Any
 
 import wallycore
@@ -59,18 +61,42 @@ class Transaction(Struct, frozen=True, gc=False):
 @lru_cache(maxsize=MAX_KNOWN)
 def parse(data: bytes) -> Transaction:
     """Read a serialized transaction; MalformedMessage when it is none."""
-    tx = _load(data)
-    return Transaction(
-        version=wallycore.tx_get_version(tx),
-        inputs=tuple(_input(tx, index) for index in range(wallycore.tx_get_num_inputs(tx))),
-        outputs=tuple(
-            Output(
-                wallycore.tx_get_output_satoshi(tx, index), bytes(wallycore.tx_get_output_script(tx, index))
-            )
-            for index in range(wallycore.tx_get_num_outputs(tx))
-        ),
-        locktime=wallycore.tx_get_locktime(tx),
-    )
+    _load(
+        data
+    )  # only to validate: libwally hands out witness items one call at a time, and there may be millions
+    return read_transaction(data, 0)[0]
+
+
+def read_transaction(raw: bytes, start: int) -> tuple[Transaction, int, int]:
+    """The transaction at `start`, the offset at which its outputs end, and its end. Raises MalformedMessage.
+
+    Consensus limits counts and lengths by the block's weight alone, so the only limit here is the length of `raw`.
+    Time and memory are linear in it.
+    """
+    try:
+        has_witness = raw[start + 4] == 0 and raw[start + 5] == 1
+        bare, at = _inputs(raw, start + (6 if has_witness else 4))
+        outputs, outputs_end = _outputs(raw, at)
+        at, inputs = outputs_end, []
+        for fields in bare:
+            witness, at = _witness(raw, at) if has_witness else ((), at)
+            inputs.append(Input(*fields, witness))
+        version, locktime = unpack_from("<I", raw, start)[0], unpack_from("<I", raw, at)[0]
+    except (StructError, IndexError):
+        raise MalformedMessage("truncated transaction") from None
+    return Transaction(version, tuple(inputs), outputs, locktime), outputs_end, at + 4
+
+
+def read_count(raw: bytes, at: int) -> tuple[int, int]:
+    """A CompactSize count of items or bytes, and the offset after it. Raises IndexError where they can't fit."""
+    first = raw[at]
+    if first < 0xFD:
+        return first, at + 1
+    end = at + 1 + {0xFD: 2, 0xFE: 4, 0xFF: 8}[first]
+    number = int.from_bytes(raw[at + 1 : end], "little")
+    if number > len(raw) - end:
+        raise IndexError
+    return number, end
 
 
 @lru_cache(maxsize=MAX_KNOWN)
@@ -106,15 +132,41 @@ def multisig_witness(script: bytes, signatures: dict[bytes, bytes]) -> tuple[byt
     return b"", *ordered, script
 
 
-def _input(tx: Any, index: int) -> Input:
-    items = range(wallycore.tx_get_input_witness_num_items(tx, index))
-    return Input(
-        txid=bytes(wallycore.tx_get_input_txhash(tx, index)),
-        vout=wallycore.tx_get_input_index(tx, index),
-        sequence=wallycore.tx_get_input_sequence(tx, index),
-        script_sig=bytes(wallycore.tx_get_input_script(tx, index)),
-        witness=tuple(bytes(wallycore.tx_get_input_witness(tx, index, item)) for item in items),
-    )
+def _inputs(raw: bytes, at: int) -> tuple[list[tuple[bytes, int, int, bytes]], int]:
+    count, at = read_count(raw, at)
+    inputs = []
+    for _ in range(count):
+        spent, vout = raw[at : at + 32], unpack_from("<I", raw, at + 32)[0]
+        length, at = read_count(raw, at + 36)
+        inputs.append((spent, vout, unpack_from("<I", raw, at + length)[0], raw[at : at + length]))
+        at += length + 4
+    return inputs, at
+
+
+def _outputs(raw: bytes, at: int) -> tuple[tuple[Output, ...], int]:
+    count, at = read_count(raw, at)
+    outputs = []
+    for _ in range(count):
+        sat = unpack_from("<q", raw, at)[0]
+        length, at = read_count(raw, at + 8)
+        outputs.append(Output(sat, raw[at : at + length]))
+        at += length
+    return tuple(outputs), at
+
+
+def _witness(raw: bytes, at: int) -> tuple[tuple[bytes, ...], int]:
+    """An item that is cut short shows at the next read: the locktime comes last."""
+    count, at = read_count(raw, at)
+    items = []
+    for _ in range(count):
+        length = raw[at]
+        if length < 0xFD:  # inline, since a block can hold four million items
+            at += 1
+        else:
+            length, at = read_count(raw, at)
+        items.append(raw[at : at + length])
+        at += length
+    return tuple(items), at
 
 
 def _load(data: bytes) -> Any:

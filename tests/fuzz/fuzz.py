@@ -18,7 +18,7 @@ with atheris.instrument_imports(include=["node"]):
     from fuzz_links import links
 
     from node.bitcoin.block import parse_block, parse_transaction, serialize_transaction
-    from node.bitcoin.transaction import Input, Output, parse
+    from node.bitcoin.transaction import Input, Output, parse, txid, weight
     from node.channel import events as ev
     from node.channel.claims import claims
     from node.channel.losses import lost_sat
@@ -30,18 +30,17 @@ MAX_LENGTH = 4_096
 
 
 def transactions(data: bytes) -> None:
-    """Both of our parsers read the same, and blocks are read by one of them."""
+    """Our parser agrees with libwally on what both accept, and reads blocks without raising anything else."""
     found = []
     for read in (parse_transaction, parse, parse_block):
         try:
             found.append(read(data))
         except MalformedMessage:
             found.append(None)
-    ours, libwallys, _ = found
-    if ours is not None and libwallys is not None:
-        assert [i.outpoint for i in ours.inputs] == [i.outpoint for i in libwallys.inputs]
-        assert [i.witness for i in ours.inputs] == [i.witness for i in libwallys.inputs]
-        assert [(o.sat, o.script) for o in ours.outputs] == [(o.sat, o.script) for o in libwallys.outputs]
+    ours, validated, _ = found
+    if validated is not None:
+        assert ours is not None
+        assert (txid(data), weight(data)) == (ours.txid, ours.weight)
 
 
 def spends(data: bytes) -> None:
