@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 from node.backend.api.commands import Commands
@@ -18,6 +19,7 @@ from node.runtime.config import BackendConfig, BitcoindConfig, FrontendConfig, S
 from node.runtime.http_client import HttpClient
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
+from node.runtime.zmq_client import ZmqHints
 
 START_TIMEOUT_S = 30.0
 
@@ -85,17 +87,20 @@ class Standalone:
         opened: Callable[[BackendConfig], Store] = open_store,
         accept_older: bool = False,
     ) -> None:
+        """Without `client` it connects to the configured bitcoind, and without `hints` to its ZMQ endpoint too."""
         self._http: HttpClient | None = None
-        if client is None:
-            client, self._http = chain_client(config.backend.bitcoind)
-        store = opened(config.backend)
-        try:
+        self._zmq: ZmqHints | None = None
+        bitcoind = config.backend.bitcoind
+        with ExitStack() as on_failure:
+            if client is None:
+                client, self._http = chain_client(bitcoind)
+                if hints is None and bitcoind.zmq:
+                    hints = self._zmq = on_failure.enter_context(closing(ZmqHints(bitcoind.zmq)))
+            store = on_failure.enter_context(closing(opened(config.backend)))
             self.backend = Backend(
                 runtime, config.backend, client, store, release(), hints, accept_older=accept_older
             )
-        except Refused:
-            store.close()
-            raise
+            on_failure.pop_all()
         frontend = FrontendConfig(listen=config.listen, backend=config.backend.link_address, reconnect_s=0.1)
         # Two nodes on one port would each get some of the other's peers.
         self.frontend = Frontend(runtime, frontend, "standalone", release(), share_port=False)
@@ -127,3 +132,5 @@ class Standalone:
         await self.backend.stop()
         if self._http is not None:
             await self._http.close()
+        if self._zmq is not None:
+            self._zmq.close()

@@ -28,7 +28,6 @@ from node.backend.store.store import Store
 from node.errors import Refused
 from node.runtime.config import BackendConfig, StandaloneConfig
 from node.runtime.runtime import Runtime
-from node.runtime.zmq_client import ZmqHints
 from node.standalone import Standalone, open_store
 from node.wire.ids import NodeId
 
@@ -145,7 +144,7 @@ class Worker:
         await self._begin(self._started[name])
 
     async def _begin(self, start: StartNode) -> Standalone:
-        client, hints = self._chain(start.name) if self._chain else (None, _hints(start.config))
+        client, hints = self._chain(start.name) if self._chain else (None, None)
         node = Standalone(start.config, self._runtime(start.name), client, hints, opened=self._store)
         self._nodes[start.name] = node
         self._couriers[start.name] = Courier(node.backend)
@@ -229,8 +228,3 @@ class Worker:
             "swarms": {group: await swarm.stats() for group, swarm in self._swarms.items()},
             "snapshot": self._recorder.snapshot().to_plain(),
         }
-
-
-def _hints(config: StandaloneConfig) -> Hints | None:
-    endpoint = config.backend.bitcoind.zmq
-    return ZmqHints(endpoint) if endpoint else None
