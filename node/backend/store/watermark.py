@@ -17,6 +17,7 @@ WARNING = (
     "state may take all of it. Put the newest copy back; only if there is none, start once with "
     "--accept-older-database: then no channel is closed by us before its peer has shown where it stands"
 )
+EMPTY = "the database is empty: check that `database` and `data_dir` are what this node last ran with. If they are, "
 
 
 class Mark(msgspec.Struct, frozen=True):
@@ -25,14 +26,21 @@ class Mark(msgspec.Struct, frozen=True):
     node_id: str
     epoch: int
     commits: int
+    engine: str = ""  # of the database; releases before 0.3.0 did not note it
 
 
 class Watermark:
     """A small file beside the seed."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, engine: str = "") -> None:
         self._path = directory / FILE
+        self._engine = engine
         self._noted: Mark | None = None
+
+    def last_engine(self) -> str:
+        """Of the database that the note was made for; empty if unknown."""
+        mark = self._read()
+        return "" if mark is None else mark.engine
 
     def vouches(self, found: Position) -> bool:
         """Whether there is a note, and the database is not behind it."""
@@ -44,6 +52,7 @@ class Watermark:
         mark = self._read()
         if mark is not None and _is_older(found, mark):
             raise Refused(
+                f"{'' if found.commits else EMPTY}"
                 f"the database is an older copy: it ends with term {found.epoch} and transaction {found.commits}, "
                 f"{self._path} knows of term {mark.epoch} and transaction {mark.commits}; {WARNING}"
             )
@@ -58,7 +67,7 @@ class Watermark:
 
     def note(self, node_id: NodeId, position: Position) -> None:
         """Only what is durable, and only if there is news. Raises Ended; the note before it stays, which is older."""
-        mark = Mark(node_id.hex(), position.epoch, position.commits)
+        mark = Mark(node_id.hex(), position.epoch, position.commits, self._engine)
         if mark != self._noted:
             try:
                 write_durably(self._path, msgspec.json.encode(mark) + b"\n")
