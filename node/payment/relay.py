@@ -181,6 +181,11 @@ def refuse(opened: Opened) -> Fail:
     return _fail(opened.shared_secret, TemporaryNodeFailure())
 
 
+def refuse_payment(htlc: IncomingHtlc, opened: Opened, height: int) -> Fail:
+    """As the payee, without saying why."""
+    return _fail(opened.shared_secret, IncorrectOrUnknownPaymentDetails(htlc.amount_msat, height))
+
+
 def _amp_failure(htlc: IncomingHtlc, opened: Opened, height: int) -> Failure:
     """To LND a payee that calls a payload invalid is broken, and all its channels are avoided for long.
 

@@ -12,6 +12,7 @@ import msgspec
 
 from node.backend.books.books import Books
 from node.backend.channels.channels import Channels, Record
+from node.backend.channels.replay_log import ReplayLog
 from node.backend.channels.ties import Ties
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -84,6 +85,7 @@ class Htlcs:
         self._node_secret = node_secret
         self._lookup = lookup
         self._ties = Ties(journal)
+        self.replay_log = ReplayLog(journal)
         # for a peer that is expected back
         self._waiting: dict[HtlcKey, tuple[Record, fx.HtlcReady, relay.Opened]] = {}
         self._taken: dict[Record, list[int]] = {}  # forwarded in the transaction that is being filled
@@ -122,6 +124,7 @@ class Htlcs:
 
     def load(self, store: Store) -> None:
         self._ties.load(store)
+        self.replay_log.load(store, self._channels.by_id.values())
         for key, tie in self._ties:
             self._ties.replace(key, self._as_decided(tie))
         named = {record.channel.short_channel_id: record for record in self._channels.by_id.values()}
@@ -152,6 +155,7 @@ class Htlcs:
     def reach(self, height: int) -> None:
         """A new height: what hangs downstream must not have our channel upstream closed as well."""
         self.height = height
+        self.replay_log.expire(height)
         for key, tie in self._ties:
             if height < tie.cltv_expiry_in - LAST_FAILURE_BLOCKS or tie.preimage is not None or tie.failed:
                 continue
@@ -186,6 +190,8 @@ class Htlcs:
                 htlc.key, ev.FailMalformed(htlc.key.htlc_id, opened.sha256_of_onion, opened.failure_code)
             )
             return
+        if isinstance(opened, relay.Opened) and seen is None:
+            opened = self.replay_log.screen(htlc, opened, self.height)
         must_fail = effect.htlc.must_fail or not record.channel.is_backed
         if isinstance(opened, relay.Opened) and (must_fail or self._is_too_late(opened)):
             opened = relay.refuse(opened)

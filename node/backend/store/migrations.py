@@ -89,7 +89,12 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "CREATE INDEX invoices_made ON invoices (made)",
         "CREATE INDEX invoices_paid ON invoices (paid) WHERE paid > 0",
     ),
-    3: (),  # release 0.2.0
+    3: (  # release 0.2.0
+        (
+            "CREATE TABLE seen_onions (expiry_height INTEGER NOT NULL, number INTEGER NOT NULL, tag INTEGER NOT NULL, "
+            "carrier INTEGER NOT NULL, PRIMARY KEY (expiry_height, number)) WITHOUT ROWID"
+        ),
+    ),
 }
 
 

@@ -76,6 +76,10 @@ CREATE TABLE sessions (
 CREATE TABLE peer_terms (channel_id BLOB PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE fees (scope BLOB PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE own_terms (channel_id BLOB PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE seen_onions (
+    expiry_height INTEGER NOT NULL, number INTEGER NOT NULL, tag INTEGER NOT NULL, carrier INTEGER NOT NULL,
+    PRIMARY KEY (expiry_height, number)
+) WITHOUT ROWID;
 CREATE TABLE peer_storage (node_id BLOB PRIMARY KEY, gone_height INTEGER NOT NULL, blob BLOB NOT NULL)
 """
 

@@ -178,6 +178,15 @@ class PeerStorageRow(NamedTuple):
     blob: bytes
 
 
+class SeenOnionRow(NamedTuple):
+    """An onion that was opened: see `replay_log`. By this key rows are appended, and expire as one range."""
+
+    expiry_height: int
+    number: int
+    tag: int
+    carrier: int
+
+
 Row = TypeVar("Row", bound=tuple[Any, ...])
 
 
@@ -267,6 +276,7 @@ TERMS = Table("peer_terms", TermsRow)
 FEES = Table("fees", FeesRow)
 OWN_TERMS = Table("own_terms", OwnTermsRow)
 PEER_STORAGE = Table("peer_storage", PeerStorageRow)
+SEEN_ONIONS = Table("seen_onions", SeenOnionRow, keys=2)
 
 TABLES: dict[str, Table[Any]] = {
     table.name: table
@@ -284,6 +294,7 @@ TABLES: dict[str, Table[Any]] = {
             FEES,
             OWN_TERMS,
             PEER_STORAGE,
+            SEEN_ONIONS,
         ),
     )
 }
@@ -304,9 +315,12 @@ INVOICES_AS_PAID = Pages(INVOICES, "paid")
 FORWARDED_IN_ORDER = Pages(FORWARDED, "number")
 NOT_FORWARDED_IN_ORDER = Pages(NOT_FORWARDED, "number")
 GOSSIP_IN_ORDER = GOSSIP.query("ORDER BY kind, key")
+SEEN_ONIONS_IN_ORDER = SEEN_ONIONS.query("ORDER BY expiry_height, number")
 
 DELETE_GOSSIP_OF_CHANNEL = "DELETE FROM gossip WHERE kind < 2 AND key BETWEEN ? AND ?"
 DELETE_ASKED = "DELETE FROM asked WHERE begun_s < ?"
+DELETE_EXPIRED_ONIONS = "DELETE FROM seen_onions WHERE expiry_height < ?"
+DELETE_OLDEST_ONIONS = "DELETE FROM seen_onions WHERE expiry_height = ? AND number <= ?"
 DELETE_PAST = (
     "DELETE FROM gone_htlcs WHERE channel_id = ? AND last_number < ?",
     "DELETE FROM revoked WHERE channel_id = ? AND commitment_number < ?",

@@ -259,6 +259,7 @@ ROWS = {
     "fees": (b"", b"\xffsetting"),
     "own_terms": (b"id", b"\xffhistory"),
     "peer_storage": (b"node", 800_000, b"\0sealed"),
+    "seen_onions": (800_000, 7, -(1 << 63), (1 << 32) - 1),
 }
 
 
