@@ -32,11 +32,25 @@ class EmbeddedNode:
         self.chain = Chain(now, datadir)
         self.wallets = WalletBook(self.chain, wallet_seed)
         self.miner_script = self.wallets.create(wallet).keys.new_script(change=False)
+        self.wallets.load_on_startup.add(wallet)
         self.chain.bootstrap(self.miner_script, blocks)
         self._started_s = now()
 
     def close(self) -> None:
         self.chain.close()
+
+    def restart(self, *, keep_mempool: bool = True, wallet_broadcast: bool = True) -> None:
+        """What a restart of bitcoind does, at once; the arguments are its -persistmempool and -walletbroadcast.
+
+        Coin locks are lost and encrypted wallets are locked. Only wallets marked `load_on_startup` are loaded, and
+        they put their unconfirmed transactions back into the mempool.
+        """
+        if not keep_mempool:
+            for txid in list(self.chain.mempool.entries):
+                self.chain.mempool.remove(txid)
+        self.wallets.broadcasts = wallet_broadcast
+        self.wallets.restart()
+        self._started_s = self.chain.now()
 
     def mine(self, count: int = 1) -> list[bytes]:
         return self.chain.mine(self.miner_script, count)

@@ -5,8 +5,10 @@ from hashlib import sha256
 
 from msgspec import Struct
 
+from lnsim.chain.family import MAX_FAMILY
+from lnsim.chain.mempool import Mempool
 from lnsim.chain.model import Coin, Outpoint
-from lnsim.chain.standard import dust_limit_sat
+from lnsim.chain.standard import MAX_STANDARD_WEIGHT, dust_limit_sat
 from lnsim.chain.wallet import Wallet, WalletCoin
 from node.bitcoin.block import serialize_transaction
 from node.bitcoin.transaction import Input, Output
@@ -14,10 +16,11 @@ from node.errors import Refused
 
 SEQUENCE_REPLACEABLE = 0xFFFFFFFD
 OUTPOINT_WEIGHT = 164  # an input without script and witness
-P2WPKH_INPUT_WEIGHT = 272  # with a 72-byte signature
+P2WPKH_INPUT_WEIGHT = 271  # with a 71-byte signature: R is ground low
 WITNESS_MARKER_WEIGHT = 2
 CHANGE_VSIZE = 31
-P2WPKH_FORM = b"\x00\x14" + bytes(20)
+MIN_CHANGE_SAT = 980  # less goes to the fee: dust at -discardfee, 10 sat/vB
+MAX_FEE_SAT = 10_000_000  # -maxtxfee
 MAX_CHOSEN = 1_000  # inputs; more would not fit a standard transaction
 
 
@@ -28,6 +31,7 @@ class FundingOptions(Struct, frozen=True, kw_only=True):
     lock: bool = False
     add_inputs: bool = True
     min_depth: int = 0
+    include_unsafe: bool = False
     subtract_from: tuple[int, ...] = ()
     sequence: int = SEQUENCE_REPLACEABLE
     input_weights: Mapping[Outpoint, int] = {}
@@ -48,28 +52,40 @@ def fund(
     options: FundingOptions,
 ) -> Funded:
     """Add coins and change so that the signed transaction pays the feerate; raises Refused."""
+    if not outputs:
+        raise Refused("Transaction must have at least one recipient")
+    if any(o.sat < dust_limit_sat(o.script) for o in outputs):
+        raise Refused("Transaction amount too small")
+    mempool = wallet.chain.mempool
     fixed = [_fixed(wallet, i, options) for i in inputs]
     base_weight = _base_weight(version, outputs, locktime) + sum(weight for _, weight in fixed)
     have_sat = sum(coin.sat for coin, _ in fixed)
-    need_sat = sum(o.sat for o in outputs)
-    taken = {i.outpoint for i in inputs}
-    pool = [c for c in wallet.spendable(options.min_depth) if c.outpoint not in taken]
-    chosen = _choose(pool if options.add_inputs else [], need_sat - have_sat, base_weight, options)
+    bump_sat = sum(_bump_fee(mempool, [i.outpoint], options) for i in inputs)
+    missing_sat = sum(o.sat for o in outputs) - have_sat
+    if not options.subtract_from:
+        missing_sat += _fee(base_weight, options) + bump_sat
+    chosen = _choose(wallet, {i.outpoint for i in inputs}, missing_sat, options)
     weight = base_weight + len(chosen) * P2WPKH_INPUT_WEIGHT
+    if weight > MAX_STANDARD_WEIGHT:
+        raise Refused("Transaction too large")
     have_sat += sum(c.coin.sat for c in chosen)
+    bump_sat += _bump_fee(mempool, [c.outpoint for c in chosen], options)
     all_inputs = [*inputs, *(Input(*c.outpoint, options.sequence) for c in chosen)]
-    final, fee_sat, position = _with_change(wallet, list(outputs), have_sat, weight, options)
-    if options.lock:
+    final, fee_sat, position = _with_change(wallet, list(outputs), have_sat, weight, bump_sat, options)
+    if fee_sat > MAX_FEE_SAT:
+        raise Refused("Fee exceeds maximum configured by user (e.g. -maxtxfee, maxfeerate)")
+    if options.lock:  # every input, also those that are not ours
         wallet.locked |= {i.outpoint for i in all_inputs}
     return Funded(serialize_transaction(version, all_inputs, final, locktime), fee_sat, position)
 
 
 def _fixed(wallet: Wallet, i: Input, options: FundingOptions) -> tuple[Coin, int]:
-    coin = wallet.chain.gate.coin(i.outpoint)  # one that the mempool spends too: so are transactions replaced
+    """A coin of ours is taken even if it is locked or spent, and another even if the mempool spends it."""
+    if coin := wallet.own_output(i.outpoint):
+        return coin, options.input_weights.get(i.outpoint, P2WPKH_INPUT_WEIGHT)
+    coin = wallet.chain.gate.coin(i.outpoint)
     if coin is None:
-        raise Refused("Insufficient funds")
-    if wallet.owns(coin.script):
-        return coin, P2WPKH_INPUT_WEIGHT
+        raise Refused("Unable to find UTXO for external input")
     if i.outpoint not in options.input_weights:
         name = f"{i.txid[::-1].hex()[:10]}, {i.vout}"
         raise Refused(f"Not solvable pre-selected input COutPoint({name})")
@@ -85,42 +101,86 @@ def _fee(weight: int, options: FundingOptions) -> int:
     return -(-vsize * options.feerate_sat_per_kvb // 1000)
 
 
+def _bump_fee(mempool: Mempool, outpoints: Sequence[Outpoint], options: FundingOptions) -> int:
+    """What lifts the unconfirmed ancestors of these coins to the feerate: Core adds it to the fee unasked."""
+    parents = {txid for txid, _ in outpoints if txid in mempool}
+    if not parents:
+        return 0
+    replaced = mempool.with_descendants(mempool.spenders[o] for o in outpoints if o in mempool.spenders)
+    ancestors = parents.union(*(mempool.ancestors(mempool.entries[txid].tx) for txid in parents))
+
+    def shortfall_sat(txids: set[bytes]) -> int:
+        fee_sat, vsize = mempool.fees_and_vsize(txids)
+        return _fee(4 * vsize, options) - fee_sat
+
+    waiting = mempool.with_descendants(ancestors) - replaced
+    while waiting:  # what a miner would take at this feerate anyway needs no help
+        packages = [({t} | mempool.ancestors(mempool.entries[t].tx)) & waiting for t in sorted(waiting)]
+        best = min(packages, key=shortfall_sat)
+        if shortfall_sat(best) > 0:
+            break
+        waiting -= best
+    return max(shortfall_sat(ancestors & waiting), 0)
+
+
 def _choose(
-    pool: list[WalletCoin], missing_sat: int, base_weight: int, options: FundingOptions
+    wallet: Wallet, taken: set[Outpoint], missing_sat: int, options: FundingOptions
 ) -> list[WalletCoin]:
-    """The smallest single coin that is enough, else the largest coins together."""
-
-    def needed(count: int) -> int:
-        fee = 0 if options.subtract_from else _fee(base_weight + count * P2WPKH_INPUT_WEIGHT, options)
-        return missing_sat + fee
-
-    if needed(0) <= 0:
+    """Confirmed coins before unconfirmed ones, as Core; among them Core draws lots, which a seeded world cannot."""
+    if missing_sat <= 0:
         return []
-    by_size = sorted(pool, key=lambda c: (c.coin.sat, c.outpoint))
-    single = next((c for c in by_size if c.coin.sat >= needed(1)), None)
-    if single:
+    if not options.add_inputs:
+        raise Refused(
+            "The preselected coins total amount does not cover the transaction target. "
+            "Please allow other inputs to be automatically selected or include more coins manually"
+        )
+    mempool, input_fee_sat = wallet.chain.mempool, _fee(P2WPKH_INPUT_WEIGHT, options)
+    pool = []
+    for c in wallet.spendable(options.min_depth, include_unsafe=options.include_unsafe):
+        cost_sat = 0 if options.subtract_from else input_fee_sat + _bump_fee(mempool, [c.outpoint], options)
+        if c.outpoint not in taken and c.coin.sat > cost_sat and _has_room(mempool, c.outpoint[0]):
+            pool.append((c.coin.sat - cost_sat, c))
+    pool.sort(key=lambda each: (each[0], each[1].outpoint))
+    chosen = (
+        _enough([each for each in pool if each[1].confirmations], missing_sat)
+        or _enough([each for each in pool if each[1].trusted], missing_sat)
+        or _enough(pool, missing_sat)
+    )
+    if not chosen:
+        raise Refused("Insufficient funds")
+    return chosen
+
+
+def _has_room(mempool: Mempool, txid: bytes) -> bool:
+    """Whether the mempool's chain limit allows a child."""
+    return txid not in mempool or len(mempool.ancestors(mempool.entries[txid].tx)) + 1 < MAX_FAMILY
+
+
+def _enough(by_value: list[tuple[int, WalletCoin]], missing_sat: int) -> list[WalletCoin]:
+    """The smallest single coin that is enough, else the largest coins together, else none."""
+    if single := next((coin for value_sat, coin in by_value if value_sat >= missing_sat), None):
         return [single]
-    chosen: list[WalletCoin] = []
-    total = 0
-    for coin in reversed(by_size[-MAX_CHOSEN:]):
+    chosen = []
+    for value_sat, coin in reversed(by_value[-MAX_CHOSEN:]):
         chosen.append(coin)
-        total += coin.coin.sat
-        if total >= needed(len(chosen)):
+        missing_sat -= value_sat
+        if missing_sat <= 0:
             return chosen
-    raise Refused("Insufficient funds")
+    return []
 
 
 def _with_change(
-    wallet: Wallet, outputs: list[Output], have_sat: int, weight: int, options: FundingOptions
+    wallet: Wallet, outputs: list[Output], have_sat: int, weight: int, bump_sat: int, options: FundingOptions
 ) -> tuple[list[Output], int, int | None]:
     """The outputs with change where it is worth an output; the fee; the change's place."""
-    fee_sat = _fee(weight + 4 * CHANGE_VSIZE, options)
-    paid = _subtract(outputs, fee_sat, options.subtract_from)
-    change_sat = have_sat - sum(o.sat for o in paid) - fee_sat
-    script = options.change_script
-    if change_sat < dust_limit_sat(script or P2WPKH_FORM):
-        paid = _subtract(outputs, _fee(weight, options), options.subtract_from)
+    fee_sat = _fee(weight + 4 * CHANGE_VSIZE, options) + bump_sat
+    left_sat = have_sat - sum(o.sat for o in outputs)
+    change_sat = left_sat if options.subtract_from else left_sat - fee_sat
+    if change_sat < MIN_CHANGE_SAT:
+        paid = _subtract(outputs, _fee(weight, options) + bump_sat - left_sat, options.subtract_from)
         return paid, have_sat - sum(o.sat for o in paid), None
+    paid = _subtract(outputs, fee_sat, options.subtract_from)
+    script = options.change_script
     if script is None:
         script = wallet.keys.new_script(change=True)
     position = options.change_position

@@ -1,6 +1,7 @@
 """A wallet on the embedded chain: which coins are its own, and signing for them."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 
 import wallycore as wally
 from msgspec import Struct
@@ -8,8 +9,9 @@ from msgspec.structs import replace
 
 from lnsim.chain.chain import Chain
 from lnsim.chain.consensus import is_coinbase
+from lnsim.chain.history import History, WalletTransaction
 from lnsim.chain.keys import KeyPlace, Keys
-from lnsim.chain.model import COINBASE_MATURITY, Coin, Outpoint
+from lnsim.chain.model import COINBASE_MATURITY, Coin, Outpoint, Rejected
 from node.bitcoin.block import ChainTransaction, parse_transaction, serialize_transaction
 from node.bitcoin.transaction import Input
 from node.errors import Refused
@@ -28,12 +30,6 @@ class WalletCoin(Struct, frozen=True):
         return not self.coin.coinbase or self.confirmations > COINBASE_MATURITY
 
 
-class WalletTransaction(Struct, frozen=True):
-    tx: ChainTransaction
-    time_s: int
-    spent: dict[int, Coin]  # our coins by input index
-
-
 class Wallet:
     """One named wallet. The book tells it what happens on the chain."""
 
@@ -41,36 +37,62 @@ class Wallet:
         self.name = name
         self.chain = chain
         self.keys = Keys(seed)
+        self.history = History(chain)
+        self.transactions = self.history.transactions
         self.locked: set[Outpoint] = set()
-        self.transactions: dict[bytes, WalletTransaction] = {}
-        self.abandoned: set[bytes] = set()
+        self.persistent_locks: set[Outpoint] = set()  # those of `locked` that outlast a restart
+        self.private_keys_enabled = True
+        self.has_keys = True  # a blank wallet stays blank: nothing can be imported here
+        self.passphrase: str | None = None
+        self.unlocked_until_s = 0
         self._coins: dict[Outpoint, Coin] = {}
+
+    @property
+    def needs_passphrase(self) -> bool:
+        return self.passphrase is not None and self.chain.now() >= self.unlocked_until_s
 
     def owns(self, script: bytes) -> bool:
         return script in self.keys.places
 
-    def see(self, tx: ChainTransaction) -> None:
-        """Take note of a transaction that the mempool or a block brought."""
-        spent = {n: coin for n, i in enumerate(tx.inputs) if (coin := self._coins.get(i.outpoint))}
-        received = [vout for vout, output in enumerate(tx.outputs) if self.owns(output.script)]
-        for vout in received:
-            output = tx.outputs[vout]
-            self._coins[tx.txid, vout] = Coin(output.sat, output.script, None, is_coinbase(tx))
-        if (spent or received) and tx.txid not in self.transactions:
-            self.transactions[tx.txid] = WalletTransaction(tx, int(self.chain.now()), spent)
-        for i in tx.inputs:
-            self.locked.discard(i.outpoint)
-        self.abandoned.discard(tx.txid)
+    def own_output(self, outpoint: Outpoint) -> Coin | None:
+        """An output that pays us, spent or not."""
+        txid, vout = outpoint
+        known = self.transactions.get(txid)
+        if known is None or vout >= len(known.tx.outputs) or not self.owns(known.tx.outputs[vout].script):
+            return None
+        return Coin(known.tx.outputs[vout].sat, known.tx.outputs[vout].script, None, is_coinbase(known.tx))
 
-    def abandon(self, txid: bytes) -> None:
-        """Give up one of our transactions that nothing will confirm; raises Refused where it still could be."""
-        chain, tx = self.chain, self.transactions[txid].tx
-        spent_for_good = any(
-            i.txid in chain.ledger.index and i.outpoint not in chain.ledger.coins for i in tx.inputs
-        )
-        if txid in chain.mempool or txid in chain.ledger.index or spent_for_good:
-            raise Refused("Transaction not eligible for abandonment")
-        self.abandoned.add(txid)
+    def see(self, tx: ChainTransaction) -> None:
+        """Take note of a transaction that the mempool or a block brought, or that we made."""
+        if tx.txid in self.transactions:
+            self.history.revive(tx.txid)  # its inputs are unlocked the first time only
+            return
+        spent = {n: coin for n, i in enumerate(tx.inputs) if (coin := self.own_output(i.outpoint))}
+        received = {
+            (tx.txid, vout): Coin(output.sat, output.script, None, is_coinbase(tx))
+            for vout, output in enumerate(tx.outputs)
+            if self.owns(output.script)
+        }
+        if spent or received:
+            self._coins |= received
+            self.history.add(WalletTransaction(tx, int(self.chain.now()), spent))
+            self.unlock({i.outpoint for i in tx.inputs})
+
+    def unlock(self, outpoints: set[Outpoint]) -> None:
+        self.persistent_locks -= outpoints
+        self.locked -= outpoints
+
+    def close(self) -> None:
+        """Lose what Core keeps in memory only."""
+        self.locked &= self.persistent_locks
+        self.unlocked_until_s = 0
+
+    def resubmit(self) -> None:
+        """Offer the mempool each unconfirmed transaction again, one by one, as Core does when it loads a wallet."""
+        for txid, known in list(self.transactions.items()):
+            if self.history.depth(txid) == 0 and self.history.is_live(txid):
+                with suppress(Rejected):
+                    self.chain.submit(known.tx.raw)
 
     def forget(self, tx: ChainTransaction) -> None:
         """Drop the coins that a deeply confirmed transaction spent."""
@@ -78,21 +100,33 @@ class Wallet:
             self._coins.pop(i.outpoint, None)
 
     def coins(self) -> list[WalletCoin]:
-        """Every unspent coin of ours, locked and immature ones included."""
-        found = []
+        """Every coin that the wallet takes for unspent, locked and immature ones included."""
+        found, chain = [], self.chain
         for outpoint in self._coins:
-            coin = self.chain.coin(outpoint)
-            if coin is not None:
-                depth = 0 if coin.height is None else self.chain.height - coin.height + 1
-                found.append(WalletCoin(outpoint, coin, depth, depth > 0 or self._is_own(outpoint[0])))
+            coin = chain.gate.coin(outpoint)
+            if coin is not None and not self.history.is_spent(outpoint):
+                depth = 0 if coin.height is None else chain.height - coin.height + 1
+                found.append(WalletCoin(outpoint, coin, depth, depth > 0 or self.is_trusted(outpoint[0])))
         return found
 
-    def spendable(self, min_depth: int = 0) -> list[WalletCoin]:
+    def spendable(self, min_depth: int = 0, *, include_unsafe: bool = False) -> list[WalletCoin]:
         return [
             c
             for c in self.coins()
-            if c.trusted and c.mature and c.confirmations >= min_depth and c.outpoint not in self.locked
+            if (c.trusted or include_unsafe)
+            and c.mature
+            and c.confirmations >= min_depth
+            and c.outpoint not in self.locked
         ]
+
+    def is_trusted(self, txid: bytes) -> bool:
+        """Confirmed, or in the mempool and spending nothing but trusted coins of ours."""
+        entry = self.chain.mempool.entries.get(txid)
+        if entry is None:
+            return txid in self.chain.ledger.index
+        if not all(self.own_output(i.outpoint) for i in entry.tx.inputs):
+            return False
+        return all(self.is_trusted(parent) for parent in self.chain.mempool.parents(entry.tx))
 
     def sign(
         self, raw: bytes, known: Mapping[Outpoint, Coin], sighash: int = wally.WALLY_SIGHASH_ALL
@@ -120,12 +154,3 @@ class Wallet:
         )
         signature = self.keys.sign(place, bytes(digest)) + bytes([sighash])
         return replace(i, witness=(signature, self.keys.public(place)))
-
-    def _is_own(self, txid: bytes, depth: int = 0) -> bool:
-        """Whether an unconfirmed transaction spends nothing but coins that we trust."""
-        entry = self.chain.mempool.entries.get(txid)
-        if entry is None:
-            return txid in self.chain.ledger.index
-        return depth <= FORGET_DEPTH and all(
-            i.outpoint in self._coins and self._is_own(i.txid, depth + 1) for i in entry.tx.inputs
-        )

@@ -3,7 +3,7 @@
 from hashlib import sha256
 
 from lnsim.chain.chain import Chain
-from lnsim.chain.model import BlockConnected, Event, TransactionAdded
+from lnsim.chain.model import BlockConnected, BlockDisconnected, Event, TransactionAdded
 from lnsim.chain.wallet import FORGET_DEPTH, Wallet
 
 MAX_WALLETS = 10_000
@@ -14,6 +14,8 @@ class WalletBook:
 
     def __init__(self, chain: Chain, seed: bytes) -> None:
         self.loaded: dict[str, Wallet] = {}
+        self.load_on_startup: set[str] = set()
+        self.broadcasts = True  # Core's -walletbroadcast
         self._known: dict[str, Wallet] = {}
         self._chain = chain
         self._seed = seed
@@ -29,8 +31,12 @@ class WalletBook:
 
     def load(self, name: str) -> Wallet:
         """Load a wallet created before; raises KeyError for an unknown name."""
-        self.loaded[name] = self._known[name]
-        return self.loaded[name]
+        wallet = self.loaded[name] = self._known[name]
+        if self.broadcasts:
+            wallet.resubmit()
+        for entry in self._chain.mempool:
+            wallet.see(entry.tx)
+        return wallet
 
     def exists(self, name: str) -> bool:
         return name in self._known
@@ -39,17 +45,28 @@ class WalletBook:
         return list(self._known)
 
     def unload(self, name: str) -> None:
-        """Its locks end with it, as in Core."""
-        self.loaded.pop(name).locked.clear()
+        self.loaded.pop(name).close()
+
+    def restart(self) -> None:
+        for name in list(self.loaded):
+            self.unload(name)
+        for name in self._known:
+            if name in self.load_on_startup:
+                self.load(name)
 
     def _receive(self, event: Event) -> None:
         match event:
             case TransactionAdded(tx):
-                for wallet in self._known.values():
+                for wallet in self.loaded.values():
                     wallet.see(tx)
-            case BlockConnected(block, transactions):
+            case BlockDisconnected(block):
                 for wallet in self._known.values():
-                    for tx in transactions:
+                    wallet.history.unmark_conflicts(block.height)
+            case BlockConnected(block, transactions):
+                for wallet in self._known.values():  # an unloaded one would rescan when it is loaded
+                    wallet.see(transactions[0])
+                    for tx in transactions[1:]:
+                        wallet.history.mark_conflicts(tx, block.height)
                         wallet.see(tx)
                 self._forget(block.height - FORGET_DEPTH)
             case _:

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from lnsim.chain.chain import Chain
-from lnsim.chain.rpc.errors import WALLET_NOT_FOUND, WALLET_NOT_SPECIFIED, RpcError
+from lnsim.chain.rpc.errors import WALLET_NOT_FOUND, WALLET_NOT_SPECIFIED, WALLET_UNLOCK_NEEDED, RpcError
 from lnsim.chain.wallet import Wallet
 from lnsim.chain.wallets import WalletBook
 
@@ -33,3 +33,10 @@ class Session(Struct, frozen=True):
             text = "Multiple wallets are loaded. Please select which wallet to use by requesting the RPC through the /wallet/<walletname> URI path."
             raise RpcError(WALLET_NOT_SPECIFIED, text)
         return next(iter(loaded.values()))
+
+    @property
+    def signing_wallet(self) -> Wallet:
+        if self.wallet.needs_passphrase:
+            text = "Error: Please enter the wallet passphrase with walletpassphrase first."
+            raise RpcError(WALLET_UNLOCK_NEEDED, text)
+        return self.wallet

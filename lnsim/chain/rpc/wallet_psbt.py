@@ -55,7 +55,7 @@ def walletprocesspsbt(
     tx = _transaction(parsed)
     _update(session, parsed, tx)
     if sign:
-        _sign(session.wallet, parsed, tx, SIGHASHES[sighashtype])
+        _sign(session.signing_wallet, parsed, tx, SIGHASHES[sighashtype])
     if finalize:
         wally.psbt_finalize(parsed, 0)
     return _state(parsed, extract=True)

@@ -1,12 +1,13 @@
 """RPC: building, funding and signing transactions."""
 
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
 import wallycore as wally
 
 from lnsim.chain.funding import SEQUENCE_REPLACEABLE, Funded, FundingOptions, fund
-from lnsim.chain.model import COIN, Coin, Outpoint
+from lnsim.chain.model import COIN, Coin, Outpoint, Rejected
 from lnsim.chain.rpc.errors import FUNDS, PARAMETER, TYPE, WALLET, RpcError
 from lnsim.chain.rpc.protocol import method
 from lnsim.chain.rpc.session import Session
@@ -20,7 +21,7 @@ from lnsim.chain.rpc.values import (
     show,
     transaction_of,
 )
-from lnsim.chain.standard import MAX_STANDARD_WEIGHT, dust_limit_sat
+from lnsim.chain.standard import MAX_STANDARD_WEIGHT
 from lnsim.chain.wallet import Wallet
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.transaction import Input, Output
@@ -28,6 +29,7 @@ from node.errors import MalformedMessage, Refused
 
 VERSION = 2
 MIN_INPUT_WEIGHT = 165  # with an empty script and an empty witness
+MIN_WALLET_SAT_PER_KVB = 1_000  # -mintxfee
 SIGHASHES = {
     "DEFAULT": wally.WALLY_SIGHASH_ALL,
     "ALL": wally.WALLY_SIGHASH_ALL,
@@ -76,7 +78,7 @@ def signrawtransactionwithwallet(
 ) -> Any:
     if sighashtype not in SIGHASHES:
         raise RpcError(PARAMETER, f"'{sighashtype}' is not a valid sighash parameter.")
-    wallet, tx = session.wallet, transaction_of(hexstring)
+    wallet, tx = session.signing_wallet, transaction_of(hexstring)
     known = {outpoint_of(p): _previous(p) for p in prevtxs or []}
     raw = wallet.sign(tx.raw, known, SIGHASHES[sighashtype])
     errors = _sign_errors(session, raw, known)
@@ -100,8 +102,6 @@ def sendtoaddress(
     verbose: bool = False,
 ) -> Any:
     output = Output(sat_of(amount), address_script(address))
-    if output.sat < dust_limit_sat(output.script):
-        raise RpcError(FUNDS, "Transaction amount too small")
     feerate = session.chain.fee_estimate(conf_target) if fee_rate is None else sat_per_kvb(fee_rate)
     return _send(session, [output], feerate, subtract_from=(0,) if subtractfeefromamount else ())
 
@@ -184,6 +184,7 @@ def options_of(session: Session, options: dict[str, Any], outputs: tuple[Output,
         lock=option(bool, "lockUnspents", "lock_unspents", default=False),
         add_inputs=option(bool, "add_inputs", default=True),
         min_depth=option(int, "minconf", default=0),
+        include_unsafe=option(bool, "include_unsafe", default=False),
         subtract_from=subtract,
         sequence=SEQUENCE_REPLACEABLE if option(bool, "replaceable", default=True) else 0xFFFFFFFE,
         input_weights={outpoint_of(e): _weight(e) for e in option(list, "input_weights", default=[])},
@@ -249,12 +250,21 @@ def _fund(
 def _send(session: Session, outputs: list[Output], feerate: int, subtract_from: tuple[int, ...] = ()) -> str:
     if not outputs:
         raise RpcError(PARAMETER, "Transaction must have at least one recipient")
+    wallet = session.signing_wallet
+    if feerate < MIN_WALLET_SAT_PER_KVB:
+        text = f"Fee rate ({feerate / 1000:.3f} sat/vB) is lower than the minimum fee rate setting (1.000 sat/vB)"
+        raise RpcError(FUNDS, text)
     options = FundingOptions(feerate_sat_per_kvb=feerate, subtract_from=subtract_from)
     try:
-        funded = fund(session.wallet, VERSION, (), outputs, 0, options)
+        funded = fund(wallet, VERSION, (), outputs, 0, options)
     except Refused as why:
         raise RpcError(FUNDS, str(why)) from None
-    return show(session.chain.submit(session.wallet.sign(funded.raw, {})))
+    tx = parse_transaction(wallet.sign(funded.raw, {}))
+    wallet.see(tx)
+    if session.wallets.broadcasts:
+        with suppress(Rejected):  # Core reports success, and keeps the inputs spent
+            session.chain.submit(tx.raw)
+    return show(tx.txid)
 
 
 def _sign_errors(session: Session, raw: bytes, known: dict[Outpoint, Coin]) -> list[dict[str, Any]]:

@@ -81,6 +81,9 @@ class Ledger:
     def client_of(self, wallet):
         return Bitcoind(BitcoindRpc(self, lambda: ("", ""), wallet=wallet))
 
+    def create_wallet(self, name, *, load_on_startup=True):
+        self.rpc("createwallet", name, False, False, "", False, True, load_on_startup)
+
     def mine(self, count=1):
         self.rpc("generatetoaddress", count, self.rpc("getnewaddress"))
         self.moved()
@@ -113,8 +116,16 @@ class EmbeddedLedger(Ledger):
         super().__init__()
         self.node = EmbeddedNode(lambda: 1_760_000_000.0, blocks=BLOCKS)
         self.hints, self.end = self.node.hints, self.node.close
-        self.rpc("createwallet", self.wallet)
+        self.create_wallet(self.wallet)
         self.moved()
+
+    def restart(self, *options):
+        """With those of bitcoind's options that the embedded chain has."""
+        assert set(options) <= {"-persistmempool=0", "-walletbroadcast=0"}, options
+        self.node.restart(
+            keep_mempool="-persistmempool=0" not in options,
+            wallet_broadcast="-walletbroadcast=0" not in options,
+        )
 
     def exchange(self, wallet, body):
         return answer(body, self.node.session(wallet))
@@ -138,7 +149,7 @@ class CoreLedger(Ledger):
         ]
         self._start()
         for name in (self.miner, self.wallet):
-            self.rpc("createwallet", name, False, False, "", False, True, True)  # the last: load on start-up
+            self.create_wallet(name)
         self.mine(BLOCKS)
 
     def _start(self, *options):
