@@ -47,11 +47,13 @@ def main() -> None:
 @app.command()
 def run(
     config: Annotated[
-        Path | None, typer.Argument(help="YAML configuration; without it, the defaults")
+        Path | None, typer.Argument(help="YAML configuration file. If omitted, the defaults apply.")
     ] = None,
-    defaults: Annotated[bool, typer.Option(help="print every field with its default and meaning")] = False,
+    defaults: Annotated[
+        bool, typer.Option(help="Print every setting with its default and description.")
+    ] = False,
 ) -> None:
-    """Let tools made for LND use this node: REST and macaroons, where they expect them."""
+    """Serve LND's REST and gRPC API, with macaroons, in front of an lnnode backend."""
     if defaults:
         typer.echo(documented_defaults(Config), nl=False)
         return

@@ -10,20 +10,22 @@ from node.runtime.section import Section, about
 class Config(Section, frozen=True):
     """lnd-api: LND's API in front of a node."""
 
-    api: Annotated[str, about("the backend's API: unix:PATH or HOST:PORT")] = "unix:~/.lnnode/api.sock"
-    api_password: Annotated[
-        str, about("the backend's, where it has one; LNNODE_API_PASSWORD sets it, too")
+    api: Annotated[str, about("Address of the backend's API: unix:PATH or HOST:PORT.")] = (
+        "unix:~/.lnnode/api.sock"
+    )
+    api_password: Annotated[str, about("The backend's API password. LNNODE_API_PASSWORD also sets it.")] = ""
+    api_authority: Annotated[
+        str, about("Path of the CA certificate (authority.pem), if the backend's API uses TLS.")
     ] = ""
-    api_authority: Annotated[str, about("authority.pem, where the backend's API speaks TLS")] = ""
-    listen: Annotated[str, about("for REST; LND's own port is 8080")] = "127.0.0.1:8080"
+    listen: Annotated[str, about("Address of the REST interface.")] = "127.0.0.1:8080"
     rpc_listen: Annotated[
-        str, about("for gRPC, which takes the extra `lnd`; LND's own port is 10009; empty: REST alone")
+        str, about("Address of the gRPC interface, which needs the `lnd` extra. If empty, REST only.")
     ] = "127.0.0.1:10009"
     directory: Annotated[
-        str, about("tls.cert is here and macaroons are below it, as clients expect; made if missing")
+        str, about("Directory of tls.cert and the macaroons, laid out as LND's. It is created if missing.")
     ] = "~/.lnd"
     names: Annotated[
-        tuple[str, ...], about("names and addresses of this host that clients use; for a new tls.cert")
+        tuple[str, ...], about("Extra host names and addresses for a newly created tls.cert.")
     ] = ()
     log: LogConfig = LogConfig()
 

@@ -17,12 +17,12 @@ Rows = list[tuple[tuple[str, ...], float]]
 def gather(node: Backend) -> Iterator[Metric]:
     labels = ("node_id", "network", "version")
     row = ((node.node_id.hex(), node.config.network, node.version), 1.0)
-    yield gauges("lnnode_backend_info", "this backend", labels, [row])
-    yield gauge("lnnode_backend_ready", "whether it can do its work", not complaints(node))
-    yield gauge("lnnode_epoch", "this backend's term of leadership", node.epoch)
+    yield gauges("lnnode_backend_info", "identity of the backend", labels, [row])
+    yield gauge("lnnode_backend_ready", "1 if the backend is ready", not complaints(node))
+    yield gauge("lnnode_epoch", "leadership epoch of the backend", node.epoch)
     lease_s = node.store.lease_left_s
     if lease_s is not None:
-        yield gauge("lnnode_lease_left_seconds", "until its term ends unless the lease is renewed", lease_s)
+        yield gauge("lnnode_lease_left_seconds", "time until the lease expires", lease_s)
     if not node.running:  # a standby, or one on its way
         return
     yield from _links(node)
@@ -38,24 +38,29 @@ def _links(node: Backend) -> Iterator[Metric]:
     links, name, by = list(node.switchboard.links.values()), "lnnode_link", ("frontend",)
     versions = {node.version, *(link.version for link in links)}
     yield gauge("lnnode_frontends", "frontends that are connected", len(links))
-    yield gauge("lnnode_versions", "releases that run in this cluster; 1 but for an upgrade", len(versions))
-    about = "frontends and what they run"
+    yield gauge(
+        "lnnode_versions", "distinct versions in the cluster; 1 except during upgrades", len(versions)
+    )
+    about = "version and link protocol of each frontend"
     rows: Rows = [((link.frontend_id, link.version, str(link.protocol)), 1.0) for link in links]
     yield gauges(f"{name}_info", about, ("frontend", "version", "protocol"), rows)
     now_s, sequence = node.runtime.monotonic(), node.graph.sequence
     ages = node.graph_ages
     figures: dict[str, tuple[str, list[float]]] = {
-        "sessions": ("peers' sessions", [sessions(link) for link in links]),
-        "draining": ("whether its peers are moved away", [link.draining for link in links]),
-        "delay_seconds": ("there and back", [link.delay_s for link in links]),
-        "silence_seconds": ("since it was last heard", [now_s - link.heard_s for link in links]),
-        "queue_bytes": ("waiting to be written to it", [link.queue_bytes for link in links]),
+        "sessions": ("peer sessions on the frontend", [sessions(link) for link in links]),
+        "draining": ("1 if the frontend is draining", [link.draining for link in links]),
+        "delay_seconds": ("round-trip time of the link", [link.delay_s for link in links]),
+        "silence_seconds": (
+            "time since the frontend's last message",
+            [now_s - link.heard_s for link in links],
+        ),
+        "queue_bytes": ("bytes queued for the frontend", [link.queue_bytes for link in links]),
         "graph_behind": (
-            "changes of the graph that it lacks",
+            "graph updates that the frontend lacks",
             [sequence - graph_sequence(each) for each in links],
         ),
         "graph_age_seconds": (
-            "since the first of them",
+            "age of the oldest graph update that the frontend lacks",
             [ages.age_s(now_s, graph_sequence(each)) for each in links],
         ),
     }
@@ -67,12 +72,14 @@ def _links(node: Backend) -> Iterator[Metric]:
 def _peers(node: Backend) -> Iterator[Metric]:
     board = node.switchboard
     connected = sum(1 for peer in board.peers.values() if peer.session is not None)
-    yield gauge("lnnode_peers_connected", "peers with a session", connected)
+    yield gauge("lnnode_peers_connected", "connected peers", connected)
     yield gauge("lnnode_peers_held", "sessions that frontends may hold for this backend", board.held.total())
-    yield gauge("lnnode_peers_without_channels", "of them, those without channels", board.strangers)
-    yield gauge("lnnode_dials", "connections that are being made", board.dials)
-    yield gauge("lnnode_handshakes_waiting", "acts that wait for their turn", node.handshakes.waiting)
-    yield counter("lnnode_handshakes_refused", "handshakes over the rate", node.handshakes.refused)
+    yield gauge("lnnode_peers_without_channels", "connected peers without channels", board.strangers)
+    yield gauge("lnnode_dials", "outbound connections in progress", board.dials)
+    yield gauge("lnnode_handshakes_waiting", "queued BOLT 8 handshake acts", node.handshakes.waiting)
+    yield counter(
+        "lnnode_handshakes_refused", "handshakes refused by the rate limit", node.handshakes.refused
+    )
 
 
 def _channels(node: Backend) -> Iterator[Metric]:
@@ -93,68 +100,72 @@ def _channels(node: Backend) -> Iterator[Metric]:
     yield gauges("lnnode_channels", "channels by phase", ("phase",), _rows(phases))
     yield gauge("lnnode_channels_usable", "channels that can carry payments now", usable)
     sides: Rows = [(("local",), local_msat), (("remote",), remote_msat)]
-    yield gauges("lnnode_channels_balance_msat", "what is whose", ("side",), sides)
-    yield gauges("lnnode_htlcs_in_flight", "HTLCs under way", ("direction",), _rows(htlcs))
-    yield gauges("lnnode_htlcs_in_flight_msat", "their amounts", ("direction",), _rows(amounts))
+    yield gauges("lnnode_channels_balance_msat", "total channel balance of each side", ("side",), sides)
+    yield gauges("lnnode_htlcs_in_flight", "pending HTLCs", ("direction",), _rows(htlcs))
+    yield gauges("lnnode_htlcs_in_flight_msat", "value of pending HTLCs", ("direction",), _rows(amounts))
 
 
 def _payments(node: Backend) -> Iterator[Metric]:
     since = node.books.totals.sum
     rows: Rows = [(("settled",), since.forwarded), (("failed",), since.not_forwarded)]
-    yield counters("lnnode_forwards", "forwards that are over", ("outcome",), rows)
-    yield counter("lnnode_forwards_fee_msat", "earned by forwards", since.forward_fees_msat)
-    yield gauge("lnnode_forwards_pending", "forwards under way", node.htlcs.pending_forwards)
+    yield counters("lnnode_forwards", "completed forwards", ("outcome",), rows)
+    yield counter("lnnode_forwards_fee_msat", "routing fees earned", since.forward_fees_msat)
+    yield gauge("lnnode_forwards_pending", "forwards in flight", node.htlcs.pending_forwards)
     rows = [(("settled",), since.sent), (("failed",), since.not_sent)]
-    yield counters("lnnode_payments_sent", "own payments that are over", ("outcome",), rows)
-    yield gauge("lnnode_payments_pending", "own payments under way", node.sending.pending)
+    yield counters("lnnode_payments_sent", "completed outgoing payments", ("outcome",), rows)
+    yield gauge("lnnode_payments_pending", "outgoing payments in flight", node.sending.pending)
     yield counter("lnnode_payments_received", "payments received", since.received)
-    yield counter("lnnode_payments_received_msat", "their amount", since.received_msat)
+    yield counter("lnnode_payments_received_msat", "value of payments received", since.received_msat)
 
 
 def _store_and_chain(node: Backend) -> Iterator[Metric]:
     chain = node.chain
-    yield counter("lnnode_commits", "transactions of the database", node.store.commits)
+    yield counter("lnnode_commits", "database commits", node.store.commits)
     yield histogram(
-        "lnnode_commit_seconds", "what a transaction took, its sync included", node.journal.commit_s
+        "lnnode_commit_seconds", "duration of a database commit, including its sync", node.journal.commit_s
     )
     failed = bool(node.recovery.backups.failure)
-    yield gauge("lnnode_channel_backup_failed", "whether the newest one is not where it should be", failed)
+    yield gauge("lnnode_channel_backup_failed", "1 if the last static channel backup failed", failed)
     trouble = chain.outlook.trouble
     causes: Rows = [((cause,), trouble is not None and trouble.cause == cause) for cause in CAUSES]
-    yield gauge("lnnode_chain_height", "height of the last block that was heard of", chain.height)
-    yield gauge("lnnode_chain_age_seconds", "since a block last came", chain.outlook.block_age_s)
-    yield gauges("lnnode_chain_trouble", "why no new channels are taken", ("cause",), causes)
-    yield gauge("lnnode_chain_up", "whether the chain can be followed", chain.failure is None)
-    yield gauge("lnnode_chain_feerate_per_kw", "what a commitment should pay", chain.feerate_per_kw)
-    yield gauge("lnnode_chain_unconfirmed", "transactions of ours that wait for a block", chain.unconfirmed)
+    yield gauge("lnnode_chain_height", "height of the chain tip", chain.height)
+    yield gauge("lnnode_chain_age_seconds", "time since the last block", chain.outlook.block_age_s)
+    yield gauges("lnnode_chain_trouble", "1 for the cause that blocks new channels", ("cause",), causes)
+    yield gauge("lnnode_chain_up", "1 if bitcoind is reachable", chain.failure is None)
+    yield gauge("lnnode_chain_feerate_per_kw", "current feerate estimate", chain.feerate_per_kw)
+    yield gauge("lnnode_chain_unconfirmed", "our unconfirmed transactions", chain.unconfirmed)
 
 
 def _closes(node: Backend) -> Iterator[Metric]:
     reserve, sweeper = node.chain.reserve, node.chain.sweeper
     found = sweeper.open
-    about = "commitments of closed channels that no block holds yet"
+    about = "unconfirmed commitment transactions"
     yield gauge("lnnode_closes_unconfirmed", about, found.unconfirmed)
-    yield gauge(
-        "lnnode_claims", "outputs of closed channels that could be ours with the next block", found.claims
-    )
-    yield gauge("lnnode_claims_sat", "what is in them", found.sat)
+    yield gauge("lnnode_claims", "force-close outputs that can be swept now", found.claims)
+    yield gauge("lnnode_claims_sat", "value of those outputs", found.sat)
     deadline = found.deadline_height
     left: Rows = [] if deadline is None else [((), float(deadline - node.chain.height))]
-    yield gauges("lnnode_claims_blocks_left", "until the first of them may be another's", (), left)
-    yield counter("lnnode_cheated", "revoked commitments that peers published", sweeper.cheated)
+    yield gauges(
+        "lnnode_claims_blocks_left", "blocks until a peer can claim the first unswept output", (), left
+    )
+    yield counter("lnnode_cheated", "breaches: revoked commitments that peers broadcast", sweeper.cheated)
     losses: Rows = [(("forward",), node.books.totals.sum.lost_sat), (("close",), node.chain.lost_sat)]
-    yield counters("lnnode_lost_sat", "taken by others: given up too early, or too late", ("where",), losses)
-    yield gauge("lnnode_wallet_reserve_sat", "what the wallet should keep for closes", reserve.wanted_sat())
+    yield counters("lnnode_lost_sat", "our funds that others claimed on-chain", ("where",), losses)
+    yield gauge(
+        "lnnode_wallet_reserve_sat",
+        "anchor reserve: on-chain funds kept for fee bumping",
+        reserve.wanted_sat(),
+    )
     wallet: Rows = [] if reserve.wallet_sat is None else [((), float(reserve.wallet_sat))]
-    yield gauges("lnnode_wallet_sat", "what the wallet can spend", (), wallet)
+    yield gauges("lnnode_wallet_sat", "spendable on-chain balance", (), wallet)
 
 
 def _graph(node: Backend) -> Iterator[Metric]:
     graph, keeper = node.graph, node.keeper
     yield gauge("lnnode_graph_channels", "public channels", len(graph.channels))
     yield gauge("lnnode_graph_nodes", "public nodes", len(graph.nodes))
-    yield gauge("lnnode_graph_sequence", "changes so far", graph.sequence)
-    yield gauge("lnnode_graph_lookups", "announcements that the chain is asked about", keeper.lookups)
+    yield gauge("lnnode_graph_sequence", "sequence number of the last graph update", graph.sequence)
+    yield gauge("lnnode_graph_lookups", "announcements awaiting a funding output lookup", keeper.lookups)
     rows = [((verdict.name.lower(),), float(count)) for verdict, count in keeper.verdicts.items()]
     yield counters("lnnode_gossip", "frontends' announcements by verdict", ("verdict",), rows)
 

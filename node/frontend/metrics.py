@@ -14,9 +14,9 @@ QUANTILES = (0.5, 0.9, 0.99, 1.0)
 
 def gather(frontend: Frontend) -> Iterator[Metric]:
     labels = ((frontend.id, frontend.version), 1.0)
-    yield gauges("lnnode_frontend_info", "this frontend", ("frontend", "version"), [labels])
-    yield gauge("lnnode_frontend_ready", "whether it should be sent peers", not complaints(frontend))
-    yield gauge("lnnode_frontend_draining", "whether its peers are moved away", frontend.draining is not None)
+    yield gauges("lnnode_frontend_info", "identity of the frontend", ("frontend", "version"), [labels])
+    yield gauge("lnnode_frontend_ready", "1 if the frontend accepts peers", not complaints(frontend))
+    yield gauge("lnnode_frontend_draining", "1 if the frontend is draining", frontend.draining is not None)
     yield from _link(frontend)
     yield from _sessions(frontend)
     yield from _gossip(frontend)
@@ -25,14 +25,14 @@ def gather(frontend: Frontend) -> Iterator[Metric]:
 def _link(frontend: Frontend) -> Iterator[Metric]:
     uplink, name = frontend.uplink, "lnnode_frontend_link"
     silent_s = frontend.runtime.monotonic() - uplink.heard_s if uplink.welcomed else 0.0
-    yield gauge(f"{name}_up", "whether the backend has welcomed it", uplink.welcomed is not None)
-    yield counter(f"{name}_welcomes", "times that a backend welcomed it", uplink.welcomes)
+    yield gauge(f"{name}_up", "1 if the link to the backend is up", uplink.welcomed is not None)
+    yield counter(f"{name}_welcomes", "times the link was established", uplink.welcomes)
     yield gauge(
-        f"{name}_protocol", "protocol of the link", uplink.welcomed.protocol if uplink.welcomed else 0
+        f"{name}_protocol", "link protocol version", uplink.welcomed.protocol if uplink.welcomed else 0
     )
-    yield gauge(f"{name}_silence_seconds", "since the backend was last heard", silent_s)
-    yield gauge(f"{name}_queue_bytes", "waiting to be written to the backend", uplink.queue_bytes)
-    yield gauge("lnnode_frontend_epoch", "highest term of a backend that it has seen", uplink.highest_epoch)
+    yield gauge(f"{name}_silence_seconds", "time since the backend's last message", silent_s)
+    yield gauge(f"{name}_queue_bytes", "bytes queued for the backend", uplink.queue_bytes)
+    yield gauge("lnnode_frontend_epoch", "highest backend epoch seen", uplink.highest_epoch)
 
 
 def _sessions(frontend: Frontend) -> Iterator[Metric]:
@@ -48,25 +48,27 @@ def _sessions(frontend: Frontend) -> Iterator[Metric]:
     yield gauges(
         f"{name}_sessions", "connections by state", ("state",), [((s,), n) for s, n in states.items()]
     )
-    yield gauge(f"{name}_sessions_unread", "sessions that are not read until someone keeps up", unread)
+    yield gauge(f"{name}_sessions_unread", "sessions paused by back-pressure", unread)
     yield gauge(f"{name}_sessions_held", "sessions that wait for a backend to adopt them", frontend.held)
     messages = (frontend.messages_in, frontend.messages_out)
     traffic = (frontend.bytes_in, frontend.bytes_out)
-    yield counters(f"{name}_messages", "peers' messages", ("direction",), _both(messages))
-    yield counters(f"{name}_traffic_bytes", "peers' bytes, encrypted", ("direction",), _both(traffic))
+    yield counters(f"{name}_messages", "peer messages", ("direction",), _both(messages))
+    yield counters(f"{name}_traffic_bytes", "encrypted peer traffic", ("direction",), _both(traffic))
     endings = frontend.endings
-    about = "handshakes that came to nothing"
+    about = "failed handshakes"
     yield counters(f"{name}_handshakes_failed", about, ("cause",), _by_cause(endings.handshakes))
     refused = [((cause,), float(count)) for cause, count in frontend.admission.refused.items()]
-    about = "connections turned away at the door, by the limit that was reached"
+    about = "connections refused, by the limit that was reached"
     yield counters(f"{name}_refused", about, ("cause",), refused)
-    about = "sessions that are over"
+    about = "ended sessions"
     yield counters(f"{name}_sessions_ended", about, ("cause",), _by_cause(endings.sessions))
     latencies.sort()
     quantiles = (
         [((str(q),), latencies[int(q * (len(latencies) - 1))]) for q in QUANTILES] if latencies else []
     )
-    yield gauges(f"{name}_ping_seconds", "last ping of each session", ("quantile",), quantiles)
+    yield gauges(
+        f"{name}_ping_seconds", "round-trip time of each session's last ping", ("quantile",), quantiles
+    )
 
 
 def _gossip(frontend: Frontend) -> Iterator[Metric]:
@@ -75,11 +77,13 @@ def _gossip(frontend: Frontend) -> Iterator[Metric]:
     yield counters(
         f"{name}_gossip", "announcements by verdict, own and the backend's", ("verdict",), verdicts
     )
-    yield histogram(f"{name}_verdict_seconds", "from an offer to the backend's verdict", gossip.verdict_s)
+    yield histogram(
+        f"{name}_verdict_seconds", "time that the backend takes to validate gossip", gossip.verdict_s
+    )
     waiting = [((where,), count) for where, count in gossip.waiting.items()]
-    yield gauges(f"{name}_gossip_waiting", "announcements on their way", ("where",), waiting)
-    yield gauge(f"{name}_graph_current", "whether its copy of the graph is current", gossip.current)
-    yield gauge(f"{name}_graph_sequence", "last change in its copy of the graph", gossip.graph.sequence)
+    yield gauges(f"{name}_gossip_waiting", "gossip messages awaiting validation", ("where",), waiting)
+    yield gauge(f"{name}_graph_current", "1 if its copy of the graph is current", gossip.current)
+    yield gauge(f"{name}_graph_sequence", "sequence number of its last graph update", gossip.graph.sequence)
     yield gauge(f"{name}_graph_channels", "channels in its copy of the graph", len(gossip.graph.channels))
     yield gauge(f"{name}_graph_nodes", "nodes in its copy of the graph", len(gossip.graph.nodes))
 

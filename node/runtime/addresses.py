@@ -15,7 +15,7 @@ def split_address(address: str) -> tuple[str, str, int]:
         return "unix", str(Path(address.removeprefix("unix:")).expanduser()), 0
     host, colon, port = address.rpartition(":")
     if not colon or not (port.isascii() and port.isdigit()) or int(port) > 65_535:
-        raise Refused(f'"{address}" is no address: say HOST:PORT, [V6]:PORT or unix:PATH')
+        raise Refused(f'"{address}" is not an address; use HOST:PORT, [V6]:PORT or unix:PATH')
     return "tcp", host.strip("[]"), int(port)
 
 

@@ -7,7 +7,8 @@ from node.runtime.section import Section, about
 
 class AllowanceConfig(Section, frozen=True):
     password: Annotated[
-        str, about("opens reading, invoices, and payments within these limits; empty: nobody has it")
+        str,
+        about("Password that authorizes reading, invoices, and payments within these limits. If empty, off."),
     ] = ""
-    per_payment_sat: Annotated[int, about("most that one payment may cost, its fees included", ge=1)] = 10_000
-    per_day_sat: Annotated[int, about("most that all of a day (UTC) may cost", ge=1)] = 100_000
+    per_payment_sat: Annotated[int, about("Limit per payment, including fees.", ge=1)] = 10_000
+    per_day_sat: Annotated[int, about("Limit per day (UTC), including fees.", ge=1)] = 100_000

@@ -86,7 +86,7 @@ def _connection(api: Api, answer_s: float) -> http.client.HTTPConnection:
 
 def _hint(api: Api) -> str:
     return (
-        "is its certificate of this authority?"
+        "check that this CA issued the API's certificate"
         if api.authority
-        else "does it speak TLS? name --authority FILE"
+        else "if the API uses TLS, pass --authority FILE"
     )

@@ -9,10 +9,10 @@ class ChannelBackupConfig(Section, frozen=True):
     file: Annotated[
         str,
         about(
-            "what gets our balances back when all else is lost, written at every open and close; "
-            "empty: DATA_DIR/channels.backup"
+            "Path of the static channel backup (SCB), rewritten at every open and close. If empty, "
+            "DATA_DIR/channels.backup."
         ),
     ] = ""
     command: Annotated[
-        str, about("a shell runs it each time, with the file on its standard input: to take it elsewhere")
+        str, about("Shell command that receives each new backup on standard input, to copy it off the host.")
     ] = ""

@@ -33,74 +33,95 @@ Reach = Literal["ipv4", "ipv6", "dns", "onion"]
 
 
 class LogConfig(Section, frozen=True):
-    level: Annotated[str, about("debug, info, warning or error", pattern="^(debug|info|warning|error)$")] = (
-        "info"
-    )
-    format: Annotated[str, about("json for machines, text for people", pattern="^(json|text)$")] = "json"
+    level: Annotated[
+        str,
+        about("Minimum log level: debug, info, warning or error.", pattern="^(debug|info|warning|error)$"),
+    ] = "info"
+    format: Annotated[
+        str, about("Log format: json (one object per line) or text.", pattern="^(json|text)$")
+    ] = "json"
 
 
 class BitcoindConfig(Section, frozen=True):
-    url: Annotated[str, about("where bitcoind's RPC is")] = "http://127.0.0.1:18443"
-    user: Annotated[str, about("RPC user; empty: use the cookie file")] = ""
-    password: Annotated[str, about("RPC password")] = ""
-    cookie_file: Annotated[str, about("bitcoind's .cookie, where no user is given")] = ""
-    wallet: Annotated[str, about("name of the wallet that funds channels and receives what closes pay")] = ""
-    zmq: Annotated[str, about("endpoint of zmqpubhashblock and zmqpubrawtx; empty: poll")] = ""
-    poll_interval_s: Annotated[float, about("how often to ask for new blocks where ZMQ is silent", gt=0)] = (
-        1.0
-    )
+    url: Annotated[str, about("URL of bitcoind's JSON-RPC interface.")] = "http://127.0.0.1:18443"
+    user: Annotated[str, about("RPC user. If empty, `cookie_file` is used.")] = ""
+    password: Annotated[str, about("RPC password.")] = ""
+    cookie_file: Annotated[str, about("Path of bitcoind's .cookie file.")] = ""
+    wallet: Annotated[
+        str,
+        about("Name of the bitcoind wallet that funds channels, pays fee bumps and receives swept funds."),
+    ] = ""
+    zmq: Annotated[
+        str, about("Endpoint of both zmqpubhashblock and zmqpubrawtx. If empty, bitcoind is polled.")
+    ] = ""
+    poll_interval_s: Annotated[float, about("Interval between polls for new blocks.", gt=0)] = 1.0
     max_block_gap_s: Annotated[
         float | None,
         about(
-            "no block for so long: alarm, no new channels and payments; null: 7200, and on regtest never, "
-            "where blocks come on demand"
+            "After this long without a block, raise an alarm and refuse new channels and payments. If "
+            "null: 7200, or no limit on regtest."
         ),
     ] = None
 
 
 class FeeConfig(Section, frozen=True):
-    """What forwards cost where `lnnode fees` has set nothing else."""
+    """The default routing policy; `lnnode fees` overrides it."""
 
-    base_msat: Annotated[int, about("fee for any forward", ge=0, le=MAX_FEE)] = 1_000
-    ppm: Annotated[int, about("fee in millionths of the amount", ge=0, le=MAX_FEE)] = 200
-    cltv_delta: Annotated[int, about("blocks between a forward's expiries", ge=MIN_DELTA_BLOCKS, le=2016)] = (
-        80
-    )
+    base_msat: Annotated[int, about("Base fee of a forward.", ge=0, le=MAX_FEE)] = 1_000
+    ppm: Annotated[int, about("Proportional fee, in millionths of the amount.", ge=0, le=MAX_FEE)] = 200
+    cltv_delta: Annotated[
+        int, about("cltv_expiry_delta of a forward, in blocks.", ge=MIN_DELTA_BLOCKS, le=2016)
+    ] = 80
 
 
 class ChannelConfig(Section, frozen=True):
     minimum_depth: Annotated[
         Annotated[int, Meta(ge=1, le=144)] | None,
-        about("confirmations that we ask for as accepter, more above 1 BTC; null: 6, on regtest 3"),
+        about(
+            "Confirmations required of a channel that a peer opens; more above 1 BTC. If null: 6, or 3 on "
+            "regtest."
+        ),
     ] = None
-    max_accepted_htlcs: Annotated[int, about("HTLC slots that we offer", ge=1, le=483)] = 30
-    max_htlc_value_in_flight_msat: Annotated[int, about("most that a peer may have in flight", ge=1)] = (
-        20_000_000_000
-    )
-    htlc_minimum_msat: Annotated[int, about("smallest HTLC that we accept", ge=0)] = 1
+    max_accepted_htlcs: Annotated[
+        int, about("Maximum number of HTLCs that a peer may offer on a channel.", ge=1, le=483)
+    ] = 30
+    max_htlc_value_in_flight_msat: Annotated[
+        int, about("Maximum total value of the HTLCs that a peer may offer on a channel.", ge=1)
+    ] = 20_000_000_000
+    htlc_minimum_msat: Annotated[int, about("Smallest HTLC that is accepted.", ge=0)] = 1
     to_self_delay: Annotated[
         int,
-        about("blocks that a peer waits for its own money; more in channels above 0.7 BTC", ge=1, le=2016),
+        about(
+            "Blocks that a peer must wait for its balance after it force-closes; more above 0.7 BTC.",
+            ge=1,
+            le=2016,
+        ),
     ] = 144
-    max_dust_exposure_msat: Annotated[int, about("most that may be lost to fees in trimmed HTLCs", ge=0)] = (
-        50_000_000
+    max_dust_exposure_msat: Annotated[
+        int, about("Maximum total of trimmed (dust) HTLCs, which a force close loses to fees.", ge=0)
+    ] = 50_000_000
+    max_pending_per_peer: Annotated[int, about("Maximum pending channels per peer.", ge=1)] = 3
+    max_pending: Annotated[
+        int, about("Maximum pending channels of all peers that have no open channel.", ge=1)
+    ] = 100
+    max_peers_without_channels: Annotated[int, about("Maximum connected peers without channels.", ge=1)] = (
+        1_000
     )
-    max_pending_per_peer: Annotated[int, about("unconfirmed channels that one peer may have open", ge=1)] = 3
-    max_pending: Annotated[int, about("unconfirmed channels of all peers that have no other", ge=1)] = 100
-    max_peers_without_channels: Annotated[int, about("sessions of peers that have no channel", ge=1)] = 1_000
-    feerate_per_kw: Annotated[int, about("fee rate where the chain has no estimate", ge=253)] = 2_500
+    feerate_per_kw: Annotated[int, about("Fallback feerate when bitcoind has no estimate.", ge=253)] = 2_500
 
 
 class TlsConfig(Section, frozen=True):
-    certificate: Annotated[str, about("this member's certificate; `lnnode certs` makes it")] = ""
-    key: Annotated[str, about("the certificate's private key, readable for its owner alone")] = ""
-    authority: Annotated[str, about("certificate of the authority; of the shared kind: the same file")] = ""
+    certificate: Annotated[str, about("Path of this member's certificate, from `lnnode certs`.")] = ""
+    key: Annotated[str, about("Path of the certificate's private key (mode 0600).")] = ""
+    authority: Annotated[
+        str, about("Path of the CA certificate. With a shared certificate, that same file.")
+    ] = ""
     revoked: Annotated[
-        str, about("the authority's list of revoked certificates; read again when it changes")
+        str, about("Path of the certificate revocation list. It is reloaded when it changes.")
     ] = ""
     clear_on_loopback: Annotated[
         bool,
-        about("a link over TCP on this host may do without TLS: everybody on this host can then come in"),
+        about("Allow a TCP link without TLS on loopback. Any local user can then connect as a frontend."),
     ] = False
 
     @property
@@ -114,59 +135,83 @@ Host = Annotated[str, Meta(max_length=300)]
 class NodeKeyConfig(Section, frozen=True):
     """Where a frontend that runs handshakes itself has the node's key from; checked against the backend's."""
 
-    provider: Annotated[str, about("seed, file, env or aws-sm", pattern="^(seed|file|env|aws-sm)$")] = "file"
-    path: Annotated[str, about("seed: the backend's seed, on its own host; file: the key in hex")] = ""
-    variable: Annotated[str, about("env: name of the environment variable with the key in hex")] = (
+    provider: Annotated[
+        str, about("Source of the node key: seed, file, env or aws-sm.", pattern="^(seed|file|env|aws-sm)$")
+    ] = "file"
+    path: Annotated[str, about("For `seed`, the backend's seed file. For `file`, the key in hex.")] = ""
+    variable: Annotated[str, about("For `env`, the environment variable that holds the key in hex.")] = (
         "NODE_PRIV_KEY"
     )
-    secret: Annotated[str, about("aws-sm: name of the secret that holds the key in hex")] = "node-priv-key"  # noqa: S105 - the name of it
-    region: Annotated[str, about("aws-sm: region; empty: as the AWS libraries find it")] = ""
-    endpoint: Annotated[str, about("aws-sm: URL of the service; empty: Amazon's own")] = ""
+    secret: Annotated[str, about("For `aws-sm`, the secret that holds the key in hex.")] = "node-priv-key"  # noqa: S105 - the name of it
+    region: Annotated[str, about("For `aws-sm`, the region. If empty, the AWS SDK's default.")] = ""
+    endpoint: Annotated[str, about("For `aws-sm`, the service URL. If empty, Amazon's.")] = ""
 
 
 class BackendConfig(Section, frozen=True):
     """`lnnode backend`: channels, wallet, database, graph."""
 
-    data_dir: Annotated[str, about("seed, database and sockets live here")] = "~/.lnnode"
+    data_dir: Annotated[str, about("Directory of the seed, the SQLite database and the sockets.")] = (
+        "~/.lnnode"
+    )
     network: Annotated[
-        str, about("mainnet, testnet, signet or regtest", pattern="^(mainnet|testnet|signet|regtest)$")
+        str,
+        about(
+            "Bitcoin network: mainnet, testnet, signet or regtest.",
+            pattern="^(mainnet|testnet|signet|regtest)$",
+        ),
     ] = "regtest"
-    alias: Annotated[str, about("name in the node_announcement, at most 32 bytes", max_length=32)] = "lnnode"
-    color: Annotated[str, about("RRGGBB for maps of the network", pattern="^[0-9a-fA-F]{6}$")] = "3399ff"
-    announce_addresses: Annotated[tuple[str, ...], about("HOST:PORT where peers reach the frontends")] = ()
-    database: Annotated[str, about("postgresql://USER@HOST/NAME; empty: SQLite in DATA_DIR")] = ""
+    alias: Annotated[str, about("Alias in the node_announcement, at most 32 bytes.", max_length=32)] = (
+        "lnnode"
+    )
+    color: Annotated[str, about("Color in the node_announcement, as RRGGBB.", pattern="^[0-9a-fA-F]{6}$")] = (
+        "3399ff"
+    )
+    announce_addresses: Annotated[
+        tuple[str, ...], about("Public HOST:PORT addresses at which peers reach the frontends.")
+    ] = ()
+    database: Annotated[
+        str,
+        about(
+            "PostgreSQL URL, postgresql://USER@HOST/NAME. If empty, SQLite in DATA_DIR. Changing it does "
+            "not migrate data."
+        ),
+    ] = ""
     lease_s: Annotated[
-        float, about("with PostgreSQL: a backend that died is replaced after so long", ge=0.5)
+        float,
+        about("Length of the leader's lease on PostgreSQL. A standby takes over when it expires.", ge=0.5),
     ] = 10.0
-    link: Annotated[str, about("where frontends connect; empty: DATA_DIR/link.sock")] = ""
-    api: Annotated[str, about("where the HTTP API listens; empty: DATA_DIR/api.sock")] = ""
-    api_password: Annotated[str, about("asked for by the API where it listens on TCP")] = ""
-    api_read_password: Annotated[str, about("opens only those calls that change nothing")] = ""
+    link: Annotated[str, about("Address on which frontends connect. If empty, DATA_DIR/link.sock.")] = ""
+    api: Annotated[str, about("Address of the HTTP API. If empty, DATA_DIR/api.sock.")] = ""
+    api_password: Annotated[str, about("Password that authorizes every API call. Required on TCP.")] = ""
+    api_read_password: Annotated[str, about("Password that authorizes read-only API calls.")] = ""
     api_onion_password: Annotated[
         str,
-        about("for lntor on another host: opens onion_address alone, by which it has its address announced"),
+        about("Password that authorizes only `onion_address`, for lntor on another host."),
     ] = ""
-    api_tls: Annotated[bool, about("the API on TCP speaks TLS, with the certificate of tls")] = False
+    api_tls: Annotated[bool, about("Serve a TCP API over TLS, with `tls.certificate`.")] = False
     handshakes: Annotated[
         str,
         about(
-            "backend: frontends have no key; frontend: those that have one are believed who a peer is",
+            "Where the BOLT 8 handshake runs. `backend`: frontends hold no key. `frontend`: they hold the "
+            "node key and are trusted to authenticate peers.",
             pattern="^(backend|frontend)$",
         ),
     ] = "backend"
     allowance: AllowanceConfig = AllowanceConfig()
     web: WebConfig = WebConfig()
     admin: Annotated[
-        str, about("where /healthz, /readyz and /metrics are served, to anyone; empty: nowhere")
+        str, about("Address of /healthz, /readyz and /metrics, which have no authentication. If empty, off.")
     ] = ""
-    handshakes_per_s: Annotated[int, about("handshakes with strangers, all frontends together", ge=1)] = 500
-    flush_interval_s: Annotated[float, about("gossip goes on to peers this often", gt=0)] = 60.0
-    reconnect: Annotated[bool, about("dial peers that we have channels with")] = True
+    handshakes_per_s: Annotated[int, about("Rate limit on inbound handshakes, over all frontends.", ge=1)] = (
+        500
+    )
+    flush_interval_s: Annotated[float, about("Interval at which gossip is relayed to peers.", gt=0)] = 60.0
+    reconnect: Annotated[bool, about("Reconnect automatically to peers with channels.")] = True
     assume_channels_valid: Annotated[
         bool,
         about(
-            "do not look up the funding outputs of public channels: for a pruned bitcoind, and for simulations; "
-            "a stranger can then invent channels"
+            "Skip the funding output check of announced channels, for a pruned bitcoind or a simulation. "
+            "Anyone can then add fake channels to the graph."
         ),
     ] = False
     bitcoind: BitcoindConfig = BitcoindConfig()
@@ -194,46 +239,51 @@ class BackendConfig(Section, frozen=True):
 class FrontendConfig(Section, frozen=True):
     """`lnnode frontend`: connections and gossip, no keys, no state."""
 
-    id: Annotated[str, about("names this frontend in logs and metrics; empty: f and the process id")] = ""
-    listen: Annotated[str, about("where peers connect; frontends of one host share it")] = "0.0.0.0:9735"
-    backend: Annotated[
-        str | tuple[str, ...], about("the backend's link address; a list, with those of its standbys")
-    ] = "unix:~/.lnnode/link.sock"
-    max_connections: Annotated[int, about("sockets that this frontend holds at most", ge=1)] = 20_000
-    backend_away_timeout_s: Annotated[float, about("sessions are held this long without a backend", gt=0)] = (
-        60.0
-    )
-    reconnect_s: Annotated[float, about("pause before the backend is tried again", gt=0)] = 0.5
-    proxy_listen: Annotated[
-        str, about("where a load balancer connects; every connection names its peer first")
+    id: Annotated[
+        str,
+        about("Name in logs and metrics. If empty, the name in its certificate, or `f` and the process id."),
     ] = ""
-    proxy_on_listen: Annotated[bool, about("proxy_from may connect to `listen` as well, in the same way")] = (
-        False
+    listen: Annotated[str, about("Address on which peers connect. Frontends on one host can share it.")] = (
+        "0.0.0.0:9735"
     )
+    backend: Annotated[
+        str | tuple[str, ...], about("Link address of the backend, or a list that includes its standbys.")
+    ] = "unix:~/.lnnode/link.sock"
+    max_connections: Annotated[int, about("Maximum peer connections of this frontend.", ge=1)] = 20_000
+    backend_away_timeout_s: Annotated[
+        float, about("How long peers stay connected while no backend is available.", gt=0)
+    ] = 60.0
+    reconnect_s: Annotated[float, about("Delay between attempts to reach the backend.", gt=0)] = 0.5
+    proxy_listen: Annotated[
+        str, about("Extra address for a load balancer, on which every connection starts with a PROXY header.")
+    ] = ""
+    proxy_on_listen: Annotated[bool, about("Expect PROXY headers from `proxy_from` on `listen` too.")] = False
     proxy_from: Annotated[
-        tuple[Host, ...], about("addresses and networks whose PROXY header is believed")
+        tuple[Host, ...], about("Addresses and networks whose PROXY headers are trusted.")
     ] = ()
     limits_exempt: Annotated[
-        tuple[Host, ...], about("addresses and networks without a limit of their own: a Tor daemon, a proxy")
+        tuple[Host, ...],
+        about("Addresses and networks exempt from per-address limits, such as a Tor daemon."),
     ] = ("127.0.0.0/8", "::1")
     handshakes: Annotated[
         str,
         about(
-            "backend: no key is here; frontend: with a node_key, where the backend agrees",
+            "Where the BOLT 8 handshake runs. `frontend` needs `node_key` and the same setting on the "
+            "backend.",
             pattern="^(backend|frontend)$",
         ),
     ] = "backend"
     node_key: NodeKeyConfig = NodeKeyConfig()
     tls: TlsConfig = TlsConfig()
     admin: Annotated[
-        str, about("where /healthz, /readyz and /metrics are served, to anyone; empty: nowhere")
+        str, about("Address of /healthz, /readyz and /metrics, which have no authentication. If empty, off.")
     ] = ""
-    drain_s: Annotated[float, about("when told to end, let peers go evenly over this time first", ge=0)] = 0.0
+    drain_s: Annotated[float, about("On SIGTERM, disconnect peers gradually over this time.", ge=0)] = 0.0
     reaches: Annotated[
-        tuple[Reach, ...], about("what it can dial, by itself or through the proxy: ipv4, ipv6, dns, onion")
+        tuple[Reach, ...], about("Address types that this frontend can dial: ipv4, ipv6, dns, onion.")
     ] = ("ipv4", "ipv6", "dns", "onion")
     socks: Annotated[
-        str, about("HOST:PORT of this host's SOCKS proxy; empty: the one that the backend names in tor.socks")
+        str, about("HOST:PORT of this host's SOCKS proxy. If empty, the backend's `tor.socks`.")
     ] = ""
     log: LogConfig = LogConfig()
 
@@ -245,7 +295,7 @@ class FrontendConfig(Section, frozen=True):
 class StandaloneConfig(Section, frozen=True):
     """`lnnode standalone`: a backend and one frontend in one process."""
 
-    listen: Annotated[str, about("where peers connect")] = "127.0.0.1:9735"
+    listen: Annotated[str, about("Address on which peers connect.")] = "127.0.0.1:9735"
     backend: BackendConfig = BackendConfig()
 
 
@@ -286,7 +336,9 @@ def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.e
     _check_addresses(config, source)
     inner = config.backend if isinstance(config, StandaloneConfig) else config
     if isinstance(config, StandaloneConfig) and split_address(config.backend.link_address)[0] != "unix":
-        raise Refused(f"{source}: backend.link: standalone's own frontend needs unix:PATH")
+        raise Refused(
+            f"{source}: backend.link: {config.backend.link} is TCP, and a standalone node needs unix:PATH"
+        )
     _check_link(inner, source)
     _check_front(config, source)
     _check_api(inner, source)
@@ -303,11 +355,11 @@ def _read(path: Path) -> dict[str, Any]:
     except (yaml.YAMLError, UnicodeDecodeError) as error:
         where = getattr(error, "problem_mark", None)
         line = f", line {where.line + 1}" if where else ""
-        raise Refused(f"{path}{line}: is not YAML: {getattr(error, 'problem', error)}") from error
+        raise Refused(f"{path}{line}: invalid YAML: {getattr(error, 'problem', error)}") from error
     if raw is None:
         return {}
     if not isinstance(raw, dict):
-        raise Refused(f"{path}: holds no mapping; write lines such as `alias: mynode`")
+        raise Refused(f"{path}: expected a YAML mapping; write lines such as `alias: mynode`")
     return raw
 
 
@@ -344,12 +396,14 @@ def _addresses(config: Section, name: str) -> tuple[str, ...]:
 def _check_database(config: Section, source: str) -> None:
     """The URL is not shown: it may hold a password."""
     if isinstance(config, StandaloneConfig) and config.backend.database:
-        raise Refused(f"{source}: backend.database: a standalone node has its own; use `lnnode backend`")
+        raise Refused(
+            f"{source}: backend.database: a standalone node supports only SQLite; use `lnnode backend`"
+        )
     if isinstance(config, FrontendConfig) and not config.backends:
-        raise Refused(f"{source}: backend: names none; say unix:PATH")
+        raise Refused(f"{source}: backend: is empty; set unix:PATH or HOST:PORT")
     database = getattr(config, "database", "")
     if database and not database.startswith(("postgresql://", "postgres://")):
-        raise Refused(f"{source}: database: is no PostgreSQL URL; say postgresql://USER@HOST/NAME")
+        raise Refused(f"{source}: database: is not a PostgreSQL URL; use postgresql://USER@HOST/NAME")
 
 
 def _check_bitcoind(config: Section, source: str) -> None:
@@ -359,11 +413,11 @@ def _check_bitcoind(config: Section, source: str) -> None:
     check_web(config.web, config.network, source)
     bitcoind = config.bitcoind
     if not bitcoind.url.startswith(("http://", "https://")):
-        raise Refused(f'{source}: bitcoind.url: "{bitcoind.url}" is no URL; say http://HOST:PORT')
+        raise Refused(f'{source}: bitcoind.url: "{bitcoind.url}" is not a URL; use http://HOST:PORT')
     if not bitcoind.user and not bitcoind.cookie_file:
-        raise Refused(f"{source}: bitcoind: name its cookie_file (its .cookie), or set user and password")
+        raise Refused(f"{source}: bitcoind: no credentials; set cookie_file, or user and password")
     if bitcoind.zmq and not bitcoind.zmq.startswith(("tcp://", "ipc://")):
-        raise Refused(f'{source}: bitcoind.zmq: "{bitcoind.zmq}" is no endpoint; say tcp://HOST:PORT')
+        raise Refused(f'{source}: bitcoind.zmq: "{bitcoind.zmq}" is not a ZMQ endpoint; use tcp://HOST:PORT')
 
 
 def _check_tor(config: Section, source: str, listen: str) -> None:
@@ -408,7 +462,7 @@ def _check_front(config: Section, source: str) -> None:
             try:
                 ipaddress.ip_network(network, strict=False)
             except ValueError as error:
-                raise Refused(f"{source}: {field}: {error}; say an address, or NETWORK/BITS") from error
+                raise Refused(f"{source}: {field}: {error}; use an address or NETWORK/BITS") from error
     if (config.proxy_listen or config.proxy_on_listen) and not config.proxy_from:
         raise Refused(f"{source}: proxy_from: is missing; list the addresses of the load balancers")
     if (
@@ -424,7 +478,9 @@ def _check_api(config: Section, source: str) -> None:
     if not isinstance(config, BackendConfig):
         return
     if split_address(config.api_address)[0] == "tcp" and not config.api_password:
-        raise Refused(f"{source}: api: listens on TCP for everybody; set api_password, or use unix:PATH")
+        raise Refused(
+            f"{source}: api: {config.api} is TCP and has no password; set api_password, or use unix:PATH"
+        )
     taken = {config.api_password: "api_password"}
     others = {
         "api_read_password": config.api_read_password,
@@ -435,9 +491,9 @@ def _check_api(config: Section, source: str) -> None:
         if not password:
             continue
         if not config.api_password:
-            raise Refused(f"{source}: {field}: without api_password everybody may do everything; set both")
+            raise Refused(f"{source}: {field}: has no effect without api_password; set both")
         if password in taken:
-            raise Refused(f"{source}: {field}: is {taken[password]}; choose another one")
+            raise Refused(f"{source}: {field}: is the same as {taken[password]}; choose another password")
         taken[password] = field
     if config.api_tls and not config.tls.configured:
         raise Refused(f"{source}: api_tls: needs tls.certificate and tls.key; `lnnode certs` makes them")

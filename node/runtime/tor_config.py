@@ -17,26 +17,28 @@ class TorConfig(Section, frozen=True):
     """For all frontends: the backend sends it to them."""
 
     socks: Annotated[
-        str, about("HOST:PORT of the SOCKS proxy, as seen by a frontend (its own `socks` wins); empty: none")
+        str, about("HOST:PORT of the SOCKS proxy, as frontends see it. A frontend's `socks` overrides it.")
     ] = ""
-    onion: Annotated[Literal["proxy", "never"], about("how onion addresses are dialled: proxy, never")] = (
+    onion: Annotated[Literal["proxy", "never"], about("How onion addresses are dialled: proxy or never.")] = (
         "proxy"
     )
-    ipv4: Annotated[Way, about("how IPv4 addresses are dialled: direct, proxy, never")] = "direct"
-    ipv6: Annotated[Way, about("how IPv6 addresses are dialled: direct, proxy, never")] = "direct"
-    dns: Annotated[Way, about("how names are dialled: direct, proxy (which resolves them), never")] = "direct"
+    ipv4: Annotated[Way, about("How IPv4 addresses are dialled: direct, proxy or never.")] = "direct"
+    ipv6: Annotated[Way, about("How IPv6 addresses are dialled: direct, proxy or never.")] = "direct"
+    dns: Annotated[
+        Way, about("How host names are dialled: direct, proxy (which resolves them) or never.")
+    ] = "direct"
     isolate: Annotated[
-        bool, about("a user name for each peer at the proxy: Tor then takes another circuit for each")
+        bool, about("Stream isolation: use a separate SOCKS user name, and so a separate circuit, per peer.")
     ] = True
     only: Annotated[
         bool,
-        about("nothing leaves but through the proxy: direct becomes proxy, and what would leak is refused"),
+        about("Tor-only mode: dial everything through the proxy, and refuse settings that would leak."),
     ] = False
     address_file: Annotated[
-        str, about("file in which lntor keeps the onion address (its service.address_file); empty: none")
+        str, about("File from which the onion address is read (lntor's `service.address_file`).")
     ] = ""
     announce: Annotated[
-        bool, about("the node_announcement carries what lntor tells of, by address_file or by the API")
+        bool, about("Put the onion address reported by lntor into the node_announcement.")
     ] = True
 
 
@@ -63,28 +65,28 @@ def check_tor(
     check_socks(tor.socks, f"{source}: tor.socks")
     proxied = [kind for kind in ("ipv4", "ipv6", "dns") if getattr(tor, kind) == "proxy"]
     if proxied and not tor.socks:
-        raise Refused(f"{source}: tor.{proxied[0]}: proxy: tor.socks is empty; say 127.0.0.1:9050")
+        raise Refused(
+            f"{source}: tor.{proxied[0]}: proxy: tor.socks is empty; set it, usually to 127.0.0.1:9050"
+        )
     if not tor.only:
         return
     if not tor.socks:
-        raise Refused(f"{source}: tor.only: needs tor.socks, or nothing can leave; say 127.0.0.1:9050")
+        raise Refused(f"{source}: tor.only: needs tor.socks; set it, usually to 127.0.0.1:9050")
     if not _stays_near(f"socks://{tor.socks}"):
         raise Refused(
-            f"{source}: tor.socks: {tor.socks}: leaves this host's network, and tor.only is set; {NEAR}"
+            f"{source}: tor.socks: {tor.socks}: is outside the private network, and tor.only is set; {NEAR}"
         )
     for address in announced:
         if kind_of(address) != "onion":
-            raise Refused(
-                f"{source}: announce_addresses: {address}: tor.only announces onion addresses alone"
-            )
+            raise Refused(f"{source}: announce_addresses: {address}: tor.only allows only onion addresses")
     for field, url in elsewhere.items():
         if url and not _stays_near(url):
-            raise Refused(f"{source}: {field}: leaves this host's network, and tor.only is set; {NEAR}")
+            raise Refused(f"{source}: {field}: is outside the private network, and tor.only is set; {NEAR}")
     if listen and not is_loopback(listen):
-        raise Refused(f"{source}: listen: {listen}: tor.only listens for the Tor daemon alone; use 127.0.0.1")
+        raise Refused(f"{source}: listen: {listen}: tor.only allows only a loopback address; use 127.0.0.1")
 
 
-NEAR = "use a loopback or private address, and no name (it would be looked up)"
+NEAR = "use a loopback or private address, not a host name (its DNS lookup would leak)"
 
 
 def check_socks(address: str, field: str) -> None:
@@ -96,7 +98,7 @@ def check_socks(address: str, field: str) -> None:
     except Refused as error:
         raise Refused(f"{field}: {error}") from error
     if kind == "unix" or not host or not port:
-        raise Refused(f"{field}: {address}: say HOST:PORT, such as 127.0.0.1:9050")
+        raise Refused(f"{field}: {address}: use HOST:PORT, such as 127.0.0.1:9050")
 
 
 def _stays_near(url: str) -> bool:

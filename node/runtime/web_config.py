@@ -8,11 +8,11 @@ from node.runtime.section import Section, about
 
 
 class WebConfig(Section, frozen=True):
-    listen: Annotated[
-        str, about("HOST:PORT of a page that shows the cluster, live, in any browser; empty: nowhere")
-    ] = ""
-    password: Annotated[str, about("what the browser asks for; any user name will do")] = ""
-    controls: Annotated[bool, about("the page may also drain frontends; without it, it only shows")] = False
+    listen: Annotated[str, about("HOST:PORT of the web dashboard. If empty, off.")] = ""
+    password: Annotated[str, about("Password of the dashboard; the user name is ignored.")] = ""
+    controls: Annotated[bool, about("Allow the dashboard to drain frontends. Otherwise it is read-only.")] = (
+        False
+    )
 
 
 def check_web(web: WebConfig, network: str, source: str) -> None:
@@ -25,5 +25,5 @@ def check_web(web: WebConfig, network: str, source: str) -> None:
         raise Refused(f"{source}: web.listen: {error}") from error
     if not web.password and (network != "regtest" or not is_loopback(web.listen)):
         raise Refused(
-            f"{source}: web.password: without one, whoever reaches {web.listen} sees every balance; set it"
+            f"{source}: web.password: is missing; anyone who reaches {web.listen} could see all balances"
         )

@@ -37,4 +37,4 @@ async def test_an_old_monitor_costs_ldk_its_channel(chain, ldk, cluster, kind):
 
     await until(taken, 20, "all of it is ours")
     alarms = [alarm["text"] for alarm in await node.alarms()]
-    assert any("had revoked" in text for text in alarms)
+    assert any("revoked commitments" in text for text in alarms)

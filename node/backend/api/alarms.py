@@ -18,28 +18,36 @@ def alarms(node: Node) -> Iterator[View]:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
     if any(record.channel.phase is Phase.DATA_LOSS for record in node.channels.by_id.values()):
         yield _alarm(
-            "a peer has proven that our database is older than what we promised",
-            "put the newest copy back if there is one (docs/database.md); the peer closes the channel",
+            "data loss: a peer has proved that the database is stale",
+            "restore a newer database if one exists (docs/operate/backup-recovery.md); otherwise the peer "
+            "force-closes the channel",
         )
     if failure := node.recovery.backups.failure:
-        yield _alarm(f"the channel backup can't be written: {failure}", "mend `channel_backup`", urgent=False)
+        yield _alarm(
+            f"the static channel backup cannot be written: {failure}",
+            "fix `channel_backup.file` or `channel_backup.command`",
+            urgent=False,
+        )
 
 
 def _chain(node: Node) -> Iterator[View]:
     trouble, reserve = node.chain.outlook.trouble, node.chain.reserve
     if node.chain.failure:
-        yield _alarm(f"the chain can't be followed: {node.chain.failure}", "is bitcoind up?")
+        yield _alarm(
+            f"the chain can't be followed: {node.chain.failure}",
+            "check that bitcoind is running and reachable",
+        )
     elif trouble:
         yield _alarm(
-            f"no new channels and payments: {trouble.text}", "see to bitcoind: peers, and room on its disk"
+            f"no new channels and payments: {trouble.text}", "check bitcoind's peers and free disk space"
         )
     if not node.chain.outlook.sees_mempool:
         yield _alarm(UNSEEN, TELL_TRANSACTIONS)
     wanted_sat = reserve.wanted_sat()
     if reserve.wallet_sat is not None and reserve.wallet_sat < wanted_sat:
         yield _alarm(
-            f"the wallet has {reserve.wallet_sat:,} sat, and closes may need {wanted_sat:,}",
-            "send coins to `lnnode address`",
+            f"the wallet has {reserve.wallet_sat:,} sat, below the anchor reserve of {wanted_sat:,} sat",
+            "send on-chain funds to `lnnode address`",
             urgent=False,
         )
 
@@ -49,17 +57,18 @@ def _closes(node: Node) -> Iterator[View]:
     left = None if found.deadline_height is None else found.deadline_height - node.chain.height
     if left is not None and left < LATE_BLOCKS:
         yield _alarm(
-            f"{found.sat:,} sat of closed channels may be another's in {max(0, left)} blocks",
-            "`lnnode closes` says why they wait, `lnnode bump` pays more",
+            f"{found.sat:,} sat from force-closed channels is unswept; the first output becomes "
+            f"claimable by the peer in {max(0, left)} blocks",
+            "`lnnode closes` shows each output, and `lnnode bump` raises the feerate",
         )
     if cheated := node.chain.sweeper.cheated:
         yield _alarm(
-            f"peers published {cheated} commitments that they had revoked; all of those channels is being taken",
-            "`lnnode closes` shows how far that is",
+            f"breach: peers broadcast {cheated} revoked commitments, which the node is penalizing",
+            "check in `lnnode closes` that the penalty transactions confirm",
         )
     if lost_sat := node.books.totals.today.lost_sat + node.chain.lost_sat:
         yield _alarm(
-            f"{lost_sat:,} sat that were ours were taken by others lately",
+            f"{lost_sat:,} sat of ours was recently claimed on-chain by others",
             "`money_lost` in the backend's log names the channels",
         )
 

@@ -150,5 +150,5 @@ async def test_commands_come_by_name(site):
         await swarm.call("dance", {})
     with pytest.raises(Refused, match=r"idle: .*unexpected keyword argument 'loudly'"):
         await swarm.call("drop", {"share": 1, "loudly": True})
-    with pytest.raises(Refused, match=r'"nowhere" is no address'):
+    with pytest.raises(Refused, match=r'"nowhere" is not an address'):
         site.swarm("nowhere")

@@ -95,7 +95,7 @@ def test_modes_and_metrics():
     [
         ("127.0.0.1:9735", "write NODE_ID@HOST:PORT"),
         (f"{'02' + 'ff' * 32}@127.0.0.1:9735", "not a point of the curve"),
-        (f"{NODE_ID}@127.0.0.1", "is no address"),
+        (f"{NODE_ID}@127.0.0.1", "is not an address"),
         (f"{NODE_ID}@unix:/tmp/socket", "nodes listen at HOST:PORT"),
     ],
 )

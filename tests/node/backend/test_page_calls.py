@@ -66,5 +66,5 @@ async def test_no_place_of_it_is_faster_to_guess_at(page, monkeypatch):
     [(WebConfig(listen="127.0.0.1:1"), "mainnet"), (WebConfig(listen="0.0.0.0:1"), "regtest")],
 )
 def test_only_a_node_without_money_shows_itself_to_everybody(web, network):
-    with pytest.raises(Refused, match="sees every balance"):
+    with pytest.raises(Refused, match="could see all balances"):
         check_web(web, network, "backend.yaml")

@@ -74,7 +74,7 @@ async def test_a_backend_answers_over_tls(serving, place) -> None:
             "nowhere.pem",
             re.escape("nowhere.pem: ") + ".*; name the file authority.pem of `lnnode certs`",
         ),
-        ("main", "", "does it speak TLS? name --authority FILE".replace("?", r"\?")),
+        ("main", "", "if the API uses TLS, pass --authority FILE"),
         (None, "authority.pem", "wrong version number|record layer failure"),
     ],
 )
@@ -99,15 +99,15 @@ def test_a_configuration_says_where_its_api_is() -> None:
 @pytest.mark.parametrize(
     ("field", "settings", "says"),
     [
-        ("read", {"PASSWORD": "x", "READ_PASSWORD": "x"}, "is api_password; choose another"),
-        ("onion", {"PASSWORD": "x", "ONION_PASSWORD": "x"}, "is api_password; choose another"),
+        ("read", {"PASSWORD": "x", "READ_PASSWORD": "x"}, "is the same as api_password; choose another"),
+        ("onion", {"PASSWORD": "x", "ONION_PASSWORD": "x"}, "is the same as api_password; choose another"),
         (
             "onion",
             {"PASSWORD": "x", "READ_PASSWORD": "y", "ONION_PASSWORD": "y"},
-            "is api_read_password; cho",
+            "is the same as api_read_password; cho",
         ),
-        ("read", {"READ_PASSWORD": "x"}, "without api_password everybody may do everything"),
-        ("onion", {"ONION_PASSWORD": "x"}, "without api_password everybody may do everything"),
+        ("read", {"READ_PASSWORD": "x"}, "has no effect without api_password"),
+        ("onion", {"ONION_PASSWORD": "x"}, "has no effect without api_password"),
     ],
 )
 def test_a_password_for_a_part_needs_one_for_the_rest(field, settings, says) -> None:

@@ -41,13 +41,13 @@ def file(tmp_path: Path):
         ("channels: {max_accepted_htlcs: 484}", "channels.max_accepted_htlcs"),
         ("fees: {cltv_delta: 57}", "fees.cltv_delta: Expected `int` >= 58"),
         ("network: simnet", "network"),
-        ("link: nowhere", 'link: "nowhere" is no address'),
-        ("- a list", "holds no mapping"),
+        ("link: nowhere", 'link: "nowhere" is not an address'),
+        ("- a list", "expected a YAML mapping"),
         ("a: [", "line 1|line 2"),
-        ("bitcoind: {url: banana}", 'bitcoind.url: "banana" is no URL'),
+        ("bitcoind: {url: banana}", 'bitcoind.url: "banana" is not a URL'),
         ("bitcoind: {user: u, zmq: banana}", "bitcoind.zmq.*tcp://HOST:PORT"),
-        ("alias: a", "bitcoind: name its cookie_file.*or set user and password"),
-        ("{bitcoind: {user: u}, announce_addresses: [foo]}", 'announce_addresses: "foo" is no address'),
+        ("alias: a", "bitcoind: no credentials; set cookie_file, or user and password"),
+        ("{bitcoind: {user: u}, announce_addresses: [foo]}", 'announce_addresses: "foo" is not an address'),
         ("alias: 5", "alias: Expected `str`, got `int`"),
     ],
 )
@@ -201,7 +201,7 @@ def test_a_frontend_may_know_several_backends(file) -> None:
     assert config.backends == ("unix:/a", "unix:/b")
     one = load(FrontendConfig, file(""), {"LNNODE_BACKEND": "unix:/c"})
     assert one.backends == ("unix:/c",)
-    for text, words in (("[]", "names none"), ("['unix:/a', nowhere]", '"nowhere" is no address')):
+    for text, words in (("[]", "is empty"), ("['unix:/a', nowhere]", '"nowhere" is not an address')):
         with pytest.raises(Refused, match=words):
             load(FrontendConfig, file(f"backend: {text}"), {})
 

@@ -25,15 +25,15 @@ def file(tmp_path: Path):
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("tor: {socks: 'unix:/run/tor/socks'}", "tor.socks: unix:/run/tor/socks: say HOST:PORT"),
-        ("tor: {socks: '9050'}", 'tor.socks: "9050" is no address'),
+        ("tor: {socks: 'unix:/run/tor/socks'}", "tor.socks: unix:/run/tor/socks: use HOST:PORT"),
+        ("tor: {socks: '9050'}", 'tor.socks: "9050" is not an address'),
         ("tor: {ipv4: proxy}", "tor.ipv4: proxy: tor.socks is empty"),
         ("tor: {onion: direct}", "tor.onion: Invalid enum value"),
         ("tor: {only: true}", "tor.only: needs tor.socks"),
-        (f"{{tor: {ONLY}, announce_addresses: ['1.2.3.4:1']}}", "1.2.3.4:1: tor.only announces onion addresses"),
-        (f"{{tor: {ONLY}, announce_addresses: ['a.example:1']}}", "a.example:1: tor.only announces onion"),
-        ("tor: {only: true, socks: '1.2.3.4:9050'}", "tor.socks: 1.2.3.4:9050: leaves this host's network"),
-        ("tor: {only: true, socks: 'tor.example:9050'}", "tor.socks.*no name"),
+        (f"{{tor: {ONLY}, announce_addresses: ['1.2.3.4:1']}}", "1.2.3.4:1: tor.only allows only onion addresses"),
+        (f"{{tor: {ONLY}, announce_addresses: ['a.example:1']}}", "a.example:1: tor.only allows only onion"),
+        ("tor: {only: true, socks: '1.2.3.4:9050'}", "tor.socks: 1.2.3.4:9050: is outside the private network"),
+        ("tor: {only: true, socks: 'tor.example:9050'}", "tor.socks.*not a host name"),
         (f"announce_addresses: ['{ONION[1:]}:9735']", "no onion address"),
         (f"announce_addresses: ['{ONION.replace('2gzy', '2gzz')}:9735']", "has a typing error"),
         (f"announce_addresses: ['{ONION}:0']", "port 0"),
@@ -71,7 +71,7 @@ def test_where_tor_is_all_chain_and_database_are_near(file, field: str, value: s
     if near:
         load(BackendConfig, path, environment)
     else:
-        with pytest.raises(Refused, match=r"leaves this host's network, and tor.only is set"):
+        with pytest.raises(Refused, match=r"is outside the private network, and tor.only is set"):
             load(BackendConfig, path, environment)
 
 
@@ -79,13 +79,13 @@ def test_a_standalone_node_listens_for_tor_alone(file):
     text = f"{{listen: '%s', backend: {{tor: {ONLY}, {CHAIN}, announce_addresses: ['{ONION}:9735']}}}}"
     load(StandaloneConfig, file(text % "127.0.0.1:9735"), {})
     load(StandaloneConfig, file(text % "unix:/run/tor/node"), {})
-    with pytest.raises(Refused, match=r"listen: 0.0.0.0:9735: tor.only listens for the Tor daemon alone"):
+    with pytest.raises(Refused, match=r"listen: 0.0.0.0:9735: tor.only allows only a loopback address"):
         load(StandaloneConfig, file(text % "0.0.0.0:9735"), {})
 
 
 def test_a_frontends_own_proxy_is_checked(file):
     load(FrontendConfig, file("socks: 127.0.0.1:9050"), {})
-    with pytest.raises(Refused, match="socks: unix:/x: say HOST:PORT"):
+    with pytest.raises(Refused, match="socks: unix:/x: use HOST:PORT"):
         load(FrontendConfig, file("socks: unix:/x"), {})
     with pytest.raises(Refused, match="reaches"):
         load(FrontendConfig, file("reaches: [i2p]"), {})

@@ -26,7 +26,7 @@ SETTLED = "settled"
 
 
 class BookCalls(Calls):
-    """Lists have the newest first; with `after`, what comes after that number, in order, so that readers resume."""
+    """Lists are newest first. With `after`, they return the entries above that number, oldest first, for paging."""
 
     async def invoices(
         self,
@@ -36,7 +36,7 @@ class BookCalls(Calls):
         before: int | None = None,
         count: int = MAX_LISTED,
     ) -> list[View]:
-        """Invoices, by the number of their making; with the state settled, by that of their payment."""
+        """List invoices in order of creation; with `state: settled`, in order of settlement."""
         page, receiving = given.page(after, before, count, MAX_LISTED), self._node.receiving
         if state in OPEN_STATES:
             open_ones = [row for row in receiving.unsettled() if row.state.status == state]
@@ -49,7 +49,7 @@ class BookCalls(Calls):
     async def payments(
         self, *, after: int | None = None, before: int | None = None, count: int = MAX_LISTED
     ) -> list[View]:
-        """What we paid or tried to, by the number of the last change."""
+        """List outgoing payments, including failed ones, in order of their last change."""
         found = await self._node.sending.payments(given.page(after, before, count, MAX_LISTED))
         return await listed(views.payment(payment, number) for number, payment in found)
 
@@ -61,7 +61,7 @@ class BookCalls(Calls):
         before: int | None = None,
         count: int = MAX_LISTED,
     ) -> list[View]:
-        """Forwards that settled; or those that failed, as far back as they are kept."""
+        """List settled forwards, or with `failed` the failed ones that are still retained."""
         page = given.page(after, before, count, MAX_LISTED)
         if failed:
             rows = await self._read(partial(NOT_FORWARDED_IN_ORDER.read, page=page))
@@ -71,12 +71,14 @@ class BookCalls(Calls):
         )
 
     async def days(self) -> list[View]:
-        """What was forwarded, sent and received on each day (UTC) on which anything was, the oldest first."""
+        """List daily totals (UTC) of forwards, payments sent and payments received, oldest first."""
         return [views.day(row) for row in await self._read(DAYS.all.read)]
 
     async def events(self, *, kinds: list[str] | None = None) -> AsyncIterator[View]:
-        """A stream, a JSON object a line: forward, payment, invoice, channel, peer and block, as they become durable.
+        """Stream forward, payment, invoice, channel, peer, block and note events once they are durable.
 
-        `missed` counts those that did not wait for a slow reader; it comes with 0 every 15 s in which nothing happens.
+        Each line is a JSON object with `event`, `kind` and the fields that the matching list call returns. An
+        entry of kind `missed` counts events dropped for a slow reader; it is also sent, with 0, as a
+        keepalive.
         """
         return told(self._node.books.events.read(kinds or ()), self._node.channels)

@@ -39,7 +39,7 @@ class Wanted(Struct, frozen=True, forbid_unknown_fields=True):
 
 class ChannelCalls(Calls):
     async def peers(self) -> list[View]:
-        """Who is connected or has channels with us."""
+        """List peers that are connected or have channels with this node."""
         node = self._node
         known = dict.fromkeys((*node.switchboard.peers, *node.channels.by_peer))
         return [
@@ -48,7 +48,7 @@ class ChannelCalls(Calls):
         ]
 
     async def connect(self, *, node_id: str, address: str = "") -> View:
-        """Connect to a peer. `node_id` may also be the whole ID@HOST:PORT; without an address, at those that are known."""
+        """Connect to a peer. `node_id` may be ID@HOST:PORT; without an address, its known addresses are tried."""
         if not address:
             node_id, _, address = node_id.partition("@")
         dialler, peer = self._node.dialler, given.node_id(node_id)
@@ -56,7 +56,7 @@ class ChannelCalls(Calls):
         return {"node_id": node_id, "frontend": session.link.frontend_id, "session": session.name}
 
     async def disconnect(self, *, node_id: str) -> View:
-        """End the session with a peer; one with channels is dialled again."""
+        """Disconnect a peer. A peer with channels is reconnected automatically."""
         if self._node.switchboard.session_of(given.node_id(node_id)) is None:
             raise Refused("this peer is not connected")
         self._node.switchboard.end_session(given.node_id(node_id), "asked for")
@@ -75,10 +75,10 @@ class ChannelCalls(Calls):
         coins: list[str] | None = None,
         key: str = "",
     ) -> View:
-        """Open a channel with a connected peer; it can be used once its funding is deep enough.
+        """Open a channel with a connected peer. It becomes usable once the funding transaction has confirmed.
 
-        `feerate_per_kw`, `coins`: of the funding; coins as `coins` lists them, TXID:OUTPUT, and then no others are spent.
-        `key`: chosen by the caller; asked again with it, the same channel is the answer.
+        `feerate_per_kw` is the funding feerate. `coins` restricts the inputs to these UTXOs (TXID:OUTPUT).
+        `key` is an idempotency key.
         """
         kind = given.channel_type(channel_type, scid_alias=scid_alias)
         wanted = Wanted(node_id, funding_sat, push_msat, announce)
@@ -98,9 +98,9 @@ class ChannelCalls(Calls):
         coins: list[str] | None = None,
         key: str = "",
     ) -> View:
-        """Open several channels with one transaction, which costs less: all of them, or none.
+        """Open several channels with one funding transaction (batch open). Either all open or none does.
 
-        Each takes `node_id`, `funding_sat`, and if you like `push_msat` and `announce`. The others: as for `open`.
+        `feerate_per_kw`, `coins` and `key` are as for `open`.
         """
         if not 0 < len(channels) <= MAX_AT_ONCE:
             raise Refused(f"channels: 1 to {MAX_AT_ONCE}")
@@ -150,7 +150,7 @@ class ChannelCalls(Calls):
         return {"channel_id": ids[0], "funding_txid": funding.txid[::-1].hex(), "channel_ids": ids}
 
     async def channels(self, *, node_id: str | None = None) -> list[View]:
-        """All channels that are not history yet, or those with one peer."""
+        """List channels that are not yet fully resolved on-chain, optionally those of one peer."""
         channels = self._node.channels
         records = (
             list(channels.by_id.values()) if node_id is None else channels.of_peer(given.node_id(node_id))
@@ -160,7 +160,7 @@ class ChannelCalls(Calls):
     async def close(
         self, *, channel_id: str, feerate_per_kw: int | None = None, address: str | None = None
     ) -> View:
-        """Close with the peer's consent; returns once that is on its way. `address`: to be paid there, not in the wallet."""
+        """Start a cooperative close. `address` receives our balance instead of the wallet."""
         record = self._record(channel_id)
         if feerate_per_kw is None:
             feerates = for_close(record.channel, self._node.channels.policy)
@@ -177,25 +177,25 @@ class ChannelCalls(Calls):
         return {"channel_id": channel_id}
 
     async def forceclose(self, *, channel_id: str, reason: str = "closed by the operator") -> View:
-        """Close without the peer: what is ours comes back later, less fees. The peer is told the reason."""
+        """Force close: broadcast our commitment. Our balance is swept after its delay. `reason` is sent to the peer."""
         await self._command(self._record(channel_id), lambda command: ev.ForceClose(command, reason))
         return {"channel_id": channel_id}
 
     async def htlcs(self, *, payment_hash: str = "") -> View:
-        """Where payments hang: each HTLC of this hash, or all, with what it waits for."""
+        """List pending HTLCs, optionally those of one payment hash, and what each is waiting for."""
         wanted = given.hexed(payment_hash, "payment_hash").hex() if payment_hash else ""
         tied_to, height = self._node.htlcs.tied_to, self._node.chain.height
         found = [v for r in self._node.channels.by_id.values() for v in views.htlcs(r, tied_to, height)]
         return {"htlcs": [view for view in found if wanted in ("", view["payment_hash"])]}
 
     async def closes(self) -> View:
-        """Channels that ended by force: what of them is ours, until when, at which fee rate, and why it waits."""
+        """List force-closed channels with each unswept output, its deadline, its feerate and its state."""
         sweeper = self._node.chain.sweeper
         records = [r for r in self._node.channels.by_id.values() if r.channel.phase in ENDED]
         return {"closes": [views.close(record, sweeper.overview(record)) for record in records]}
 
     async def bump(self, *, channel_id: str, feerate_per_kw: int) -> View:
-        """Pay at least this much for what a closed channel leaves to us, and for its commitment while no block has it."""
+        """Raise the feerate of a force close: CPFP the unconfirmed commitment and RBF its sweeps."""
         record = self._record(channel_id)
         if record.channel.phase not in ENDED:
             raise Refused("channel_id: this channel is not closed by force; `close` takes a feerate_per_kw")

@@ -14,7 +14,7 @@ MAX_NOTE = 200
 
 class ClusterCalls(Calls):
     async def getinfo(self) -> View:
-        """The node at a glance: who it is, what it has done, how it is."""
+        """Return the node's identity, chain state, totals and health."""
         node = self._node
         since = node.books.totals.sum
         return {
@@ -58,7 +58,7 @@ class ClusterCalls(Calls):
         }
 
     async def onion_address(self, *, address: str = "", announce: bool = True) -> View:
-        """For lntor, which says again and again that peers reach us there, or no longer do; no address: only an answer."""
+        """Announce or withdraw an onion address; `lntor` repeats this call. Without `address`, change nothing."""
         node = self._node
         if not node.may_speak():
             raise Refused("onion_address: this backend does not lead; ask the one that does")
@@ -69,7 +69,7 @@ class ClusterCalls(Calls):
         return {"address": address, "announced": announced}
 
     async def backup(self, *, target: str) -> View:
-        """A copy of the database, while everything goes on; `target` is a new file on the backend's host."""
+        """Copy the SQLite database while the node runs. `target` is a new file on the backend's host."""
         if not Path(target).is_absolute():
             raise Refused("target: name the file by its whole path")
         node = self._node
@@ -83,12 +83,12 @@ class ClusterCalls(Calls):
         }
 
     async def channelbackup(self) -> View:
-        """What gets the balances of all channels back when all else is lost; sealed, for `recover` alone."""
+        """Return the encrypted static channel backup (SCB), in hex."""
         backups = self._node.recovery.backups
         return {"backup": backups.newest.hex(), "channels": backups.state["channels"]}
 
     async def recover(self, *, source: str = "") -> list[View]:
-        """Channels of which the state is lost, and what becomes of them; `source`: a backup that may know of more."""
+        """List channels being recovered after data loss. `source` is the path of a static channel backup to import."""
         if source and not Path(source).is_absolute():
             raise Refused("source: name the file by its whole path")
         if source:
@@ -96,29 +96,29 @@ class ClusterCalls(Calls):
         return self._node.recovery.progress()
 
     async def alarms(self) -> list[View]:
-        """What an operator has to see to now, each with its remedy."""
+        """List conditions that need the operator's attention, each with a remedy."""
         return list(alarms(self._node))
 
     async def note(self, *, text: str) -> View:
-        """Tell those who read `events` what is being done to the node: an upgrade, a test."""
+        """Publish an annotation, such as the start of an upgrade, on the `events` stream."""
         if not 0 < len(text) <= MAX_NOTE:
             raise Refused(f"text: 1 to {MAX_NOTE} characters")
         self._node.books.events.tell("note", text)
         return {}
 
     async def cluster(self) -> View:
-        """The backend and its frontends: load, versions, state."""
+        """Return the state, load and version of the backend and each frontend."""
         return cluster.cluster(self._node)
 
     async def drain(self, *, frontend: str, over_s: float = 60.0) -> View:
-        """Have a frontend take no new peers and let those that it has go, evenly over this time."""
+        """Stop a frontend from accepting peers, and disconnect its peers gradually over `over_s` seconds."""
         return cluster.drain(self._node, frontend, over_s)
 
     async def undrain(self, *, frontend: str) -> View:
-        """Have a drained frontend take peers again."""
+        """Let a drained frontend accept peers again."""
         return cluster.drain(self._node, frontend, None)
 
     async def stop(self) -> View:
-        """End the backend in order; frontends hold its sessions for the next one."""
+        """Shut the backend down cleanly. Frontends hold their sessions for the next backend."""
         self._node.stop_requested.set()
         return {}

@@ -9,7 +9,7 @@ MAX_OUTPUTS = 10_000  # of transactions in one answer: a few megabytes
 
 class CoinCalls(Calls):
     async def transactions(self, *, count: int = 1_000) -> list[View]:
-        """What changed the wallet, the newest first, up to so many outputs; `sat` is below zero where it left."""
+        """List wallet transactions, newest first, up to `count` outputs. `sat` is negative for a spend."""
         if not 0 < count <= MAX_OUTPUTS:
             raise Refused(f"count: 1 to {MAX_OUTPUTS}")
         return [
@@ -27,7 +27,7 @@ class CoinCalls(Calls):
         ]
 
     async def coins(self) -> list[View]:
-        """What the wallet can spend, unconfirmed ones too."""
+        """List the wallet's spendable UTXOs, including unconfirmed ones."""
         return [
             {
                 "txid": coin.outpoint[0][::-1].hex(),

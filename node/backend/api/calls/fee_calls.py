@@ -15,9 +15,9 @@ from node.payment.terms import Setting, Source
 
 class FeeCalls(Calls):
     async def fees(self) -> View:
-        """The terms of each channel, with the place where each was set: channel, peer, node or configuration.
+        """Return each channel's routing policy, and where each value was set: channel, peer, node or configuration.
 
-        `former_until_s` is when the last terms before them are no longer honoured.
+        `former_until_s` is the time until which the previous policy is still accepted.
         """
         own = self._node.announcer.own_terms
         default, sources = own.default()
@@ -44,10 +44,11 @@ class FeeCalls(Calls):
         disabled: bool | None = None,
         reset: bool = False,
     ) -> View:
-        """For a channel; for all with a peer; or, naming neither, for all others. Durable, and announced, at once.
+        """Set the routing policy of a channel, of all channels with a peer, or, with neither, the node's default.
 
-        What is left out stays as it is; with `reset`, nothing that was set there before does. Answers with the channels
-        whose terms this changes. The former ones are honoured for ten minutes; what is `disabled` forwards nothing more.
+        Omitted values stay as they are, unless `reset` clears them. The change is stored and announced at
+        once, and the previous policy is still accepted for a grace period. A `disabled` channel forwards
+        nothing. Returns the channels whose policy changed.
         """
         scope: Scope = None
         if channel_id is not None and node_id is not None:

@@ -13,10 +13,11 @@ ACTIONS = ("resume", "fail", "settle")
 
 class ForwardCalls(Calls):
     async def intercept(self) -> AsyncIterator[View]:
-        """A stream, a JSON object a line: each forward before it is one, also to channels that we don't have. It waits for `answerforward`.
+        """HTLC interceptor: stream each HTLC before it is forwarded, including those for unknown SCIDs.
 
-        `forward` is none at the beginning, and every 15 s in which there is none. For one listener at a time; 15 s after it
-        has gone, all goes on as if nobody had asked. At `release_height` a forward without an answer goes back.
+        Each waits for `answerforward`, and is failed back at `release_height` if unanswered. `forward` is
+        null in the first line and in keepalives. Only one interceptor may be connected; shortly after it
+        disconnects, waiting HTLCs are forwarded normally.
         """
         self._node.intercepting.check_listener()
         return self._intercepted()
@@ -35,10 +36,10 @@ class ForwardCalls(Calls):
         amount_msat: int | None = None,
         out_channel: str | None = None,
     ) -> View:
-        """What becomes of a forward that `intercept` told of, named by the channel that it came by. Durable once this returns.
+        """Resolve an intercepted HTLC, named by its incoming channel and id. The result is durable on return.
 
-        `action`: settle, with its `preimage`, and what it brings is ours; fail; or resume, and it goes on by our terms. Then
-        `amount_msat` may be less than the payer asked for, if the payee knows of that, and `out_channel` another than it named.
+        `action` is `settle` (with `preimage`), `fail` or `resume`. With `resume`, `amount_msat` may lower the
+        forwarded amount if the payee expects that, and `out_channel` may replace the outgoing channel.
         """
         if action not in ACTIONS:
             raise Refused(f"action: {', '.join(ACTIONS)}")

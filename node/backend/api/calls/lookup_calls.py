@@ -13,7 +13,7 @@ DISABLED = 2  # of an update's channel_flags
 
 class LookupCalls(Calls):
     async def payment(self, *, payment_hash: str) -> View:
-        """One that we sent, or are sending; of those of one hash, the last."""
+        """Look up an outgoing payment. If the hash was used several times, return the latest attempt."""
         found = await self._node.sending.find(given.hexed(payment_hash, "payment_hash"))
         if found is None:
             raise Missing("no such payment")
@@ -21,7 +21,7 @@ class LookupCalls(Calls):
         return views.payment(payment, number)
 
     async def graphnode(self, *, node_id: str) -> View:
-        """A node of the public graph: its alias, color and addresses, and its channels as `graphchannel` shows them."""
+        """Look up a node in the public graph, with its channels as `graphchannel` returns them."""
         graph, wanted = self._node.graph, given.node_id(node_id)
         known = graph.nodes.get(wanted)
         if known is None:
@@ -36,7 +36,7 @@ class LookupCalls(Calls):
         }
 
     async def graphchannel(self, *, short_channel_id: str) -> View:
-        """A channel of the public graph as `graph` shows it, and `terms`: what either side asks for a forward."""
+        """Look up a channel in the public graph. `terms` holds the routing policy of each direction, or null."""
         known = self._node.graph.channels.get(given.short_channel_id(short_channel_id, "short_channel_id"))
         if known is None:
             raise Missing("short_channel_id: the graph has no such channel")

@@ -26,7 +26,11 @@ class PaymentCalls(Calls):
         payment_hash: str | None = None,
         description_hash: str | None = None,
     ) -> View:
-        """Make an invoice. With `hold`, what is paid is kept until `settle` or `cancel`; then the preimage may be somebody else's."""
+        """Create a BOLT 11 invoice. A null `amount_msat` lets the payer choose the amount.
+
+        With `hold`, it is a hold invoice: its HTLCs stay accepted until `settle` or `cancel`, and
+        `payment_hash` may be that of a preimage which this node does not know.
+        """
         sale = given.sale(preimage, payment_hash, hold=hold)
         about = description if description_hash is None else given.hexed(description_hash, "description_hash")
         row = await self._node.receiving.invoice(amount_msat, about, expiry_s, sale)
@@ -37,11 +41,11 @@ class PaymentCalls(Calls):
         return made
 
     async def settle(self, *, preimage: str) -> View:
-        """Claim what is held for this preimage; durable once it returns."""
+        """Settle the hold invoice of this preimage. The result is durable on return."""
         return views.received(await self._node.receiving.settle(given.hexed(preimage, "preimage")))
 
     async def cancel(self, *, payment_hash: str) -> View:
-        """Give back what is held, and take nothing more for this invoice."""
+        """Cancel an unpaid invoice and fail back its accepted HTLCs."""
         return views.received(await self._node.receiving.cancel(given.hexed(payment_hash, "payment_hash")))
 
     async def pay(
@@ -56,9 +60,10 @@ class PaymentCalls(Calls):
         in_channel: str | None = None,
         key: str = "",
     ) -> View:
-        """Pay an invoice. None is paid twice; with a `key` of the caller's, asking again has the first answer.
+        """Pay an invoice, split into at most `max_parts` MPP parts. An invoice is never paid twice.
 
-        `out_channel`: the only one to be used. An invoice of our own is paid with an `in_channel` to come back by.
+        `key` is an idempotency key. `out_channel` fixes the first hop. Paying one of this node's own invoices
+        requires `in_channel`, the last hop.
         """
         ends = out_channel, in_channel
         work = partial(self._pay, bolt11, amount_msat, max_fee_msat, max_parts, timeout_s, ends)
@@ -101,9 +106,9 @@ class PaymentCalls(Calls):
         preimage: str | None = None,
         key: str = "",
     ) -> View:
-        """Pay a node that asked for nothing, where it accepts that.
+        """Pay a node without an invoice (keysend).
 
-        `key`: chosen by the caller; asked again with it, nothing more is sent. So it is with a `preimage` that was paid for.
+        `key` is an idempotency key. A `preimage` that was already paid is not paid again.
         """
         secret = None if preimage is None else given.hexed(preimage, "preimage")
         work = partial(self._keysend, node_id, amount_msat, max_fee_msat, timeout_s, secret)
@@ -137,14 +142,14 @@ class PaymentCalls(Calls):
         return await self._run(payment, hash_is_given=preimage is not None)
 
     async def received(self, *, payment_hash: str) -> View:
-        """What became of an invoice, or of a payment without one."""
+        """Look up an invoice or a received keysend payment."""
         row = await self._node.receiving.find(given.hexed(payment_hash, "payment_hash"))
         if row is None:
             raise Missing("no such payment")
         return views.received(row)
 
     async def decode(self, *, bolt11: str) -> View:
-        """What an invoice says, whoever made it."""
+        """Decode a BOLT 11 invoice."""
         invoice = given.invoice(bolt11)
         return {
             "network": invoice.network,
@@ -159,7 +164,7 @@ class PaymentCalls(Calls):
         }
 
     async def graph(self) -> View:
-        """The public network as we know it: some megabytes."""
+        """Return the whole public graph. On mainnet this is several megabytes."""
         graph = self._node.graph
         return {
             "channels": await listed(map(views.known_channel, tuple(graph.channels.values()))),

@@ -40,9 +40,9 @@ class RouteCalls(Calls):
         timeout_s: float = 60.0,
         key: str = "",
     ) -> View:
-        """Pay ourselves, out by one channel and in by another, both by their channel_id: the balance moves over.
+        """Move balance between two channels, named by `channel_id`, with a circular payment.
 
-        `key`: chosen by the caller; asked again with it, nothing more is moved.
+        `key` is an idempotency key.
         """
         work = partial(self._rebalance, out_channel, in_channel, amount_msat, max_fee_msat, timeout_s)
         return await self._node.once.run(key, "rebalance", (out_channel, in_channel, amount_msat), work)
@@ -90,9 +90,9 @@ class RouteCalls(Calls):
         out_channel: str | None = None,
         in_channel: str | None = None,
     ) -> list[View]:
-        """How a payment would go now, in so many parts at most; nothing is sent. `sendtoroute` takes what this answers.
+        """Find routes for a payment of at most `max_parts` parts, without sending it. `sendtoroute` accepts each.
 
-        To ourselves, `in_channel` is the one to come back by.
+        A route to this node itself requires `in_channel`, the last hop.
         """
         node, destination = self._node, given.node_id(node_id)
         if (destination == node.node_id) != (in_channel is not None):
@@ -123,7 +123,7 @@ class RouteCalls(Calls):
         final_expiry_delta: int = KEYSEND_EXPIRY_DELTA,
         out_channel: str | None = None,
     ) -> View:
-        """The way over these nodes, the last of which is paid, as `routes` shows one; nothing is sent."""
+        """Build a route through these nodes, the last being the payee, without sending a payment."""
         if not 0 < len(node_ids) <= MAX_HOPS:
             raise Refused(f"node_ids: 1 to {MAX_HOPS}")
         if not 0 < amount_msat <= MAX_AMOUNT_MSAT:
@@ -147,7 +147,7 @@ class RouteCalls(Calls):
         total_msat: int | None = None,
         timeout_s: float = 60.0,
     ) -> View:
-        """Pay by this route alone, once. With `total_msat`, it is a part of that, and others pay what is missing."""
+        """Make one payment attempt over this route. With `total_msat`, it is one MPP part of that total."""
         node, now_s = self._node, self._node.runtime.now()
         route = _given_route(hops, node.chain.height)
         if node.announcer.channel_of(route[0].short_channel_id) is None:

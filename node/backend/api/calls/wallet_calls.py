@@ -14,7 +14,7 @@ MAX_BLOCKS = 1_008  # a week: bitcoind looks no further ahead
 
 class WalletCalls(Calls):
     async def wallet(self) -> View:
-        """What bitcoind's wallet holds; `free_sat` is what neither closes need nor channels that are being opened."""
+        """Return the on-chain balance. `free_sat` excludes the anchor reserve and channels being opened."""
         client, reserve = self._node.client, self._node.chain.reserve
         kept_sat = reserve.wanted_sat()
         sat = await client.wallet_balance()
@@ -26,11 +26,11 @@ class WalletCalls(Calls):
         }
 
     async def newaddress(self) -> View:
-        """An address of the wallet that nobody was told yet."""
+        """Return a new address of the wallet."""
         return {"address": await self._node.client.new_address()}
 
     async def feerate(self, *, blocks: int = 6) -> View:
-        """What a transaction has to pay to be in one of so many blocks, by bitcoind's estimate; and what it has to at least."""
+        """Return bitcoind's feerate estimate for confirmation within `blocks`, and the minimum relay feerate."""
         if not 0 < blocks <= MAX_BLOCKS:
             raise Refused(f"blocks: 1 to {MAX_BLOCKS}")
         try:
@@ -49,9 +49,9 @@ class WalletCalls(Calls):
         coins: list[str] | None = None,
         key: str = "",
     ) -> View:
-        """Send coins to an address, never those that closes need; without an amount all others, less the fee.
+        """Send on-chain funds to an address, keeping the anchor reserve. Without `amount_sat`, send all the rest.
 
-        `coins`: TXID:OUTPUT, as `coins` lists them: these are spent and no others, and "all" is what they hold.
+        `coins` restricts the inputs to these UTXOs (TXID:OUTPUT). `key` is an idempotency key.
         """
         outpoints = given.coins(coins or ())
         return await self._node.once.run(
@@ -99,13 +99,13 @@ class WalletCalls(Calls):
         return sum(known[coin] for coin in coins)
 
     async def signmessage(self, *, text: str) -> View:
-        """A signature by the node's key, as LND and Core Lightning make and read them."""
+        """Sign a message with the node key, in the format of LND and Core Lightning."""
         if len(text) > MAX_TEXT:
             raise Refused(f"text: at most {MAX_TEXT} characters")
         return {"signature": self._node.sign_text(text)}
 
     async def verifymessage(self, *, text: str, signature: str) -> View:
-        """Whose signature it is, and whether that node is known: anybody can sign for one that nobody knows."""
+        """Recover the signer of a message. Any signature yields some key, so check `node_id` or `known`."""
         node_id = speaker(text, signature)
         if node_id is None:
             raise Refused("signature: none that a node makes")
