@@ -1,4 +1,61 @@
-"""The three exception families of the node, each caught in exactly one place (CONTRIBUTING.md, rule 5)."""
+"""The node's three exception families, and the codes by which programs tell errors and payment failures apart."""
+
+from enum import StrEnum
+from typing import Self
+
+
+class ErrorCode(StrEnum):
+    """The `code` of an API error and the `failure_code` of a payment. Codes are added, never renamed or removed."""
+
+    description: str
+
+    def __new__(cls, value: str, description: str = "") -> Self:
+        member = str.__new__(cls, value)
+        member._value_, member.description = value, description
+        return member
+
+    # API errors: any call
+    REFUSED = "refused", "The call was refused for a reason that has no code of its own. Read the message."
+    INVALID_ARGUMENT = "invalid_argument", "An argument is missing, malformed or out of range."
+    UNAUTHORIZED = "unauthorized", "The password is missing or wrong."
+    FORBIDDEN = "forbidden", "The password does not authorize this call."
+    UNKNOWN_CALL = "unknown_call", "The API has no call of this name."
+    NOT_FOUND = "not_found", "The invoice, payment, HTLC or graph entry does not exist."
+    ALREADY_EXISTS = "already_exists", "What the call would create or start exists already."
+    LIMIT_REACHED = "limit_reached", "A capacity limit of the node is reached. Retry later."
+    KEY_REUSED = "key_reused", "The idempotency key was used for a different request."
+    OUTCOME_UNKNOWN = "outcome_unknown", "The request may have taken effect. Look it up before you repeat it."
+    MISCONFIGURED = "misconfigured", "A configuration value does not fit the node's state or environment."
+    DATABASE_UNAVAILABLE = "database_unavailable", "The database does not answer. Retry later."
+    STOPPING = "stopping", "The backend is stopping. What the call started continues after the restart."
+    INTERNAL_ERROR = "internal_error", "A bug in the node. The call may have taken effect; see the log."
+
+    # API errors: peers and channels
+    PEER_NOT_CONNECTED = "peer_not_connected", "The call needs a connection to the peer."
+    CHANNEL_NOT_FOUND = "channel_not_found", "The node has no such channel, or it is fully resolved."
+    CHANNEL_UNAVAILABLE = "channel_unavailable", "The channel cannot carry a payment now."
+    CHANNEL_CLOSED = "channel_closed", "The channel was force-closed already."
+
+    # API errors: invoices and payments
+    INVOICE_EXPIRED = "invoice_expired", "The invoice expired, and this node has not paid it."
+    INVOICE_NOT_HELD = "invoice_not_held", "The invoice has no accepted HTLCs to settle."
+    HOLD_EXPIRED = "hold_expired", "The accepted HTLCs are too close to their expiry to be settled."
+    INVOICE_SETTLED = "invoice_settled", "The invoice's preimage was released, so it cannot be cancelled."
+    ALREADY_PAID = "already_paid", "A payment with this hash succeeded. This is not a failure."
+    PAYMENT_IN_FLIGHT = "payment_in_flight", "A payment with this hash is in flight. This is not a failure."
+    ALLOWANCE_EXCEEDED = "allowance_exceeded", "The payment exceeds the spending limit of this password."
+
+    # payment failures; the first two are API errors too
+    NO_ROUTE = "no_route", "No route was found within the limits for fee, CLTV and MPP parts."
+    INSUFFICIENT_BALANCE = "insufficient_balance", "The node's usable channels cannot carry the amount."
+    TIMEOUT = "timeout", "The payment's timeout passed, and every HTLC of it has failed."
+    INCORRECT_PAYMENT_DETAILS = (
+        "incorrect_payment_details",
+        "The payee does not know the payment hash, or rejects the secret, amount or CLTV expiry.",
+    )
+    PAYEE_REJECTED = "payee_rejected", "The payee failed the payment with another BOLT 4 failure."
+    ROUTE_FAILED = "route_failed", "A channel or node of the route given to `sendtoroute` failed the HTLC."
+    PAYMENT_ERROR = "payment_error", "The payment failed for another reason, such as too many attempts."
 
 
 class MalformedMessage(Exception):  # noqa: N818 - a fact about bytes, not a fault of ours
@@ -10,20 +67,41 @@ class PeerFault(Exception):  # noqa: N818 - names who is at fault
 
 
 class Refused(Exception):  # noqa: N818 - the answer to our own command
-    """Our own command cannot be carried out; nothing has changed."""
+    """Our own command cannot be carried out; nothing has changed. The message is for people, `error_code` for programs."""
+
+    error_code = ErrorCode.REFUSED
+
+    def __init__(self, *args: object, error_code: ErrorCode | None = None) -> None:
+        super().__init__(*args)
+        if error_code is not None:
+            self.error_code = error_code
+
+
+class Invalid(Refused):
+    """An argument is wrong whatever the node's state; the text begins with the field."""
+
+    error_code = ErrorCode.INVALID_ARGUMENT
 
 
 class Missing(Refused):
     """What a command is about is not there."""
 
+    error_code = ErrorCode.NOT_FOUND
+
 
 class Already(Refused):
-    """It was done before, or is being done: whoever asked again must not take that for a failure."""
+    """It was done before, is being done, or may have been: whoever asked again must not take that for a failure."""
+
+    error_code = ErrorCode.ALREADY_EXISTS
 
 
 class Misconfigured(Refused):
     """A field of the configuration does not fit what is there; the text begins with the field."""
 
+    error_code = ErrorCode.MISCONFIGURED
+
 
 class Ended(Refused):
     """What was running cannot go on; started again (a supervisor does that) it may."""
+
+    error_code = ErrorCode.STOPPING

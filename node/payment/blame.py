@@ -6,10 +6,11 @@ Everything in a return packet is hostile: only the index, which the HMACs prove,
 from msgspec import Struct
 
 from node.crypto.failures import unwrap_failure
-from node.errors import MalformedMessage
+from node.errors import ErrorCode, MalformedMessage
 from node.payment.route import Route, direction
 from node.wire.bolt4 import (
     BADONION,
+    FAILURES,
     NODE,
     PERM,
     UPDATE,
@@ -21,6 +22,7 @@ from node.wire.bolt4 import (
     FinalIncorrectCltvExpiry,
     FinalIncorrectHtlcAmount,
     IncorrectCltvExpiry,
+    IncorrectOrUnknownPaymentDetails,
     TemporaryChannelFailure,
     decode_failure,
 )
@@ -42,6 +44,13 @@ class Observation(Struct, frozen=True):
     succeeded: bool
 
 
+class OnionFailure(Struct, frozen=True):
+    """A decrypted failure: BOLT 4's name for it, and the position of its sender in the route, from 1."""
+
+    name: str
+    hop: int
+
+
 class Verdict(Struct, frozen=True, kw_only=True):
     """What to make of one failed part."""
 
@@ -53,6 +62,8 @@ class Verdict(Struct, frozen=True, kw_only=True):
     observations: tuple[Observation, ...] = ()
     channel_update: bytes = b""  # as the failing node claims it, unchecked
     claimed_by: bytes = b""  # that node
+    failure_code: ErrorCode = ErrorCode.ROUTE_FAILED
+    onion_failure: OnionFailure | None = None
 
 
 def channels_of(route: Route, source: bytes) -> tuple[ChannelDirection, ...]:
@@ -95,12 +106,15 @@ def _judge_payee(route: Route, channels: tuple[ChannelDirection, ...], code: int
     last = channels[-1]
     useless = bool(code & (BADONION | UPDATE))  # no payee means these
     tampered = code in (FinalIncorrectCltvExpiry.number, FinalIncorrectHtlcAmount.number)
+    is_unknown = code == IncorrectOrUnknownPaymentDetails.number
     return Verdict(
         reason=f"payee: {_describe(message)}",
         is_final=bool(code & PERM) and not code & BADONION,  # bolt4.blame.payee
         channels=(last,) if useless else (),
         suspect=last if tampered else None,
         observations=_passed(route, channels, len(route)),
+        failure_code=ErrorCode.INCORRECT_PAYMENT_DETAILS if is_unknown else ErrorCode.PAYEE_REJECTED,
+        onion_failure=_onion_failure(code, len(route)),
     )
 
 
@@ -120,7 +134,12 @@ def _judge_hop(route: Route, channels: tuple[ChannelDirection, ...], index: int,
         observations=observations,
         channel_update=_channel_update(message),
         claimed_by=route[index].node_id,
+        onion_failure=_onion_failure(code, index + 1),
     )
+
+
+def _onion_failure(code: int, hop: int) -> OnionFailure:
+    return OnionFailure(FAILURES[code].name if code in FAILURES else "unknown", hop)
 
 
 def _passed(route: Route, channels: tuple[ChannelDirection, ...], count: int) -> tuple[Observation, ...]:

@@ -4,7 +4,7 @@ from msgspec import Struct
 
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.hashes import sha256
-from node.errors import Refused
+from node.errors import ErrorCode, Invalid, Refused
 from node.payment.invoice import HintHop, Invoice
 from node.payment.route import Route
 from node.payment.send import Payment
@@ -42,13 +42,20 @@ def pay_invoice(
     `first_channels`: of ours, the ones to be used; `last`: for an invoice of our own, the one to come back by.
     """
     if invoice.network != network:  # bolt11.amount.other_network
-        raise Refused(f"an invoice for {invoice.network}, this is {network}")
+        raise Invalid(
+            f"bolt11: the invoice is for {invoice.network}, and this node is on {network}; ask for a {network} invoice"
+        )
     if now_s > invoice.expires_at_s:  # bolt11.payment.expired
-        raise Refused("the invoice has expired")
+        raise Refused(
+            f"bolt11: the invoice expired {now_s - invoice.expires_at_s:.0f} s ago; ask the payee for a new one",
+            error_code=ErrorCode.INVOICE_EXPIRED,
+        )
     if invoice.node_id == source and last is None:
-        raise Refused("an invoice of our own: name the in_channel that it is to come back by")
+        raise Invalid(
+            "bolt11: this is the node's own invoice; set in_channel to pay it over a circular route"
+        )
     if invoice.node_id != source and last is not None:
-        raise Refused("in_channel: for an invoice of our own alone")
+        raise Invalid("in_channel: applies only to the node's own invoices; leave it out")
     if not invoice.features.supports(Feature.BASIC_MPP):
         # bolt4.parts.single, bolt11.reading.single
         max_parts = 1  # BOLT 11, feature bits
@@ -83,9 +90,8 @@ def pay_keysend(
 ) -> Payment:
     """A payment without an invoice (bLIP 3); `preimage` is random. Raises Refused."""
     if destination == source:
-        raise Refused("a payment to ourselves")
-    if amount_msat <= 0:
-        raise Refused("an amount above zero is needed")
+        raise Invalid("node_id: is this node; use `rebalance` to move funds between its channels")
+    _check_positive(amount_msat)
     return Payment(
         payment_hash=sha256(preimage),
         source=source,
@@ -115,8 +121,7 @@ def rebalance(
 
     The onion brings the preimage back to us: whatever happens meanwhile, nothing else has to be kept.
     """
-    if amount_msat <= 0:
-        raise Refused("an amount above zero is needed")
+    _check_positive(amount_msat)
     return Payment(
         payment_hash=sha256(preimage),
         source=source,
@@ -164,17 +169,29 @@ def along(
 def _amount(invoice: Invoice, amount_msat: int | None) -> int:
     if amount_msat is None:
         amount_msat = invoice.amount_msat
-    if amount_msat is None or amount_msat <= 0:
-        raise Refused("an amount above zero is needed")  # bolt11.amount.open
+    if amount_msat is None:  # bolt11.amount.open
+        raise Invalid("amount_msat: is required, because the invoice has no amount")
+    _check_positive(amount_msat)
     asked_msat = invoice.amount_msat
     # bolt4.parts.total
     if asked_msat is not None and not asked_msat <= amount_msat <= MAX_OVERPAYMENT * asked_msat:
-        raise Refused(f"the invoice asks for {asked_msat} msat")
+        raise Invalid(
+            f"amount_msat: {amount_msat} does not fit an invoice for {asked_msat} msat; use {asked_msat} to {MAX_OVERPAYMENT * asked_msat}, or leave it out"
+        )
     return amount_msat
 
 
+def _check_positive(amount_msat: int) -> None:
+    if amount_msat <= 0:
+        raise Invalid(f"amount_msat: {amount_msat} is too small; use at least 1")
+
+
 def _expiry_delta(least: int, extra: int) -> int:
-    delta = least + BLOCK_MARGIN + extra
-    if delta > MAX_EXPIRY_BLOCKS:
-        raise Refused(f"the payee wants {least} blocks, the most is {MAX_EXPIRY_BLOCKS}")
-    return delta
+    most = MAX_EXPIRY_BLOCKS - BLOCK_MARGIN
+    if least > most:
+        raise Invalid(
+            f"bolt11: min_final_cltv_expiry_delta is {least} blocks, above the limit of {most}; "
+            "ask the payee for an invoice with less"
+        )
+    # the random padding takes at most half of what is left for the route
+    return least + BLOCK_MARGIN + min(extra, (most - least) // 2)

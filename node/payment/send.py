@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.hashes import sha256
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.payment import blame, route
-from node.payment.blame import ChannelDirection, Observation, Verdict
+from node.payment.blame import ChannelDirection, Observation, OnionFailure, Verdict
+from node.payment.htlc import HtlcKey
 from node.payment.invoice import HintHop
 from node.payment.route import FinalPayload, Route
 
@@ -42,6 +43,14 @@ class Part(Struct, frozen=True):
     @property
     def fee_msat(self) -> int:
         return route.fee_msat(self.route)
+
+
+class ClosedPart(Struct, frozen=True):
+    """A part written off with its force-closed channel. The peer may have forwarded it, and reveal the preimage yet."""
+
+    key: HtlcKey
+    amount_msat: int
+    fee_msat: int
 
 
 class Payment(Struct, frozen=True, kw_only=True):
@@ -78,6 +87,10 @@ class Payment(Struct, frozen=True, kw_only=True):
     suspects: tuple[ChannelDirection, ...] = ()
     shortfalls: tuple[Observation, ...] = ()  # what was too much for a channel
     begun_s: float = 0.0
+    failure_code: ErrorCode | None = None  # of `last_reason`
+    onion_failure: OnionFailure | None = None  # the last part's
+    attempt_id: str = ""  # the caller's, to tell this attempt from others with the same hash
+    closed_parts: tuple[ClosedPart, ...] = ()  # of earlier attempts too
 
     @property
     def missing_msat(self) -> int:
@@ -114,10 +127,18 @@ class NoRoute(Struct, frozen=True):
     """The other answer to FindRoutes."""
 
     reason: str
+    failure_code: ErrorCode = ErrorCode.NO_ROUTE
 
 
 class PartFulfilled(Struct, frozen=True):
     part_id: int
+    preimage: bytes
+
+
+class ClosedPartFulfilled(Struct, frozen=True):
+    """The preimage for an HTLC that is no pending part. It counts if that is one of `closed_parts`."""
+
+    key: HtlcKey
     preimage: bytes
 
 
@@ -137,6 +158,7 @@ class LocalRefusal(Struct, frozen=True):
     """Our own channel did not take the HTLC, or dropped it uncommitted."""
 
     reason: str
+    closed_htlc: HtlcKey | None = None  # or it was force-closed with this HTLC in it
 
 
 class PartFailed(Struct, frozen=True):
@@ -203,12 +225,12 @@ class Failed(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    """The payment's end, once."""
+    """The payment's end, once; only ClosedPartFulfilled can follow a failure with a success."""
 
     result: Settled | Failed
 
 
-Event = Start | RoutesFound | NoRoute | PartFulfilled | PartFailed | Timeout
+Event = Start | RoutesFound | NoRoute | PartFulfilled | ClosedPartFulfilled | PartFailed | Timeout
 Effect = FindRoutes | SendPart | Learn | UpdateChannel | Report
 Effects = tuple[Effect, ...]
 Step = tuple[Payment, Effects]
@@ -221,14 +243,16 @@ def step(payment: Payment, event: Event) -> Step:
             return _go_on(replace(payment, searching=False), now_s)
         case RoutesFound():
             return _send(replace(payment, searching=False), event)
-        case NoRoute(reason=reason):
-            return _end(_give_up(replace(payment, searching=False), reason))
+        case NoRoute(reason=reason, failure_code=code):
+            return _end(_give_up(replace(payment, searching=False), reason, code))
         case PartFulfilled(part_id=part_id, preimage=preimage):
             return _fulfilled(payment, part_id, preimage)
+        case ClosedPartFulfilled():
+            return _closed_part_fulfilled(payment, event)
         case PartFailed():
             return _failed(payment, event)
         case Timeout(now_s=now_s):
-            return _end(_give_up(payment, "timed out")) if now_s >= payment.deadline_s else (payment, ())
+            return _end(_time_out(payment)) if now_s >= payment.deadline_s else (payment, ())
         case _:
             assert_never(event)
 
@@ -238,12 +262,12 @@ def _go_on(payment: Payment, now_s: float) -> Step:
     if payment.phase is not Phase.RUNNING or payment.searching or payment.missing_msat <= 0:
         return payment, ()
     if now_s >= payment.deadline_s:
-        payment = _give_up(payment, "timed out")
+        payment = _time_out(payment)
     free_parts = min(payment.max_parts - len(payment.parts), MAX_SENT_PARTS - payment.sent_parts)
     if free_parts <= 0:
         payment = _give_up(payment, "too many parts")
     if payment.route and payment.sent_parts:
-        payment = _give_up(payment, payment.last_reason)
+        payment = _give_up(payment, payment.last_reason, payment.failure_code or ErrorCode.ROUTE_FAILED)
     if payment.giving_up:
         return _end(payment)
     return replace(payment, searching=True), (_find_routes(payment, free_parts),)
@@ -270,7 +294,7 @@ def _send(payment: Payment, event: RoutesFound) -> Step:
         return _go_on(payment, event.now_s)
     unfit = _unfit(payment, event.routes)
     if unfit is not None:
-        return _end(_give_up(payment, unfit))
+        return _end(_give_up(payment, unfit, ErrorCode.NO_ROUTE))
     sent: list[SendPart] = []
     for found in event.routes:  # bolt4.parts.at_once
         try:
@@ -330,6 +354,18 @@ def _fulfilled(payment: Payment, part_id: int, preimage: bytes) -> Step:
     if part is None:
         return payment, ()
     learn = Learn(blame.judge_success(part.route, payment.source))
+    settled, reports = _settle(payment, part, preimage)
+    return settled, (learn, *reports)
+
+
+def _closed_part_fulfilled(payment: Payment, event: ClosedPartFulfilled) -> Step:
+    part = next((part for part in payment.closed_parts if part.key == event.key), None)
+    if part is None or payment.preimage is not None:
+        return payment, ()
+    return _settle(payment, part, event.preimage)
+
+
+def _settle(payment: Payment, part: Part | ClosedPart, preimage: bytes) -> Step:
     settled = replace(
         payment,
         preimage=preimage,
@@ -337,15 +373,18 @@ def _fulfilled(payment: Payment, part_id: int, preimage: bytes) -> Step:
         settled_fee_msat=payment.settled_fee_msat + part.fee_msat,
     )
     if payment.preimage is not None:
-        return settled, (learn,)
+        return settled, ()
     # The first preimage proves the payment; the other parts are the payee's to claim.
-    return replace(settled, phase=Phase.SETTLED), (learn, Report(Settled(preimage, settled.fee_msat)))
+    return replace(settled, phase=Phase.SETTLED), (Report(Settled(preimage, settled.fee_msat)),)
 
 
 def _failed(payment: Payment, event: PartFailed) -> Step:
     payment, part = _take(payment, event.part_id)
     if part is None:
         return payment, ()
+    if isinstance(event.failure, LocalRefusal) and event.failure.closed_htlc is not None:
+        closed = ClosedPart(event.failure.closed_htlc, part.amount_msat, part.fee_msat)
+        payment = replace(payment, closed_parts=(*payment.closed_parts, closed)[-MAX_SENT_PARTS:])
     verdict = _judge(payment, part, event)
     learnt: list[Effect] = []
     if verdict.observations:
@@ -386,13 +425,15 @@ def _heed(payment: Payment, verdict: Verdict) -> Payment:
         payment,
         shortfalls=shortfalls,
         last_reason=payment.last_reason if payment.giving_up else verdict.reason,  # bolt4.errors.kept
+        failure_code=payment.failure_code if payment.giving_up else verdict.failure_code,
+        onion_failure=verdict.onion_failure,
         suspects=suspects,
         excluded_channels=(*payment.excluded_channels, *channels),
         excluded_nodes=payment.excluded_nodes
         if verdict.node is None
         else (*payment.excluded_nodes, verdict.node),
     )
-    return _give_up(heeded, verdict.reason) if verdict.is_final else heeded
+    return _give_up(heeded, verdict.reason, verdict.failure_code) if verdict.is_final else heeded
 
 
 def _take(payment: Payment, part_id: int) -> tuple[Payment, Part | None]:
@@ -401,11 +442,15 @@ def _take(payment: Payment, part_id: int) -> tuple[Payment, Part | None]:
     return replace(payment, parts=tuple(p for p in payment.parts if p.part_id != part_id)), part
 
 
-def _give_up(payment: Payment, reason: str) -> Payment:
+def _time_out(payment: Payment) -> Payment:
+    return _give_up(payment, "timed out", ErrorCode.TIMEOUT)
+
+
+def _give_up(payment: Payment, reason: str, code: ErrorCode = ErrorCode.PAYMENT_ERROR) -> Payment:
     if payment.giving_up:
         return payment
     last = f" (last: {payment.last_reason})" if payment.last_reason not in ("", reason) else ""
-    return replace(payment, giving_up=True, last_reason=reason + last)
+    return replace(payment, giving_up=True, last_reason=reason + last, failure_code=code)
 
 
 def _end(payment: Payment) -> Step:

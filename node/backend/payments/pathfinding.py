@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from node.backend.channels.channels import Channels
 from node.channel.limits import free_slots, spendable_msat
+from node.errors import ErrorCode
 from node.gossip import routes
 from node.gossip.along import route_along
 from node.gossip.claims import Claims
@@ -45,9 +46,7 @@ class Pathfinding:
     def find(self, request: send.FindRoutes) -> tuple[Route, ...] | str:
         if request.route:
             return (request.route,)
-        is_to_us = request.destination == self._node_id
-        last = {hint[0].short_channel_id for hint in request.route_hints} if is_to_us else set[int]()
-        local = self._local_channels(request.first_channels, last)
+        local = self._first_hops(request)
         if not local:
             return "no usable channel"
         self._claims.refresh(self._now())
@@ -77,6 +76,16 @@ class Pathfinding:
                 return f"our channels can send {most_msat} msat now, reserves kept back"
             return "no route"
         return found
+
+    def failure_code(self, request: send.FindRoutes) -> ErrorCode:
+        """Why `find` found nothing."""
+        most_msat = sum(channel.spendable_msat for channel in self._first_hops(request))
+        return ErrorCode.INSUFFICIENT_BALANCE if request.amount_msat > most_msat else ErrorCode.NO_ROUTE
+
+    def _first_hops(self, request: send.FindRoutes) -> tuple[routes.LocalChannel, ...]:
+        is_to_us = request.destination == self._node_id
+        last = {hint[0].short_channel_id for hint in request.route_hints} if is_to_us else set[int]()
+        return self._local_channels(request.first_channels, last)
 
     def along(
         self, nodes: Sequence[NodeId], amount_msat: int, final_expiry_delta: int, first: tuple[int, ...]

@@ -26,7 +26,8 @@ from node.backend.store.tables import (
 )
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.errors import Already, Refused
+from node.crypto.hashes import sha256
+from node.errors import Already, ErrorCode, Refused
 from node.payment import send
 from node.payment.blame import Observation
 from node.payment.htlc import HtlcKey
@@ -57,6 +58,7 @@ class Pathfinder(Protocol):
         ...
 
     def find(self, request: send.FindRoutes) -> tuple[Route, ...] | str: ...
+    def failure_code(self, request: send.FindRoutes) -> ErrorCode: ...
     def learn(self, observations: tuple[Observation, ...]) -> None: ...
     def channel_update(self, raw: bytes, node_id: bytes) -> None: ...
 
@@ -105,7 +107,7 @@ class Sending:
         self._channel_of = channel_of
         self._running: dict[bytes, Outgoing] = {}
         self._ended: dict[bytes, send.Payment] = {}
-        self._asked: set[bytes] = set()  # hashes about to begin
+        self._asked: dict[bytes, asyncio.Event] = {}  # hashes about to begin; set once that is decided
         self._parts: dict[HtlcKey, tuple[Outgoing, int]] = {}
         self._store: Store
         # searches that found nothing while a channel of ours had no slot: tried again once one is free
@@ -141,17 +143,23 @@ class Sending:
         A keysend's hash is new, unless it was given to us.
         """
         payment_hash = payment.payment_hash
-        if payment_hash in self._running or payment_hash in self._asked:
-            raise Already("this payment is under way")
-        self._asked.add(payment_hash)  # while the database is read, nobody else may begin it
+        self._check_not_running(payment_hash)
+        # while the database is read, nobody else may begin it
+        decided = self._asked[payment_hash] = asyncio.Event()
         try:
             may_be_known = hash_is_given or payment.keysend_preimage is None
-            if may_be_known and await self._is_settled(payment_hash):
-                raise Already("this has been paid already")
+            failed = await self._failed_before(payment_hash) if may_be_known else None
         finally:
-            self._asked.discard(payment_hash)
+            del self._asked[payment_hash]
+            decided.set()
+        self._check_not_running(payment_hash)  # a late preimage may have settled it meanwhile
         if len(self._running) >= MAX_RUNNING:
-            raise Refused("too many payments are under way")
+            raise Refused(
+                f"{MAX_RUNNING} payments are in flight, which is the limit; retry when some have ended",
+                error_code=ErrorCode.LIMIT_REACHED,
+            )
+        if failed is not None:
+            payment = msgspec.structs.replace(payment, closed_parts=failed.closed_parts)
         outgoing = Outgoing(payment, self._runtime.now(), self._books.numbers.draw)
         self._running[payment_hash] = outgoing
         self._books.events.tell("payment", payment)
@@ -159,20 +167,49 @@ class Sending:
         result = await outgoing.done
         return outgoing.payment, result
 
-    async def _is_settled(self, payment_hash: bytes) -> bool:
-        """Whether this hash was paid before, however long ago: no invoice is paid twice."""
+    async def check_unpaid(self, payment_hash: bytes) -> None:
+        """Raises Already unless the hash is certain to be neither paid nor in flight."""
+        self._check_not_running(payment_hash)
+        await self._failed_before(payment_hash)
+        self._check_not_running(payment_hash)
+
+    def _check_not_running(self, payment_hash: bytes) -> None:
+        running = self._running.get(payment_hash)
+        _check_not_settled(running.payment if running else self._ended.get(payment_hash))
+        if running is not None or payment_hash in self._asked:
+            raise Already(
+                f"payment {payment_hash.hex()} is in flight; follow it with `payment`",
+                error_code=ErrorCode.PAYMENT_IN_FLIGHT,
+            )
+
+    async def _failed_before(self, payment_hash: bytes) -> send.Payment | None:
+        """The last attempt. Raises Already if it succeeded, however long ago: no invoice is paid twice."""
         known = self._ended.get(payment_hash)
         if known is None:
-            query = partial(PAYMENT_OF_HASH.read, self._store, payment_hash)
-            row = only(await self._runtime.run_blocking("store", query))
-            if row is None:
-                return False
-            known = msgspec.msgpack.decode(row.data, type=send.Payment)
-        return known.phase is send.Phase.SETTLED
+            try:
+                found = await self._read(payment_hash)
+            except Refused as error:
+                raise Already(
+                    f"cannot tell whether {payment_hash.hex()} was paid before, so nothing was sent: {error}",
+                    error_code=ErrorCode.OUTCOME_UNKNOWN,
+                ) from error
+            known = None if found is None else found[1]
+        _check_not_settled(known)
+        return known
 
     async def find(self, payment_hash: bytes) -> tuple[int, send.Payment] | None:
-        """A payment, and the number of its last change."""
-        await self._journal.stored()
+        """A payment, and the number of its last change. A failed attempt never stands for one that began after it."""
+        while True:
+            await self._journal.stored()
+            found = await self._read(payment_hash)
+            if found is not None and found[1].phase is not send.Phase.FAILED:
+                return found
+            if (asked := self._asked.get(payment_hash)) is not None:
+                await asked.wait()
+            elif payment_hash not in self._running:
+                return found
+
+    async def _read(self, payment_hash: bytes) -> tuple[int, send.Payment] | None:
         query = partial(PAYMENT_OF_HASH.read, self._store, payment_hash)
         row = only(await self._runtime.run_blocking("store", query))
         return None if row is None else (row.turn, msgspec.msgpack.decode(row.data, type=send.Payment))
@@ -210,6 +247,25 @@ class Sending:
             self._advance(found[0], send.PartFulfilled(found[1], preimage))
         return found is not None
 
+    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes) -> None:
+        """The preimage for an HTLC that nobody waits for: a payment that wrote it off has succeeded after all."""
+        self._runtime.spawn(self._correct(send.ClosedPartFulfilled(key, preimage)), "late preimage")
+
+    async def _correct(self, event: send.ClosedPartFulfilled) -> None:
+        payment_hash = sha256(event.preimage)
+        try:
+            found = None if payment_hash in self._running else await self._read(payment_hash)
+        except Refused as error:
+            log.error("late_preimage_not_recorded", payment_hash=payment_hash.hex(), error=str(error))
+            return
+        outgoing = self._running.get(payment_hash)
+        if outgoing is None:
+            ended = self._ended.get(payment_hash) or (found[1] if found else None)
+            if ended is None or ended.phase is not send.Phase.FAILED or not ended.closed_parts:
+                return
+            outgoing = Outgoing(ended, self._runtime.now(), self._books.numbers.draw)
+        self._advance(outgoing, event)
+
     def part_failed(self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped) -> bool:
         found = self._take(key)
         if found is None:
@@ -217,7 +273,7 @@ class Sending:
         failure: send.ReturnPacket | send.MalformedOnion | send.LocalRefusal
         match effect:
             case fx.HtlcFailed(_, b""):
-                failure = send.LocalRefusal("the channel was closed")
+                failure = send.LocalRefusal("the channel was closed", key)
             case fx.HtlcFailed(_, reason):
                 failure = send.ReturnPacket(reason)
             case fx.HtlcMalformed(_, _, code):
@@ -245,9 +301,14 @@ class Sending:
         payment = outgoing.payment
         if not payment.is_running:
             self._running.pop(payment.payment_hash, None)
+            self._ended.pop(payment.payment_hash, None)  # the newest last
             self._ended[payment.payment_hash] = payment
             if len(self._ended) > MAX_ENDED_KEPT:
-                del self._ended[next(iter(self._ended))]
+                self._journal.reply(self._forget_oldest)  # not before the database has it
+
+    def _forget_oldest(self) -> None:
+        if len(self._ended) > MAX_ENDED_KEPT:
+            del self._ended[next(iter(self._ended))]
 
     def _run(self, outgoing: Outgoing, effect: send.Effect) -> None:
         match effect:
@@ -290,7 +351,8 @@ class Sending:
             if 0 in self._pathfinder.free_slots():
                 self._waiting.append((outgoing, request))
             else:
-                self._channels.tell(partial(self._advance, outgoing, send.NoRoute(found)))
+                no_route = send.NoRoute(found, self._pathfinder.failure_code(request))
+                self._channels.tell(partial(self._advance, outgoing, no_route))
             return
         answer = send.RoutesFound(
             routes=found,
@@ -311,6 +373,14 @@ class Sending:
         self._parts[key] = (outgoing, part.part_id)
         row = PartRow(key.channel_id, key.htlc_id, part.payment_hash, part.part_id)
         self._journal.write(PARTS.put, *row)
+
+
+def _check_not_settled(payment: send.Payment | None) -> None:
+    if payment is not None and payment.phase is send.Phase.SETTLED:
+        raise Already(
+            f"payment {payment.payment_hash.hex()} is paid already; `payment` returns its preimage",
+            error_code=ErrorCode.ALREADY_PAID,
+        )
 
 
 def _finish(done: asyncio.Future[Result], result: Result) -> None:

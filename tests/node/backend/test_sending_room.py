@@ -6,6 +6,7 @@ from node.backend.books.books import Books
 from node.backend.channels.htlcs import HtlcKey
 from node.backend.payments.sending import Sending
 from node.crypto.keys import public_key
+from node.errors import ErrorCode
 from node.payment.order import pay_keysend
 from node.payment.route import Hop
 from node.payment.send import Phase
@@ -61,6 +62,9 @@ class FakeChannel:
         if not self.slots:
             return "no route"
         return ((Hop(PEER, 1, request.amount_msat, 18),),)
+
+    def failure_code(self, request):
+        return ErrorCode.NO_ROUTE
 
 
 class FakeRuntime:
