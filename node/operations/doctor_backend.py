@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
 MAX_CLOCK_AHEAD_S = 600  # of a block's time over ours: miners' clocks differ by less, on the whole
 MAX_TIP_AGE_S = 3 * 3_600  # without a block on a public chain: either it is not synced or our clock is ahead
-MAX_DATABASE_SKEW_S = 2.0
 CHAIN_TIMEOUT_S = 5.0  # the client itself waits for as long as a bitcoind takes to load
 TIME_AT, TIME_SIZE = 68, 4  # of a block's header
 
@@ -51,32 +50,11 @@ def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
 
 def _postgres(url: str, now_s: float) -> Iterator[Finding]:
     try:
-        import psycopg  # noqa: PLC0415 - an extra
+        from node.operations import doctor_postgres  # noqa: PLC0415 - needs an extra
     except ImportError as error:
         yield bad(f"database: {error}", "pip install 'lnsim[postgres]'")
         return
-    try:
-        with psycopg.connect(url, connect_timeout=5) as db:
-            row = db.execute(
-                "SELECT extract(epoch FROM clock_timestamp()), current_setting('fsync')"
-            ).fetchone()
-    except psycopg.ProgrammingError:  # its text would show the password
-        yield bad("database: is no connection URL", "say postgresql://USER@HOST/NAME")
-        return
-    except psycopg.Error as error:
-        yield bad(
-            f"database: {str(error).strip()}",
-            "start PostgreSQL, let it listen here and this host in (docs/database.md, step 1), or mend `database`",
-        )
-        return
-    assert row is not None, "a SELECT of constants has one row"
-    skew_s = abs(float(row[0]) - now_s)
-    if row[1] != "on":
-        yield bad("database: fsync is off", "set fsync = on in postgresql.conf: money depends on it")
-    if skew_s > MAX_DATABASE_SKEW_S:
-        yield warn(f"clock: {skew_s:.1f} s from the database's", "run an NTP client on both hosts")
-    else:
-        yield good("database: PostgreSQL answers, and its clock is ours")
+    yield from doctor_postgres.examine(url, now_s)
 
 
 async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:

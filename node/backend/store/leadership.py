@@ -1,18 +1,21 @@
 """How a backend on PostgreSQL comes to lead: at once, or once whoever leads stops or dies."""
 
 import asyncio
+from functools import partial
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
 
 from node.backend.store import identity
+from node.backend.store.engine import engine_of
 from node.backend.store.lease import Lease, refusal
-from node.backend.store.postgres_store import PostgresStore, prepare
+from node.backend.store.postgres_store import PostgresStore, is_passing, prepare
+from node.backend.store.watermark import Watermark
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.config import BackendConfig
+from node.runtime.postgres import TurnedAway, text_of
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
@@ -20,53 +23,107 @@ LANE = "lease"
 PATIENCE_PERIODS = 2  # of a backend that is to lead now: a predecessor that was killed leaves its term behind
 MAX_WAIT_S = 1.0  # between two looks
 RETRY_S = 0.25
+TURNED_AWAY_S = 2.0  # once may be a server that came up between two questions
+REPEAT_S = 60.0  # a warning that still holds
 
 log = logs.get("leadership")
 
 
 async def lead(config: BackendConfig, runtime: Runtime, *, standby: bool) -> PostgresStore:
     """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on."""
-    try:
-        conninfo_to_dict(config.database)
-    except psycopg.ProgrammingError:  # its text would show the password
-        raise Refused("database: is no connection URL; say postgresql://USER@HOST/NAME") from None
     lease = Lease(config.database, config.lease_s)
     patience_s = None if standby else PATIENCE_PERIODS * config.lease_s
     try:
-        known = await _prepared(config, runtime, patience_s)
-        _check_seed(config, known, standby=standby)
-        await _taken(lease, runtime, patience_s)
+        known = await _prepared(config, runtime, lease, patience_s)
+        node_id = _checked_node_id(config, known, standby=standby)
+        await _taken(lease, runtime, patience_s, _Witness(config, runtime, node_id))
         store = await _opened(config, runtime, lease)
     except BaseException:
+        lease.give_up()
         await runtime.run_blocking(LANE, lease.release)  # after what is under way there
         raise
     log.info("leading", epoch=lease.epoch)
     return store
 
 
-async def _prepared(config: BackendConfig, runtime: Runtime, patience_s: float | None) -> bytes | None:
-    """The id of the node in the database; a server that is just starting is waited for."""
-    began_s, said = runtime.monotonic(), False
-    while True:
-        try:
-            return await runtime.run_blocking(LANE, lambda: prepare(config.database))
-        except psycopg.OperationalError as error:
-            if patience_s is not None and runtime.monotonic() - began_s > patience_s:
-                raise refusal(error) from error
-            if not said:
-                log.warning("no_database", error=str(error))
-            said = True
-        except psycopg.Error as error:
+class _Retries:
+    """Failed calls of a backend that waits: each is reported, and retried unless an operator is needed."""
+
+    def __init__(self, runtime: Runtime, patience_s: float | None) -> None:
+        self._clock = runtime.monotonic
+        self._end_s = None if patience_s is None else self._clock() + patience_s
+        self._turned_away_s: float | None = None
+        self._said = ("", 0.0)
+
+    @property
+    def is_over(self) -> bool:
+        return self._end_s is not None and self._clock() > self._end_s
+
+    def succeeded(self) -> None:
+        self._turned_away_s, self._said = None, ("", 0.0)
+
+    async def failed(self, error: psycopg.Error) -> None:
+        """Returns when it is time to try again. Raises Refused."""
+        now_s, text = self._clock(), text_of(error)
+        if not isinstance(error, TurnedAway):
+            self._turned_away_s = None
+        elif self._turned_away_s is None:
+            self._turned_away_s = now_s
+        elif now_s - self._turned_away_s > TURNED_AWAY_S:
             raise refusal(error) from error
+        if self.is_over or not is_passing(error):
+            raise refusal(error) from error
+        if text != self._said[0] or now_s - self._said[1] > REPEAT_S:
+            log.warning("no_database", error=text)
+            self._said = (text, now_s)
         await asyncio.sleep(RETRY_S)
 
 
-def _check_seed(config: BackendConfig, known: bytes | None, *, standby: bool) -> None:
-    """Before its turn comes: a standby with the wrong seed would be none."""
-    if known is None and not (standby and not (config.directory / identity.SEED_FILE).exists()):
-        return
+class _Witness:
+    """Keeps the watermark of a backend that waits at the highest commit it has seen; `Backend` checks it at the start."""
+
+    def __init__(self, config: BackendConfig, runtime: Runtime, node_id: NodeId | None) -> None:
+        self._watermark = Watermark(config.directory, engine_of(config))
+        self._runtime = runtime
+        self._node_id = node_id
+        self._is_behind = False
+
+    async def saw(self, lease: Lease) -> None:
+        """Raises Refused where the watermark cannot be read or written."""
+        if self._node_id is None or not lease.seen.commits:
+            return
+        witness = partial(self._watermark.witness, self._node_id, lease.seen)
+        is_behind = not await self._runtime.run_blocking("watermark", witness)
+        if is_behind and not self._is_behind:
+            log.error(
+                "database_behind",
+                epoch=lease.seen.epoch,
+                commits=lease.seen.commits,
+                remedy="put the newest copy back; if another backend has accepted this one, remove DATA_DIR/watermark here",
+            )
+        self._is_behind = is_behind
+
+
+async def _prepared(
+    config: BackendConfig, runtime: Runtime, lease: Lease, patience_s: float | None
+) -> bytes | None:
+    """The id of the node in the database; a server that is just starting is waited for."""
+    retries = _Retries(runtime, patience_s)
+    while True:
+        try:
+            return await runtime.run_blocking(LANE, partial(prepare, config.database, lease.servers))
+        except psycopg.Error as error:
+            await retries.failed(error)
+
+
+def _checked_node_id(config: BackendConfig, known: bytes | None, *, standby: bool) -> NodeId | None:
+    """Before its turn comes: a standby with the wrong seed would be none. None at a node's first start."""
+    if known is None and not standby:
+        return None
     seed = identity.load_seed(config.directory, b"", first=False)
-    identity.check_owner(known, NodeId(public_key(node_secret(seed))))
+    node_id = NodeId(public_key(node_secret(seed)))
+    identity.check_owner(known, node_id)
+    return node_id
 
 
 async def _opened(config: BackendConfig, runtime: Runtime, lease: Lease) -> PostgresStore:
@@ -76,25 +133,25 @@ async def _opened(config: BackendConfig, runtime: Runtime, lease: Lease) -> Post
         raise refusal(error) from error
 
 
-async def _taken(lease: Lease, runtime: Runtime, patience_s: float | None) -> None:
-    began_s, said = runtime.monotonic(), False
+async def _taken(lease: Lease, runtime: Runtime, patience_s: float | None, witness: _Witness) -> None:
+    retries, said = _Retries(runtime, patience_s), False
     while True:
         try:
-            left_s = await runtime.run_blocking(LANE, lease.attempt)
+            try:
+                left_s = await runtime.run_blocking(LANE, lease.attempt)
+            finally:  # the row may have been read before the attempt failed
+                await witness.saw(lease)
             if left_s is None:
                 return
+            retries.succeeded()
             if not said:
                 log.info("waiting", leader=lease.holder)
             said = True
-            if patience_s is not None and runtime.monotonic() - began_s > patience_s:
+            if retries.is_over:
                 raise Refused(
                     f"database: the backend {lease.holder} leads; stop it first, or start this one with --standby"
                 )
-            pause_s = min(left_s + 0.001, MAX_WAIT_S)
-            await runtime.run_blocking(LANE, lambda pause_s=pause_s: lease.wait(pause_s))  # type: ignore[misc]  # a default binds the value
+            await runtime.run_blocking(LANE, partial(lease.wait, min(left_s + 0.001, MAX_WAIT_S)))
         except psycopg.Error as error:
-            log.warning("no_database", error=str(error))
             await runtime.run_blocking(LANE, lease.disconnect)
-            if patience_s is not None and runtime.monotonic() - began_s > patience_s:
-                raise refusal(error) from error
-            await asyncio.sleep(RETRY_S)
+            await retries.failed(error)

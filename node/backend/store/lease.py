@@ -5,17 +5,20 @@ may be said between two transactions is bounded by a deadline of our own clock t
 """
 
 import os
+from contextlib import suppress
 
 import psycopg
-from psycopg.rows import TupleRow
 
+from node.backend.store.store import COPY, Position
 from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
-from node.errors import Refused
+from node.errors import Ended, Refused
+from node.runtime.postgres import END_SESSIONS, Connection, Servers, Session, text_of
 from node.runtime.pulse import Pulse, since_boot_s
 
 MAX_STALL_S = 30.0  # of our loop: a process that hangs must not lead for ever
-CONNECT_TIMEOUT_S = 3
-LOCK_TIMEOUT_MS = 2_000
+# A write is given up after a renewal interval, so that the lease outlasts one lost connection; but within these limits.
+MIN_WRITE_TIMEOUT_S, MAX_WRITE_TIMEOUT_S = 3.0, 10.0
+RELEASE_TIMEOUT_S = 3.0  # a lease that is not released expires
 CHANNEL = "lnnode_lease"
 STORE_NAME, LEASE_NAME = "lnnode store", "lnnode lease"
 
@@ -26,17 +29,31 @@ CREATE TABLE lease (
 )
 """
 BEGIN = "INSERT INTO lease VALUES (true, 0, '', TIMESTAMPTZ '2000-01-01', 0)"
-# The first statement of every transaction: where it fails, all the others do.
+# The first statement of every transaction: where it fails, all the others do. While a snapshot is held (pg_dump), every
+# old version of the row stays and a search would read them all; so the session remembers where the newest one lies.
 CREATE_TURN = """
-CREATE FUNCTION {name}(mine BIGINT, known BIGINT) RETURNS BIGINT LANGUAGE plpgsql AS $$
-DECLARE seen lease%ROWTYPE;
+CREATE FUNCTION {name}(mine BIGINT, known BIGINT) RETURNS BIGINT LANGUAGE plpgsql SET enable_seqscan = off AS $$
+DECLARE
+    seen lease%ROWTYPE;
+    place TID := nullif(current_setting('lnnode.lease_row', true), '');
+    counted BIGINT;
 BEGIN
     UPDATE lease SET commits = commits + 1
-    WHERE epoch = mine AND commits >= known AND until > clock_timestamp() RETURNING * INTO seen;
-    IF FOUND THEN RETURN seen.commits; END IF;
+    WHERE ctid = place AND epoch = mine AND commits >= known AND until > clock_timestamp()
+    RETURNING ctid, commits INTO place, counted;
+    IF NOT FOUND THEN
+        SET LOCAL enable_seqscan = on;
+        UPDATE lease SET commits = commits + 1
+        WHERE epoch = mine AND commits >= known AND until > clock_timestamp()
+        RETURNING ctid, commits INTO place, counted;
+    END IF;
+    IF FOUND THEN
+        PERFORM set_config('lnnode.lease_row', place::text, false);
+        RETURN counted;
+    END IF;
     SELECT * INTO seen FROM lease;
-    IF seen.epoch > mine THEN RAISE EXCEPTION '%', seen.holder USING ERRCODE = 'LN001'; END IF;
     IF seen.epoch < mine OR seen.commits < known THEN RAISE EXCEPTION 'went back' USING ERRCODE = 'LN002'; END IF;
+    IF seen.epoch > mine THEN RAISE EXCEPTION '%', seen.holder USING ERRCODE = 'LN001'; END IF;
     RAISE EXCEPTION 'run out' USING ERRCODE = 'LN003';
 END $$
 """
@@ -45,38 +62,32 @@ TAKEN, ROLLED_BACK, RUN_OUT = "LN001", "LN002", "LN003"
 
 READ = "SELECT epoch, commits, holder, extract(epoch FROM until - clock_timestamp())::float8 FROM lease"
 # Of a predecessor that hangs in the middle of a transaction: it would keep the row locked.
-END_OTHERS = (
-    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
-    "WHERE application_name = %s AND datname = current_database() AND usename = current_user"
-)
+END_OTHERS = END_SESSIONS + "application_name = %s"
 TAKE = (
     "UPDATE lease SET epoch = epoch + 1, holder = %s, until = clock_timestamp() + make_interval(secs => %s) "
     "WHERE until <= clock_timestamp() RETURNING epoch, commits"
 )
 # Also once it has run out, as long as nobody took over: the row is locked, so one of the two is first.
 RENEW = (
-    "UPDATE lease SET until = clock_timestamp() + make_interval(secs => %s) WHERE epoch = %s AND holder = %s"
+    "UPDATE lease SET until = clock_timestamp() + make_interval(secs => %s) "
+    "WHERE epoch = %s AND holder = %s AND commits >= %s"
 )
 RELEASE = "UPDATE lease SET until = clock_timestamp() WHERE epoch = %s AND holder = %s"
-
-Connection = psycopg.Connection[TupleRow]
+# Only the leader knows its last commits. It marks a database that lacks them as a copy, on which no backend starts,
+# and ends the term of a standby that was faster.
+MARK_AS_COPY = (
+    "WITH ended AS (UPDATE lease SET epoch = epoch + 1, holder = %s, until = clock_timestamp()) "
+    "INSERT INTO meta VALUES (%s, '') ON CONFLICT DO NOTHING"
+)
+WENT_BACK = (
+    "the database went back behind what it had confirmed (a restored backup, or a replica that lagged); "
+    "put the newest copy back"
+)
 
 
 def connect(url: str, name: str) -> Connection:
-    """Durable whatever the server's default is, and never waiting for ever for a host that is gone."""
-    connection = psycopg.connect(
-        url,
-        autocommit=True,
-        application_name=name,
-        connect_timeout=CONNECT_TIMEOUT_S,
-        keepalives_idle=5,
-        keepalives_interval=2,
-        keepalives_count=3,
-        tcp_user_timeout=10_000,
-    )
-    connection.execute("SET synchronous_commit = on")
-    connection.execute(f"SET lock_timeout = {LOCK_TIMEOUT_MS}")
-    return connection
+    """A single connection with a backend's settings and deadlines. Raises Refused, psycopg's errors."""
+    return Servers(url).connect(name)
 
 
 def turn_of(schema: int) -> str:
@@ -91,14 +102,16 @@ class Lease(Term):
 
     def __init__(self, url: str, period_s: float) -> None:
         super().__init__(period_s, since_boot_s)
-        self._url = url
+        self.servers = Servers(url)
+        self.write_timeout_s = min(max(period_s * RENEW_SHARE, MIN_WRITE_TIMEOUT_S), MAX_WRITE_TIMEOUT_S)
         self._name = f"{os.uname().nodename}:{os.getpid()}"
-        self._connection: Connection | None = None
+        self._session = Session(self.servers, LEASE_NAME, lambda db: db.execute(f"LISTEN {CHANNEL}"))
         self._pulse: Pulse | None = None
         self.epoch = 0
         self.found_epoch = 0
-        self.commits = 0
+        self.commits = 0  # the highest count that was confirmed to us; the store raises it
         self.holder = ""
+        self.seen = Position(0, 0)  # by the last attempt
 
     # taking it
 
@@ -107,14 +120,15 @@ class Lease(Term):
 
         Raises psycopg's errors where the database does not answer.
         """
-        connection, asked_s = self._connected(), since_boot_s()
-        row = connection.execute(READ).fetchone()
-        assert row is not None, "the schema has one row"
-        self.found_epoch, _, self.holder, left_s = row
-        if left_s > 0:
-            return float(left_s)
-        connection.execute(END_OTHERS, (STORE_NAME,))
-        taken = connection.execute(TAKE, (self._name, self.period_s)).fetchone()
+        with self._session.use(self.write_timeout_s) as db:
+            asked_s = since_boot_s()
+            self.found_epoch, commits, self.holder, left_s = db.execute(READ).fetchall()[0]
+            self.seen = Position(self.found_epoch, commits)
+            if left_s > 0:
+                return float(left_s)
+            db.execute(END_OTHERS, (STORE_NAME,))
+            # Once the replica has confirmed this, it has all that earlier terms left unconfirmed.
+            taken = db.execute(TAKE, (self._name, self.period_s)).fetchone()
         if taken is None:
             return 0.0  # somebody was faster
         self.epoch, self.commits = taken
@@ -124,54 +138,78 @@ class Lease(Term):
 
     def wait(self, seconds: float) -> None:
         """Until the holder lets go, or so long."""
-        for _ in self._connected().notifies(timeout=seconds, stop_after=1):
-            return
-
-    def _connected(self) -> Connection:
-        if self._connection is None or self._connection.closed:
-            self._connection = connect(self._url, LEASE_NAME)
-            self._connection.execute(f"LISTEN {CHANNEL}")
-        return self._connection
+        with self._session.use(seconds + self.write_timeout_s) as db:
+            list(db.notifies(timeout=seconds, stop_after=1))
 
     def disconnect(self) -> None:
-        if self._connection is not None:
-            self._connection.close()
-            self._connection = None
+        self._session.disconnect()
 
     # keeping it
 
     def _beat(self) -> float | None:
         """Renew; the pause until the next time."""
-        asked_s = since_boot_s()
-        if self._looked_s is not None and asked_s - self._looked_s > MAX_STALL_S:
+        if self._lost:
+            return None
+        if self._looked_s is not None and since_boot_s() - self._looked_s > MAX_STALL_S:
             return self.period_s * RENEW_SHARE
         try:
-            renewed = self._connected().execute(RENEW, (self.period_s, self.epoch, self._name)).rowcount
-            if not renewed:
-                row = self._connected().execute(READ).fetchone()
-                assert row is not None, "the schema has one row"
-                self.lose(taken_over(row[2]))
-                return None
+            with self._session.use(self.write_timeout_s) as db:
+                asked_s = since_boot_s()
+                if not db.execute(RENEW, (self.period_s, self.epoch, self._name, self.commits)).rowcount:
+                    self.verify(db)
+                    return self.period_s * RETRY_SHARE
+                self.servers.prefer(db)  # the store follows the lease
+        except Ended:
+            return None
+        except psycopg.errors.UndefinedTable:
+            self.lose(WENT_BACK)
+            return None
         except psycopg.Error:
             self.disconnect()  # the store says what is the matter
             return self.period_s * RETRY_SHARE
         self.extend(asked_s)
         return self.period_s * RENEW_SHARE
 
+    def verify(self, db: Connection) -> None:
+        """Raises Ended unless this server has our term and all our commits; psycopg's errors."""
+        known = self.commits  # before the row is read: the store goes on meanwhile
+        try:
+            epoch, commits, holder, _ = db.execute(READ).fetchall()[0]
+        except psycopg.errors.UndefinedTable:
+            raise self.lose(WENT_BACK) from None
+        # A replica that missed the start of our term gives its number to another.
+        if commits < known or epoch < self.epoch or (epoch == self.epoch and holder != self._name):
+            raise self.went_back(db)
+        if epoch > self.epoch:
+            raise self.lose(taken_over(holder))
+
+    def went_back(self, db: Connection) -> Ended:
+        """Fall silent, warn the other backends if the server lets us, and end."""
+        self.resign()
+        with suppress(psycopg.Error):
+            db.execute(MARK_AS_COPY, (self._name, COPY))
+        return self.lose(WENT_BACK)
+
+    def give_up(self) -> None:
+        """From any thread: no call to the database outlasts the time for a release."""
+        self.servers.end_within(RELEASE_TIMEOUT_S)
+
     def release(self) -> None:
         """Let go, and say so to whoever waits."""
+        self.give_up()
         if self._pulse is not None:
-            self._pulse.stop(CONNECT_TIMEOUT_S)
+            self._pulse.stop(RELEASE_TIMEOUT_S)
         self.resign()
         try:
             if self.epoch and not self._lost:
-                self._connected().execute(RELEASE, (self.epoch, self._name))
-                self._connected().execute(f"NOTIFY {CHANNEL}")
+                with self._session.use() as db:
+                    db.execute(RELEASE, (self.epoch, self._name))
+                    db.execute(f"NOTIFY {CHANNEL}")
         except psycopg.Error:
-            self._lost = "the lease ran out"  # it does so by itself
-        self.disconnect()
+            self.lose("the lease ran out")  # it does so by itself
+        self._session.close()
 
 
 def refusal(error: psycopg.Error) -> Refused:
     """What an operator can mend about a database that can't be used."""
-    return Refused(f"database: {' '.join(str(error).split())}; check the setting `database` and the server")
+    return Refused(f"database: {text_of(error)}; check the setting `database` and the server")

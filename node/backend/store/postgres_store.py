@@ -1,12 +1,13 @@
 """PostgreSQL: the same tables, one transaction a batch in one round trip, each within the term of our lease."""
 
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
 
 from node.backend.store import lease as leases
 from node.backend.store import migrations
-from node.backend.store.lease import Connection, Lease, turn_of
+from node.backend.store.lease import Lease, turn_of
 from node.backend.store.store import (
     SCHEMA,
     SCHEMA_VERSION,
@@ -18,6 +19,7 @@ from node.backend.store.store import (
 from node.backend.store.tables import META, Parameters
 from node.backend.store.term import taken_over
 from node.errors import Ended, Refused
+from node.runtime.postgres import Connection, FsyncOff, Servers, Session, text_of
 
 TYPES = ((" BLOB", " BYTEA"), (" INTEGER", " BIGINT"), (" WITHOUT ROWID", ""))
 VERSION_KEY = "schema"
@@ -26,36 +28,43 @@ CREATE_LOCK = 0x6C6E_6E6F  # so that two that start at once don't both create th
 # (but no full disk), a lock, shutdown.
 PASSING = ("08", "25", "40", "53", "55", "57")
 DISK_FULL = "53100"
+MAX_MIGRATION_SILENCE_S = 600.0  # one step may index a large table
 TURN = f"SELECT {turn_of(SCHEMA_VERSION)}(%s, %s)".encode()
 
 
-def prepare(url: str) -> bytes | None:
+def prepare(url: str, servers: Servers | None = None) -> bytes | None:
     """Create the tables where there are none; the id of the node whose database it is, None for a new one.
 
-    Raises Refused for one that can't be used, psycopg's OperationalError where nobody answers.
+    `servers`: those of the URL, where a lease has them already. Raises Refused for a database that can't be used,
+    psycopg's OperationalError where nobody answers.
     """
-    with leases.connect(url, leases.LEASE_NAME) as db:
-        if db.execute("SHOW fsync").fetchone() != ("on",):
-            raise Refused(
-                "database: the server runs with fsync=off and may lose what it confirmed; switch it on"
-            )
-        with db.transaction():
-            db.execute("SELECT pg_advisory_xact_lock(%s)", (CREATE_LOCK,))
-            (ours, theirs) = (
-                db.execute("SELECT to_regclass('lease'), to_regclass('channels')").fetchone() or ()
-            )
-            if ours is None and theirs is not None:
-                raise Refused("database: belongs to another program; name a database of its own")
-            if ours is None:
-                turn = leases.CREATE_TURN.format(name=turn_of(SCHEMA_VERSION))
-                for statement in (*_translated(SCHEMA).split(";"), leases.CREATE, leases.BEGIN, turn):
-                    db.execute(statement.encode())
-                db.execute("INSERT INTO meta VALUES (%s, %s)", (VERSION_KEY, bytes([SCHEMA_VERSION])))
-        migrations.check_version(
-            _version(db), "database"
-        )  # an older one is led first, then brought up to date
-        row = db.execute("SELECT value FROM meta WHERE key = 'node_id'").fetchone()
-        return None if row is None else bytes(row[0])
+    try:
+        with closing(Session(servers or Servers(url), leases.LEASE_NAME)) as session, session.use() as db:
+            return _prepare(db)
+    except FsyncOff as error:
+        raise Refused(f"database: {error}") from error
+
+
+def _prepare(db: Connection) -> bytes | None:
+    with db.transaction():
+        db.execute("SELECT pg_advisory_xact_lock(%s)", (CREATE_LOCK,))
+        (ours, theirs) = db.execute("SELECT to_regclass('lease'), to_regclass('channels')").fetchone() or ()
+        if ours is None and theirs is not None:
+            raise Refused("database: belongs to another program; name a database of its own")
+        if ours is None:
+            turn = leases.CREATE_TURN.format(name=turn_of(SCHEMA_VERSION))
+            for statement in (*_translated(SCHEMA).split(";"), leases.CREATE, leases.BEGIN, turn):
+                db.execute(statement.encode())
+            db.execute("INSERT INTO meta VALUES (%s, %s)", (VERSION_KEY, bytes([SCHEMA_VERSION])))
+    migrations.check_version(_version(db), "database")  # an older one is led first, then brought up to date
+    row = db.execute("SELECT value FROM meta WHERE key = 'node_id'").fetchone()
+    return None if row is None else bytes(row[0])
+
+
+def is_passing(error: psycopg.Error) -> bool:
+    """Whether the same call may succeed later."""
+    is_connection = isinstance(error, psycopg.OperationalError | psycopg.InterfaceError)
+    return is_connection or (error.sqlstate or "").startswith(PASSING)
 
 
 def _translated(sql: str) -> str:
@@ -74,17 +83,17 @@ class PostgresStore(Store):
     """The database of a node whose lease is ours."""
 
     def __init__(self, url: str, lease: Lease) -> None:
-        """`lease` has been taken. Raises Refused for the database of a newer release, psycopg's errors."""
-        self._url = url
+        """`lease` has been taken at `url`. Raises Refused for the database of a newer release, psycopg's errors."""
         self._lease = lease
         self.epoch = lease.epoch
         self.found = Position(lease.found_epoch, lease.commits)
-        self._known = lease.commits
-        self._db: Connection | None = None
+        self._session = Session(lease.servers, leases.STORE_NAME, lease.verify)
+        self._is_in_doubt = False  # a commit may be on the primary and not on its replica
         try:
-            self._upgrade(self._connected())
+            with self._session.use() as db:
+                self._upgrade(db)
         except (Refused, psycopg.Error):
-            self._disconnect()
+            self._session.close()
             raise
 
     def _upgrade(self, db: Connection) -> None:
@@ -98,66 +107,72 @@ class PostgresStore(Store):
             done = db.execute(_translated(sql).encode(), parameters or None)
             return done.fetchall() if done.description else []
 
+        db.silence_s = MAX_MIGRATION_SILENCE_S
         with db.transaction():
+            run("SET LOCAL idle_in_transaction_session_timeout = 0")
             before, after = turn_of(version), turn_of(SCHEMA_VERSION)
-            db.execute(f"SELECT {before}(%s, %s)".encode(), (self.epoch, self._known))
+            turn = db.execute(f"SELECT {before}(%s, %s)".encode(), (self.epoch, self._lease.commits))
             migrations.upgrade(version, run)
-            run(f"ALTER FUNCTION {before} RENAME TO {after}")
+            run(f"DROP FUNCTION {before}")
+            db.execute(leases.CREATE_TURN.format(name=after).encode())
             run(META.put, (VERSION_KEY, bytes([SCHEMA_VERSION])))
+        (self._lease.commits,) = turn.fetchall()[0]
         self.commits += 1
 
     def commit(self, statements: Statements) -> None:
         self._lease.holds()
         try:
-            self._transaction(self._connected(), statements)
+            with self._session.use(self._lease.write_timeout_s) as db:
+                self._transaction(db, statements)
         except psycopg.Error as error:
             raise self._failure(error) from error
         self.commits += 1
 
     def _transaction(self, db: Connection, statements: Statements) -> None:
         """All of it is on its way before the first answer is waited for."""
-        with db.pipeline(), db.transaction(), db.cursor() as cursor:
-            turn = db.execute(TURN, (self.epoch, self._known))
-            for sql, rows in statements:
-                query = sql.replace("?", "%s").encode()
-                for row in rows:
-                    cursor.execute(query, row)
-        (self._known,) = turn.fetchone() or (self._known,)
+        try:
+            with db.pipeline(), db.transaction(), db.cursor() as cursor:
+                turn = db.execute(TURN, (self.epoch, self._lease.commits))
+                for sql, rows in statements:
+                    query = sql.replace("?", "%s").encode()
+                    for row in rows:
+                        cursor.execute(query, row)
+        except psycopg.Error as error:
+            if error.sqlstate == leases.ROLLED_BACK:
+                raise self._lease.went_back(db) from error
+            self._is_in_doubt |= is_passing(error)
+            raise
+        (self._lease.commits,) = turn.fetchall()[0]
+        self._is_in_doubt = False
 
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
+        if self._is_in_doubt:
+            self.commit([])  # replication is in order: with this one the replica has all before it
         try:
-            return self._connected().execute(sql.replace("?", "%s").encode(), parameters).fetchall()
+            with self._session.use() as db:
+                return db.execute(sql.replace("?", "%s").encode(), parameters).fetchall()
         except psycopg.Error as error:
             raise self._failure(error) from error
 
-    def _connected(self) -> Connection:
-        if self._db is None or self._db.closed:
-            self._db = leases.connect(self._url, leases.STORE_NAME)
-        return self._db
+    @property
+    def position(self) -> Position:
+        """By the database's count, which includes transactions that were repeated."""
+        return Position(self.epoch, self._lease.commits)
 
     def _failure(self, error: psycopg.Error) -> Exception:
         """Our words for it; what is no fault of the database's stays what it is."""
-        code, text = error.sqlstate or "", " ".join(str(error).split())
+        code, text = error.sqlstate or "", text_of(error)
         if code == leases.TAKEN:
             return self._lease.lose(taken_over(error.diag.message_primary or "somebody"))
-        if code == leases.ROLLED_BACK:
-            return self._lease.lose(
-                "the database went back behind what it had confirmed (a restored backup, or a replica that lagged); "
-                "put the newest copy back"
-            )
         if code == DISK_FULL:
             return Ended(f"the database's disk is full: {text}; nothing is lost: make room, then start again")
         if code == leases.RUN_OUT:
+            self._session.disconnect()  # the lease may be renewed on another server by now
             return StoreAway("the lease ran out while the database did not answer")
-        if code.startswith(PASSING) or isinstance(error, psycopg.OperationalError | psycopg.InterfaceError):
-            self._disconnect()
+        if is_passing(error):
+            self._session.disconnect()
             return StoreAway(f"database: {text}")
         return error
-
-    def _disconnect(self) -> None:
-        if self._db is not None:
-            self._db.close()
-            self._db = None
 
     def backup(self, target: Path) -> None:
         raise Refused(
@@ -172,5 +187,5 @@ class PostgresStore(Store):
         return self._lease.left_s
 
     def close(self) -> None:
-        self._disconnect()
+        self._session.close()
         self._lease.release()

@@ -27,6 +27,9 @@ class Mark(msgspec.Struct, frozen=True):
     epoch: int
     commits: int
     engine: str = ""  # of the database; releases before 0.3.0 did not note it
+    is_witnessed: bool = (
+        False  # by a backend that has not led here: it may have seen nothing but an older copy
+    )
 
 
 class Watermark:
@@ -43,9 +46,9 @@ class Watermark:
         return "" if mark is None else mark.engine
 
     def vouches(self, found: Position) -> bool:
-        """Whether there is a note, and the database is not behind it."""
+        """Whether a leader has left a note, and the database is not behind it."""
         mark = self._read()
-        return mark is not None and not _is_older(found, mark)
+        return mark is not None and not mark.is_witnessed and not _is_older(found, mark)
 
     def check(self, found: Position) -> None:
         """Raises Refused for an older copy."""
@@ -67,7 +70,18 @@ class Watermark:
 
     def note(self, node_id: NodeId, position: Position) -> None:
         """Only what is durable, and only if there is news. Raises Ended; the note before it stays, which is older."""
-        mark = Mark(node_id.hex(), position.epoch, position.commits, self._engine)
+        self._write(Mark(node_id.hex(), position.epoch, position.commits, self._engine))
+
+    def witness(self, node_id: NodeId, seen: Position) -> bool:
+        """What a standby has read: it raises the note and never lowers it. False if `seen` is behind. Raises Refused."""
+        mark = self._read()
+        if mark is not None and _is_older(seen, mark):
+            return False
+        is_witnessed = mark is None or mark.is_witnessed
+        self._write(Mark(node_id.hex(), seen.epoch, seen.commits, self._engine, is_witnessed))
+        return True
+
+    def _write(self, mark: Mark) -> None:
         if mark != self._noted:
             try:
                 write_durably(self._path, msgspec.json.encode(mark) + b"\n")

@@ -1,0 +1,283 @@
+"""Connections to a PostgreSQL primary on which no call waits without a deadline.
+
+TCP keepalives and the server's own timeouts do not help against a server that hangs while its kernel answers, or against
+a COMMIT that waits for a replica. So the client keeps the time, and tries the other hosts first after a stall.
+"""
+
+import logging
+import math
+import re
+import threading
+from collections.abc import Callable, Generator, Iterator
+from concurrent import futures
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+import psycopg
+from psycopg import pq
+from psycopg.conninfo import make_conninfo
+from psycopg.rows import TupleRow
+
+from node.runtime.postgres_url import Host, hosts_of
+from node.runtime.pulse import since_boot_s
+
+T = TypeVar("T")
+
+CONNECT_TIMEOUT_S = 3  # per address; libpq allows no less than 2
+MAX_CONNECT_S = 10.0  # per host: name resolution and all its addresses
+MAX_SILENCE_S = 15.0  # of a server that owes an answer
+MAX_SILENCES = 20  # an answer that keeps trickling in may take so many times as long
+LOCK_TIMEOUT_MS = 2_000
+POLL_S = 0.1
+
+TCP = {"keepalives_idle": 5, "keepalives_interval": 2, "keepalives_count": 3, "tcp_user_timeout": 10_000}
+# Whatever the server's defaults are: commits are durable, the warning that one is not reaches us, and the server
+# drops a session whose client is gone.
+SETTINGS = (
+    "SET synchronous_commit = on; SET client_min_messages = warning; SET lock_timeout = {lock_ms}; "
+    "SET idle_in_transaction_session_timeout = 15000; "
+    "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3"
+)
+SESSION_ID = "pid || ' ' || extract(epoch FROM backend_start)"  # a pid alone is reused
+WHO = f"SELECT {SESSION_ID}, current_setting('fsync') FROM pg_stat_activity WHERE pid = pg_backend_pid()"  # noqa: S608 - constants
+# Ending a wait for the synchronous replica would make a commit visible that a failover can still lose.
+END_SESSIONS = (
+    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event IS DISTINCT FROM 'SyncRep' "
+    "AND datname = current_database() AND usename = current_user AND "
+)
+# libpq gives no SQLSTATE for a failed connection attempt.
+FULL = re.compile("too many (clients|connections)|connection slots are reserved")
+
+# It logs the errors that it meets while it unwinds from one that we report.
+logging.getLogger("psycopg").addHandler(logging.NullHandler())
+
+
+class Stalled(psycopg.OperationalError):
+    """No answer in time, or a commit that no replica confirmed. It may have been carried out all the same."""
+
+
+class TurnedAway(psycopg.OperationalError):
+    """The server is up and cannot be used until an operator changes something: role, password, pg_hba.conf, fsync."""
+
+
+class FsyncOff(TurnedAway):
+    """Checked on every connection: a promoted replica has settings of its own."""
+
+
+def text_of(error: psycopg.Error) -> str:
+    """In one line."""
+    return " ".join(str(error).split())
+
+
+class Connection(psycopg.Connection[TupleRow]):
+    """Closes itself when the server is silent for too long, or reports a commit that its replica may lack."""
+
+    silence_s = MAX_SILENCE_S
+    host_index = 0
+    is_abandoned: Callable[[], bool] = staticmethod(lambda: False)
+    failure: Stalled | None = None
+
+    def wait(self, gen: Generator[Any, Any, T], *args: Any, **kwargs: Any) -> T:
+        """Every exchange of psycopg with the server goes through here."""
+        try:
+            return super().wait(self._timed(gen), *args, **kwargs)
+        except Stalled as error:
+            self.failure = error
+            self.close()
+            raise
+
+    def _timed(self, gen: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
+        """Psycopg resumes it ten times a second, with a false value if the socket is not ready."""
+        began_s = heard_s = since_boot_s()
+        try:
+            wanted = next(gen)
+            while True:
+                ready = yield wanted
+                wanted = gen.send(ready)
+                now_s = since_boot_s()
+                heard_s = now_s if ready else heard_s
+                if self.is_abandoned():
+                    raise Stalled("the connection is being closed")
+                if now_s - heard_s > self.silence_s or now_s - began_s > MAX_SILENCES * self.silence_s:
+                    raise Stalled(
+                        f"no answer within {self.silence_s:.3g} s: the server hangs, is cut off, "
+                        "or waits for its synchronous replica"
+                    )
+        except StopIteration as done:
+            if self.failure is not None:
+                raise self.failure from None
+            result: T = done.value
+            return result
+
+    def on_notice(self, notice: psycopg.errors.Diagnostic) -> None:
+        """COMMIT succeeds after this warning. It has no SQLSTATE of its own, and its text is translated."""
+        if notice.source_function == "SyncRepWaitForLSN":
+            self.failure = Stalled(
+                "the wait for the synchronous replica was cancelled: the commit is not durable"
+            )
+
+
+class Servers:
+    """The hosts of one URL, and which to try first. Mutable; shared by the sessions of one backend."""
+
+    def __init__(self, url: str) -> None:
+        """Raises Refused for a malformed URL."""
+        self.hosts = hosts_of(url)
+        self._first = 0
+        self._ends_s = math.inf
+
+    def prefer(self, db: Connection) -> None:
+        self._first = db.host_index
+
+    def avoid(self, db: Connection) -> None:
+        """A primary whose replica was promoted may accept connections for ever, and finish no commit."""
+        self._first = db.host_index + 1
+
+    def end_within(self, seconds: float) -> None:
+        """From any thread: after so long every call fails, those under way included."""
+        self._ends_s = min(self._ends_s, since_boot_s() + seconds)
+
+    def connect(self, name: str, is_closed: Callable[[], bool] = lambda: False) -> Connection:
+        """To the first host that is a primary. Raises psycopg's OperationalError with what each host said."""
+
+        def is_abandoned() -> bool:
+            return is_closed() or since_boot_s() > self._ends_s
+
+        errors: list[psycopg.Error] = []
+        count, first = len(self.hosts), self._first
+        for index in ((first + offset) % count for offset in range(count)):
+            try:
+                db = _connect_in_time(self.hosts[index], name, is_abandoned)
+            except psycopg.Error as error:
+                errors.append(error)
+                continue
+            db.host_index, db.is_abandoned = index, is_abandoned
+            self.prefer(db)
+            return db
+        kind = (
+            TurnedAway if any(isinstance(each, TurnedAway) for each in errors) else psycopg.OperationalError
+        )
+        raise kind("; ".join(map(text_of, errors)))
+
+
+def _connect_in_time(host: Host, name: str, is_abandoned: Callable[[], bool]) -> Connection:
+    """On a thread that can be left behind, because nothing interrupts name resolution."""
+    made: futures.Future[Connection] = futures.Future()
+
+    def work() -> None:
+        try:
+            made.set_result(_connect(host, name))
+        except Exception as error:  # noqa: BLE001 - raised by whoever waits
+            made.set_exception(error)
+
+    if is_abandoned():
+        raise Stalled("the connection is being closed")
+    threading.Thread(target=work, name="connect", daemon=True).start()
+    end_s = since_boot_s() + MAX_CONNECT_S
+    while not futures.wait([made], POLL_S).done:
+        if is_abandoned() or since_boot_s() > end_s:
+            made.add_done_callback(lambda late: late.exception() or late.result().close())
+            raise Stalled(f"{_named(host)}: no connection within {MAX_CONNECT_S:g} s")
+    return made.result()
+
+
+def _connect(host: Host, name: str) -> Connection:
+    ours = {"application_name": name, "connect_timeout": CONNECT_TIMEOUT_S, **TCP}
+    conninfo = make_conninfo("", **(host | {key: str(value) for key, value in ours.items()}))
+    try:
+        db = Connection.connect(conninfo, autocommit=True)
+    except psycopg.errors.ConnectionTimeout:
+        raise Stalled(f"{_named(host)}: no connection within {CONNECT_TIMEOUT_S} s") from None
+    except UnicodeError:
+        raise TurnedAway(f"{_named(host)}: is no host name") from None
+    except psycopg.OperationalError as error:
+        if not FULL.search(str(error)) and pq.PGconn.ping(conninfo.encode()) == pq.Ping.OK:
+            raise TurnedAway(str(error)) from None
+        raise
+    db.add_notice_handler(db.on_notice)
+    db.silence_s = CONNECT_TIMEOUT_S
+    try:
+        db.execute(SETTINGS.format(lock_ms=LOCK_TIMEOUT_MS).encode())
+        if db.execute("SHOW transaction_read_only").fetchone() != ("off",):
+            raise psycopg.OperationalError(f"{_named(host)}: is read-only, not a primary")
+    except psycopg.Error:
+        db.close()
+        raise
+    db.silence_s = MAX_SILENCE_S
+    return db
+
+
+def _named(host: Host) -> str:
+    place = host.get("host") or host.get("hostaddr") or "the default host"
+    return f"{place}:{host['port']}" if host.get("port") else place
+
+
+class Session:
+    """One connection at a time, made anew after a failure. Mutable; `close` may come from any thread."""
+
+    def __init__(
+        self, servers: Servers, name: str, on_connect: Callable[[Connection], object] = lambda _: None
+    ) -> None:
+        self._servers = servers
+        self._name = name
+        self._on_connect = on_connect
+        self._db: Connection | None = None
+        self._id = ""  # of the last connection, as the server knows it
+        self._stalls = 0  # in a row
+        self._is_closed = False
+        self._lock = threading.RLock()
+
+    @contextmanager
+    def use(self, silence_s: float | None = None) -> Iterator[Connection]:
+        """Raises psycopg's errors. Each stall in a row doubles a short `silence_s`, so a slow server gets through."""
+        silence_s = silence_s or MAX_SILENCE_S
+        silence_s = max(silence_s, min(silence_s * 2**self._stalls, MAX_SILENCE_S))
+        with self._lock:
+            try:
+                yield self._connected(silence_s)
+            except psycopg.Error as error:
+                db = self._db
+                stall = None if db is None else db.failure
+                if db is not None and (stall or isinstance(error, psycopg.errors.LockNotAvailable)):
+                    self._servers.avoid(db)
+                    self.disconnect()
+                if stall is None:
+                    raise
+                self._stalls += silence_s < MAX_SILENCE_S
+                raise stall from None  # psycopg may have replaced it while it unwound
+            self._stalls = 0
+
+    def _connected(self, silence_s: float) -> Connection:
+        if self._db is not None and not self._db.closed:
+            self._db.silence_s = silence_s
+            return self._db
+        self._db = None
+        db = self._servers.connect(self._name, lambda: self._is_closed)
+        db.silence_s = silence_s
+        try:
+            self._set_up(db)
+        except BaseException:
+            self._servers.avoid(db)
+            db.close()
+            raise
+        self._db = db
+        return db
+
+    def _set_up(self, db: Connection) -> None:
+        # The server may not know that the last connection is gone, and keep its locks.
+        db.execute(f"{END_SESSIONS}{SESSION_ID} = %s".encode(), (self._id,))
+        self._id, fsync = db.execute(WHO.encode()).fetchall()[0]
+        if fsync != "on":
+            raise FsyncOff("the server runs with fsync=off and may lose what it confirmed; switch it on")
+        self._on_connect(db)
+
+    def disconnect(self) -> None:
+        with self._lock:
+            if self._db is not None:
+                self._db.close()
+                self._db = None
+
+    def close(self) -> None:
+        """For good; a call under way fails at once."""
+        self._is_closed = True
+        self.disconnect()
