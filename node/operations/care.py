@@ -8,10 +8,10 @@ import typer
 from node.errors import Refused
 from node.operations.asking import Node, asks
 from node.operations.daily import (
-    KW_PER_VBYTE,
     AsJson,
     ChannelName,
     find_channel,
+    per_kw,
     print_json,
     print_table,
     shown_sat,
@@ -23,16 +23,16 @@ COPY_TIMEOUT_S = 3_600.0  # a large database on a slow disk
 
 def register(app: typer.Typer) -> None:
     for command in (alarms, closes, bump, htlcs, backup):
-        app.command(rich_help_panel="Its care")(asks(command))
+        app.command(rich_help_panel="Monitoring and maintenance")(asks(command))
 
 
 def alarms(node: Node, as_json: AsJson = False) -> None:
-    """Say what has to be seen to now; exit status 1 where money or the node's work is in danger."""
+    """List conditions that need attention. Exits with 1 if one is urgent."""
     seen = node("alarms")
     if as_json:
         print_json(seen)
     elif not seen:
-        typer.echo("all is well")
+        typer.echo("no alarms")
     else:
         for each in seen:
             typer.secho(each["text"], fg="red" if each["urgent"] else "yellow")
@@ -42,13 +42,13 @@ def alarms(node: Node, as_json: AsJson = False) -> None:
 
 
 def closes(node: Node, as_json: AsJson = False) -> None:
-    """List channels that ended by force: what is still to be had of them, until when, and why it waits."""
+    """List force closes with their unswept outputs and deadlines."""
     seen = node("closes")["closes"]
     if as_json:
         print_json(seen)
         return
     print_table(
-        ("channel", "peer", "what", "sat", "until block", "how far"),
+        ("channel", "peer", "output", "sat", "deadline", "state"),
         (row for close in seen for row in _claims(close)),
         "none",
     )
@@ -57,8 +57,8 @@ def closes(node: Node, as_json: AsJson = False) -> None:
 def _claims(close: dict[str, Any]) -> list[tuple[str, ...]]:
     names = close["channel_id"][:16], close["node_id"][:16]
     if not close["claims"]:
-        depth = f"{close['depth']} blocks deep" if close["depth"] else "its commitment waits for a block"
-        return [(*names, "nothing more", "", "", depth)]
+        depth = f"{close['depth']} confirmations" if close["depth"] else "commitment unconfirmed"
+        return [(*names, "nothing to sweep", "", "", depth)]
     return [
         (
             *names,
@@ -74,20 +74,20 @@ def _claims(close: dict[str, Any]) -> list[tuple[str, ...]]:
 def bump(
     node: Node,
     channel: ChannelName,
-    sat_per_vbyte: Annotated[float, typer.Argument(min=1.012, help="at least this much is paid")],
+    sat_per_vbyte: Annotated[float, typer.Argument(min=1, help="Minimum feerate in sat/vB.")],
 ) -> None:
-    """Pay more for what a closed channel leaves to us, and for its commitment while no block has it."""
+    """Raise the feerate of a force close: CPFP the unconfirmed commitment and RBF its sweeps."""
     found = find_channel(node("channels"), channel)
-    node("bump", channel_id=found["channel_id"], feerate_per_kw=int(sat_per_vbyte * KW_PER_VBYTE))
-    typer.echo("offered; `lnnode closes` shows how far it is")
+    node("bump", channel_id=found["channel_id"], feerate_per_kw=per_kw(sat_per_vbyte))
+    typer.echo("feerate raised; `lnnode closes` shows the progress")
 
 
 def htlcs(
     node: Node,
-    payment_hash: Annotated[str, typer.Argument(help="of one payment; without it all are listed")] = "",
+    payment_hash: Annotated[str, typer.Argument(help="Show only the HTLCs of this payment.")] = "",
     as_json: AsJson = False,
 ) -> None:
-    """Show where payments hang: each HTLC, and what it waits for."""
+    """List pending HTLCs and what each is waiting for."""
     seen = node("htlcs", payment_hash=payment_hash)["htlcs"]
     if as_json:
         print_json(seen)
@@ -105,7 +105,7 @@ def htlcs(
             )
             for each in seen
         ),
-        "none is under way",
+        "no pending HTLCs",
     )
 
 
@@ -115,14 +115,14 @@ def backup(
         list[Path],
         typer.Argument(
             metavar="[CONFIG] TARGET",
-            help="a new file on the backend's host; after its configuration, also while no backend runs",
+            help="TARGET is a new file on the backend's host. With CONFIG, the backend need not be running.",
         ),
     ],
 ) -> None:
-    """Copy the database while everything goes on. docs/database.md says what such a copy is good for."""
+    """Copy the SQLite database. Read docs/operate/backup-recovery.md before restoring a copy."""
     *configs, target = places
     if len(configs) > 1:
-        raise Refused("name the backend's configuration, if any, and one new file")
+        raise Refused(f"expected [CONFIG] TARGET, got {len(places)} paths")
     if configs:
         from node.backend.store.backup import take  # noqa: PLC0415 - loads the database's library
 

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.operations.asking import Node, asks
 from node.runtime.addresses import split_address
@@ -21,16 +22,19 @@ ANSWER_MARGIN_S = 10.0  # beyond the time that a payment may take
 OPEN_ANSWER_S = 90.0  # the slowest peer has a minute
 SHOWN = 20  # payments and invoices, unless more are asked for
 
-AsJson = Annotated[bool, typer.Option("--json", help="for programs: the API's own answer")]
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="don't ask, for scripts")]
-Count = Annotated[int, typer.Option("--count", "-n", min=1, max=10_000, help="how many, the newest last")]
-SatPerVbyte = Annotated[float | None, typer.Option(min=1.012, help="else as the chain asks")]
+AsJson = Annotated[bool, typer.Option("--json", help="Print the API's JSON response.")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+Count = Annotated[
+    int,
+    typer.Option("--count", "-n", min=1, max=10_000, help="Number of entries; the newest is printed last."),
+]
+SatPerVbyte = Annotated[float | None, typer.Option(min=1, help="Feerate. Default: bitcoind's estimate.")]
 Coins = Annotated[
     list[str] | None,
-    typer.Option(metavar="TXID:OUTPUT", help="spend this one, and no others; again for more of them"),
+    typer.Option(metavar="TXID:OUTPUT", help="Spend only this UTXO. Repeatable."),
 ]
 ChannelName = Annotated[
-    str, typer.Argument(help="its id, or as much of it as says which; or BLOCKxTXxOUTPUT")
+    str, typer.Argument(help="Short channel id (BLOCKxTXxOUTPUT), or a unique prefix of the channel id.")
 ]
 
 
@@ -49,11 +53,11 @@ def register(app: typer.Typer) -> None:
         invoices,
     ):
         name = "open" if command is open_channel else command.__name__
-        app.command(name, rich_help_panel="The day's work")(asks(command))
+        app.command(name, rich_help_panel="Channels and payments")(asks(command))
 
 
 def info(node: Node, as_json: AsJson = False) -> None:
-    """Show the node: its id, addresses, block, channels, and what it has earned."""
+    """Show the node's id, addresses, block height, balances and earnings."""
     seen = node("getinfo")
     if as_json:
         print_json(seen)
@@ -65,8 +69,8 @@ def info(node: Node, as_json: AsJson = False) -> None:
             "alias": seen["alias"],
             "network": f"{seen['network']}, block {seen['block_height']}",
             "addresses": ", ".join(seen["addresses"]) or "none announced",
-            "channels": f"{seen['channels']}, with {shown_sat(held_msat)} sat of ours",
-            "wallet": f"{seen['wallet']['sat']:,} sat, of which {seen['wallet']['kept_for_closes_sat']:,} are kept for closes",
+            "channels": f"{seen['channels']}, with {shown_sat(held_msat)} sat of local balance",
+            "wallet": f"{seen['wallet']['sat']:,} sat, of which {seen['wallet']['kept_for_closes_sat']:,} is the anchor reserve",
             "forwards": f"{seen['forwards']['settled']} settled, {shown_sat(seen['forwards']['fee_msat'])} sat earned",
         }
     )
@@ -81,22 +85,22 @@ def peers(node: Node, as_json: AsJson = False) -> None:
         print_json(seen)
         return
     print_table(
-        ("node", "connected by", "address", "channels"),
+        ("node", "frontend", "address", "channels"),
         ((p["node_id"], p["frontend"] or "-", p["address"], str(p["channels"])) for p in seen),
         "no peers: lnnode connect NODE_ID@HOST:PORT",
     )
 
 
 def connect(
-    node: Node, peer: Annotated[str, typer.Argument(help="NODE_ID@HOST:PORT, or the id of a known one")]
+    node: Node, peer: Annotated[str, typer.Argument(help="NODE_ID@HOST:PORT, or the id of a known node.")]
 ) -> None:
-    """Connect to a peer; it is dialled again whenever we lose it while there are channels."""
+    """Connect to a peer."""
     node("connect", node_id=peer)
     typer.echo(f"connected to {peer.partition('@')[0]}")
 
 
 def channels(node: Node, as_json: AsJson = False) -> None:
-    """List channels, with what we can send and receive through each."""
+    """List channels with their outbound and inbound liquidity."""
     seen = node("channels")
     if as_json:
         print_json(seen)
@@ -107,7 +111,7 @@ def channels(node: Node, as_json: AsJson = False) -> None:
             (
                 each["short_channel_id"] or each["channel_id"][:16],
                 each["node_id"][:16],
-                each["phase"] if each["phase"] != "normal" or each["usable"] else "peer away",
+                each["phase"] if each["phase"] != "normal" or each["usable"] else "peer offline",
                 f"{each['capacity_sat']:,}",
                 shown_sat(each["spendable_msat"]),
                 shown_sat(each["receivable_msat"]),
@@ -124,16 +128,16 @@ def open_channel(
         list[str],
         typer.Argument(
             metavar="PEER SAT ...",
-            help="NODE_ID@HOST:PORT, or the id of a known one, and the capacity from our wallet; "
-            "several pairs are opened by one transaction",
+            help="PEER is NODE_ID@HOST:PORT or the id of a known node; SAT is the capacity. Several pairs "
+            "share one funding transaction.",
         ),
     ],
-    private: Annotated[bool, typer.Option("--private", help="not announced to the network")] = False,
+    private: Annotated[bool, typer.Option("--private", help="Do not announce the channel.")] = False,
     sat_per_vbyte: SatPerVbyte = None,
     coin: Coins = None,
     yes: Yes = False,
 ) -> None:
-    """Open a channel, or several with one transaction; peers are connected first, if they are not."""
+    """Open one or more channels, connecting to the peers if needed."""
     wanted = _pairs(channels)
     many = "a channel" if len(wanted) == 1 else f"{len(wanted)} channels"
     names = " and ".join(f"{sat:,} sat with {peer.partition('@')[0]}" for peer, sat in wanted)
@@ -148,14 +152,14 @@ def open_channel(
     ]
     made = node("openmany", answer_s=OPEN_ANSWER_S, channels=asked, **spending(sat_per_vbyte, coin))
     typer.echo("\n".join(f"channel {channel_id}" for channel_id in made["channel_ids"]))
-    typer.echo(f"funded by {made['funding_txid']}; usable once that is deep enough")
+    typer.echo(f"funded by {made['funding_txid']}; usable once it has enough confirmations")
 
 
 def _pairs(words: list[str]) -> list[tuple[str, int]]:
     """Raises Refused."""
     peers, amounts = words[::2], words[1::2]
     if len(peers) != len(amounts) or not all(amount.isdecimal() for amount in amounts):
-        raise Refused("say PEER SAT, or PEER SAT PEER SAT and so on, in whole satoshis")
+        raise Refused(f'expected pairs of PEER SAT with whole satoshis, got "{" ".join(words)}"')
     for peer in peers:
         if address := peer.partition("@")[2]:
             split_address(address)
@@ -166,42 +170,52 @@ def close(
     node: Node,
     channel: ChannelName,
     force: Annotated[
-        bool, typer.Option("--force", help="without the peer: our coins come days later, less a fee")
+        bool,
+        typer.Option(
+            "--force", help="Force close. It costs more, and our balance is locked for to_self_delay blocks."
+        ),
     ] = False,
     to: Annotated[
-        str | None, typer.Option(metavar="ADDRESS", help="to be paid there, and not in the wallet")
+        str | None,
+        typer.Option(metavar="ADDRESS", help="Pay our balance to this address instead of the wallet."),
     ] = None,
     yes: Yes = False,
 ) -> None:
-    """Close a channel, with the peer's consent unless forced."""
+    """Close a channel cooperatively, or force-close it."""
     if force and to is not None:
-        raise Refused("--to needs the peer's consent; a forced close pays the wallet")
+        raise Refused("--to cannot be used with --force: a force close always pays the wallet")
     found = find_channel(node("channels"), channel)
-    ours = f"{shown_sat(found['local_msat'])} sat of ours in it"
-    how = " BY FORCE, without the peer" if force else ""
-    ask_first(f"Close the channel with {found['node_id']}{how}, {ours}?", yes=yes)
+    ours = f"{shown_sat(found['local_msat'])} sat of local balance"
+    how = "FORCE CLOSE" if force else "Close"
+    ask_first(f"{how} the channel with {found['node_id']}, {ours}?", yes=yes)
     where: dict[str, Any] = {} if to is None else {"address": to}
     node("forceclose" if force else "close", channel_id=found["channel_id"], **where)
-    typer.echo("published; `lnnode channels` shows how far it is" if force else "agreed on with the peer")
+    typer.echo(
+        "force close started; `lnnode closes` shows the progress" if force else "cooperative close started"
+    )
 
 
 def pay(
     node: Node,
-    bolt11: Annotated[str, typer.Argument(metavar="INVOICE", help="BOLT 11")],
-    sat: Annotated[int | None, typer.Option(help="where the invoice names no amount")] = None,
+    bolt11: Annotated[str, typer.Argument(metavar="INVOICE", help="A BOLT 11 invoice.")],
+    sat: Annotated[int | None, typer.Option(help="Amount, for an invoice without one.")] = None,
     max_fee_sat: Annotated[
-        int | None, typer.Option(help="at most; else one percent, or 10 sat where that is more")
+        int | None, typer.Option(help="Fee limit. Default: 1% or 10 sat, whichever is more.")
     ] = None,
-    by: Annotated[str | None, typer.Option(metavar="CHANNEL", help="leave by this one alone")] = None,
-    timeout_s: Annotated[float, typer.Option(min=1)] = 60.0,
+    by: Annotated[
+        str | None, typer.Option(metavar="CHANNEL", help="Use only this channel as the first hop.")
+    ] = None,
+    timeout_s: Annotated[
+        float, typer.Option(min=1, help="Start no new attempt after this many seconds.")
+    ] = 60.0,
     yes: Yes = False,
     as_json: AsJson = False,
 ) -> None:
-    """Pay an invoice. Asked twice, it is paid once."""
+    """Pay an invoice. An invoice is never paid twice."""
     wanted = node("decode", bolt11=bolt11)
     asked_msat = sat * SAT if sat is not None else wanted["amount_msat"]
     if not asked_msat:
-        raise Refused("the invoice names no amount: say --sat")
+        raise Refused("the invoice has no amount; pass --sat")
     way = {} if by is None else {"out_channel": find_channel(node("channels"), by)["channel_id"]}
     text = f' for "{wanted["description"]}"' if wanted["description"] else ""
     ask_first(f"Pay {shown_sat(asked_msat)} sat to {wanted['node_id']}{text}?", yes=yes)
@@ -212,9 +226,11 @@ def pay(
 
 def send(
     node: Node,
-    to: Annotated[str, typer.Argument(metavar="NODE_ID")],
-    sat: Annotated[int, typer.Argument()],
-    timeout_s: Annotated[float, typer.Option(min=1)] = 60.0,
+    to: Annotated[str, typer.Argument(metavar="NODE_ID", help="The payee.")],
+    sat: Annotated[int, typer.Argument(help="Amount in satoshis.")],
+    timeout_s: Annotated[
+        float, typer.Option(min=1, help="Start no new attempt after this many seconds.")
+    ] = 60.0,
     yes: Yes = False,
     as_json: AsJson = False,
 ) -> None:
@@ -225,12 +241,14 @@ def send(
 
 def invoice(
     node: Node,
-    sat: Annotated[int | None, typer.Argument(help="what is to be paid; without it the payer says")] = None,
-    description: Annotated[str, typer.Option("--for", help="what the payer reads")] = "",
-    expiry_s: Annotated[int, typer.Option(min=1)] = 3_600,
+    sat: Annotated[
+        int | None, typer.Argument(help="Amount in satoshis. If omitted, the payer chooses.")
+    ] = None,
+    description: Annotated[str, typer.Option("--for", help="Description shown to the payer.")] = "",
+    expiry_s: Annotated[int, typer.Option(min=1, help="Seconds until the invoice expires.")] = 3_600,
     as_json: AsJson = False,
 ) -> None:
-    """Make an invoice."""
+    """Create an invoice."""
     made = node(
         "invoice",
         amount_msat=None if sat is None else sat * SAT,
@@ -244,7 +262,7 @@ def invoice(
 
 
 def payments(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
-    """List what we paid, and what became of it."""
+    """List outgoing payments."""
     seen = node("payments", count=count)
     if as_json:
         print_json(seen)
@@ -261,19 +279,19 @@ def payments(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
             )
             for each in reversed(seen)
         ),
-        "nothing paid yet",
+        "no payments",
     )
 
 
 def invoices(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
-    """List invoices, whatever became of them."""
+    """List invoices."""
     seen = node("invoices", count=count)
     if as_json:
         print_json(seen)
         return
     now_s = datetime.now(UTC).timestamp()
     print_table(
-        ("payment", "made", "sat", "paid", "state", "for"),
+        ("payment", "created", "sat", "paid", "state", "for"),
         (
             (
                 each["payment_hash"][:16],
@@ -285,7 +303,7 @@ def invoices(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
             )
             for each in reversed(seen)
         ),
-        "none made yet",
+        "no invoices",
     )
 
 
@@ -311,7 +329,7 @@ def find_channel(known: list[dict[str, Any]], name: str) -> dict[str, Any]:
     found = [c for c in known if name and (c["channel_id"].startswith(name) or name == c["short_channel_id"])]
     if len(found) != 1:
         raise Refused(
-            f'"{name}" names {len(found) or "no"} channel{"s" if found else ""}: see lnnode channels'
+            f'"{name}" matches {len(found) or "no"} channel{"s" if found else ""}; see `lnnode channels`'
         )
     return found[0]
 
@@ -321,7 +339,7 @@ def ask_first(question: str, *, yes: bool) -> None:
     if yes:
         return
     if not sys.stdin.isatty():
-        raise Refused(f"{question} Nobody is here to ask: say --yes")
+        raise Refused(f"{question} Cannot ask without a terminal; pass --yes")
     typer.confirm(question, abort=True)
 
 
@@ -342,9 +360,14 @@ def print_json(view: object) -> None:
     typer.echo(json.dumps(view))
 
 
+def per_kw(sat_per_vbyte: float) -> int:
+    """1 sat/vB is 250 sat/kw, which weight rounding leaves just below the relay minimum."""
+    return max(MIN_FEERATE_PER_KW, int(sat_per_vbyte * KW_PER_VBYTE))
+
+
 def spending(sat_per_vbyte: float | None, coins: list[str] | None) -> dict[str, Any]:
     """Which coins and which fee, as the API takes them; what is not said is left to the node."""
-    rate = {} if sat_per_vbyte is None else {"feerate_per_kw": int(sat_per_vbyte * KW_PER_VBYTE)}
+    rate = {} if sat_per_vbyte is None else {"feerate_per_kw": per_kw(sat_per_vbyte)}
     return rate | ({"coins": coins} if coins else {})
 
 

@@ -47,8 +47,8 @@ async def test_a_day(cluster):
 
     refused = await lnnode(cluster, "open", place, "1000000", status=2)
     assert "Open a channel of 1,000,000 sat" in refused
-    assert "say --yes" in refused
-    assert "funded by" in await lnnode(cluster, "open", place, "1000000", "--yes")
+    assert "pass --yes" in refused
+    assert "funded by" in await lnnode(cluster, "open", place, "1000000", "--sat-per-vbyte", "1", "--yes")
     await cluster.mine(DEPTH)
 
     async def usable():
@@ -70,7 +70,7 @@ async def test_a_day(cluster):
     assert "a chain" in await lnnode(cluster, "invoices")
     assert (await alice.call("pay", bolt11=ours, timeout_s=30))["status"] == "settled"
     assert "settled" in await lnnode(cluster, "invoices")
-    assert await lnnode(cluster, "forwards") == "none so far"
+    assert await lnnode(cluster, "forwards") == "no forwards"
     assert "20,000" not in await lnnode(cluster, "earned"), "what was received is no fee"
     books = [line.split(",") for line in (await lnnode(cluster, "history", "--csv")).splitlines()]
     assert [(what, sat, fee) for _, what, sat, fee, *_ in books] == [
@@ -93,8 +93,8 @@ async def test_a_day(cluster):
     assert "another one than" in await lnnode(cluster, "rebalance", name, name, "5", "--yes", status=2)
 
     await move_balance(cluster, place, name)
-    assert "names no channel" in await lnnode(cluster, "close", "ff", "--yes", status=2)
-    assert "agreed on" in await lnnode(cluster, "close", channel["short_channel_id"], "--yes")
+    assert "matches no channel" in await lnnode(cluster, "close", "ff", "--yes", status=2)
+    assert "cooperative close started" in await lnnode(cluster, "close", channel["short_channel_id"], "--yes")
 
 
 async def move_balance(cluster, place, name):
@@ -133,9 +133,9 @@ async def test_several_channels_by_one_transaction(cluster):
 
 
 async def test_its_care_and_its_coins(cluster):
-    assert await lnnode(cluster, "alarms") == "all is well"
+    assert await lnnode(cluster, "alarms") == "no alarms"
     assert await lnnode(cluster, "closes") == "none"
-    assert await lnnode(cluster, "htlcs") == "none is under way"
+    assert await lnnode(cluster, "htlcs") == "no pending HTLCs"
     assert "free to spend" in await lnnode(cluster, "wallet")
     address = await lnnode(cluster, "address")
     assert "sent with" in await lnnode(cluster, "withdraw", address, "30000", "--yes")
