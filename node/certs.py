@@ -24,23 +24,25 @@ from node.runtime.certificates import (
 AUTHORITY_DAYS = 3_650
 MEMBER_DAYS = 825
 
-app = typer.Typer(no_args_is_help=True, help="Certificates for the link between hosts.")
-Place = Annotated[Path, typer.Option("--dir", help="where authority and certificates are kept")]
+app = typer.Typer(no_args_is_help=True, help="Manage the TLS certificates of the frontend-backend link.")
+Place = Annotated[Path, typer.Option("--dir", help="Directory of the CA and the certificates.")]
 DEFAULT_PLACE = Path("~/.lnnode/certs")
 
 
 @app.command()
 def init(
     place: Place = DEFAULT_PLACE,
-    days: Annotated[int, typer.Option(min=1, help="for how long the authority is good")] = AUTHORITY_DAYS,
+    days: Annotated[int, typer.Option(min=1, help="Validity of the CA in days.")] = AUTHORITY_DAYS,
     *,
-    shared: Annotated[bool, typer.Option("--shared", help="one certificate for all members instead")] = False,
+    shared: Annotated[
+        bool, typer.Option("--shared", help="Create one certificate for all members instead.")
+    ] = False,
 ) -> None:
-    """Make an authority; or with --shared one certificate that all members use."""
+    """Create a CA, or with --shared one certificate that all members use."""
     place = place.expanduser()
     for name in ("authority.pem", "shared.pem"):
         if (place / name).exists():
-            raise Refused(f"{place / name}: is there already; choose another --dir")
+            raise Refused(f"{place / name}: already exists; choose another --dir")
     place.mkdir(parents=True, exist_ok=True, mode=0o700)
     if shared:
         _keep(place, "shared", new_shared(_now(), days))
@@ -50,21 +52,22 @@ def init(
     _keep(place, "authority", authority)
     _write(place / "revoked.pem", revocations(authority, {}, _now()))
     (place / "issued").mkdir(mode=0o700)
-    typer.echo(f"{place}: authority made; keep authority.key off all hosts that run a member")
+    typer.echo(f"{place}: CA created; keep authority.key off all hosts that run a member")
     typer.echo("next: lnnode certs issue NAME --role backend, and one --role frontend for each frontend")
 
 
 @app.command("issue")
 def issue_member(
-    name: Annotated[str, typer.Argument(help="the frontend's id, or any name for a backend")],
-    role: Annotated[Role, typer.Option(help="what the member may be")] = Role.FRONTEND,
+    name: Annotated[str, typer.Argument(help="The frontend's id, or any name for a backend.")],
+    role: Annotated[Role, typer.Option(help="The member's role: backend or frontend.")] = Role.FRONTEND,
     place: Place = DEFAULT_PLACE,
-    days: Annotated[int, typer.Option(min=1, help="for how long it is good")] = MEMBER_DAYS,
+    days: Annotated[int, typer.Option(min=1, help="Validity in days.")] = MEMBER_DAYS,
 ) -> None:
-    """Make a member's certificate and key; again under the same name to renew it."""
+    """Issue a member's certificate and key. Use the same name again to renew it."""
     if role is Role.SHARED or name in ("authority", "revoked", "shared"):
         raise Refused(
-            "a member is a backend or a frontend, and has a name of its own; --shared goes with init"
+            f'cannot issue "{name}" as {role.value}: the role must be backend or frontend, and the names '
+            "authority, revoked and shared are reserved; for a shared certificate use `init --shared`"
         )
     place = place.expanduser()
     issued = issue(_authority(place), name, role, _now(), days)
@@ -76,10 +79,10 @@ def issue_member(
 
 @app.command()
 def revoke(
-    name: Annotated[str, typer.Argument(help="whose certificates are good no more, all of them")],
+    name: Annotated[str, typer.Argument(help="The member whose certificates are revoked.")],
     place: Place = DEFAULT_PLACE,
 ) -> None:
-    """Revoke all certificates that were issued under a name; copy the list to the members."""
+    """Revoke all certificates of a member. Then copy revoked.pem to every member."""
     place = place.expanduser()
     authority = _authority(place)
     serials = _revoked(place, authority)
@@ -90,13 +93,13 @@ def revoke(
         serials.setdefault(certificate.serial_number, _now())
     _write(place / "revoked.pem", revocations(authority, serials, _now()))
     typer.echo(
-        f"{name}: {len(found)} revoked; copy {place / 'revoked.pem'} to every member, none need restart"
+        f"{name}: {len(found)} revoked; copy {place / 'revoked.pem'} to every member; no restart is needed"
     )
 
 
 @app.command()
 def show(place: Place = DEFAULT_PLACE) -> None:
-    """List what was issued: name, role, serial number, end, state."""
+    """List issued certificates: name, role, serial number, expiry and state."""
     place = place.expanduser()
     if (place / "shared.pem").exists():
         _line(read_certificate(_read(place / "shared.pem"), "shared.pem"), "good")

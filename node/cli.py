@@ -55,15 +55,20 @@ SWITCH_INTERVAL_S = 0.0005
 app = typer.Typer(
     add_completion=False,
     no_args_is_help=True,
-    help="A clustered Lightning node: one backend with the channels, frontends with the connections.",
+    help="Run and control a clustered Lightning node: one backend holds the channels, and frontends "
+    "hold the peer connections.",
     pretty_exceptions_enable=False,
 )
-app.add_typer(certs.app, name="certs")
-ConfigFile = Annotated[Path | None, typer.Argument(help="YAML configuration; without it, the defaults")]
+app.add_typer(certs.app, name="certs", rich_help_panel="Setup")
+ConfigFile = Annotated[
+    Path | None, typer.Argument(help="YAML configuration file. If omitted, the defaults apply.")
+]
 AcceptOlder = Annotated[
     bool,
     typer.Option(
-        "--accept-older-database", help="start on a restored backup; docs/database.md says what that means"
+        "--accept-older-database",
+        help="Start on a stale database. Peers force-close channels that have changed since. Read "
+        "docs/operate/backup-recovery.md first.",
     ),
 ]
 
@@ -77,13 +82,15 @@ def main() -> None:
         sys.exit(FAILED if isinstance(error, Ended) else WRONG_CONFIGURATION)
 
 
-@app.command()
+@app.command(rich_help_panel="Run a process")
 def backend(
     config: ConfigFile = None,
-    standby: Annotated[bool, typer.Option(help="wait until the backend that leads stops or dies")] = False,
+    standby: Annotated[
+        bool, typer.Option(help="Wait, and take over when the leading backend stops or dies.")
+    ] = False,
     accept_older: AcceptOlder = False,
 ) -> None:
-    """Run the backend: channels, wallet, database, graph."""
+    """Run the backend: channels, wallet, database and graph."""
     with _fields_of(config):
         run_backend(load(BackendConfig, config), standby=standby, accept_older=accept_older)
 
@@ -109,9 +116,9 @@ def run_backend(
     _run(partial(_backend, settings, store, standby, accept_older))
 
 
-@app.command()
+@app.command(rich_help_panel="Run a process")
 def frontend(config: ConfigFile = None) -> None:
-    """Run a frontend: peers' connections and gossip; no keys, no state."""
+    """Run a frontend: peer connections and gossip, without keys or state."""
     settings = load(FrontendConfig, config)
     name = settings.id or _certified_name(settings) or f"f{os.getpid()}"
     logs.configure(settings.log, process="frontend", id=name)
@@ -137,7 +144,7 @@ def _certified_name(settings: FrontendConfig) -> str:
     return "" if member.role is Role.SHARED else member.name
 
 
-@app.command()
+@app.command(rich_help_panel="Run a process")
 def standalone(config: ConfigFile = None, accept_older: AcceptOlder = False) -> None:
     """Run a backend and one frontend in one process."""
     settings = load(StandaloneConfig, config)
@@ -146,15 +153,17 @@ def standalone(config: ConfigFile = None, accept_older: AcceptOlder = False) -> 
         _run(partial(_standalone, settings, accept_older))
 
 
-@app.command("check-config")
+@app.command("check-config", rich_help_panel="Setup")
 def check_config(
-    kind: Annotated[str, typer.Argument(help=f"{', '.join(KINDS)}")],
+    kind: Annotated[str, typer.Argument(help=f"One of: {', '.join(KINDS)}.")],
     config: ConfigFile = None,
-    defaults: Annotated[bool, typer.Option(help="print every field with its default and meaning")] = False,
+    defaults: Annotated[
+        bool, typer.Option(help="Print every setting with its default and description.")
+    ] = False,
 ) -> None:
     """Check a configuration file without starting anything."""
     if kind not in KINDS:
-        raise Refused(f'"{kind}" is no kind of process; there are {", ".join(KINDS)}')
+        raise Refused(f'"{kind}" is not a kind of process; use one of {", ".join(KINDS)}')
     if defaults:
         typer.echo(documented_defaults(KINDS[kind]), nl=False)
         return
@@ -168,12 +177,12 @@ def check_config(
     typer.echo(f"{config or 'the defaults'}: good")
 
 
-@app.command("node-key")
+@app.command("node-key", rich_help_panel="Setup")
 def node_key(
-    to: Annotated[Path, typer.Argument(help="file to write it to, readable for its owner alone")],
+    to: Annotated[Path, typer.Argument(help="New file to write, with mode 0600.")],
     config: ConfigFile = None,
 ) -> None:
-    """Write the node's key, for frontends that run handshakes themselves: it speaks for the node, moves no money."""
+    """Export the node key, for `handshakes: frontend`. It cannot spend funds."""
     from node.crypto.derivation import node_secret
     from node.crypto.keys import public_key
 
@@ -183,13 +192,13 @@ def node_key(
         handle = os.open(to.expanduser(), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except (OSError, ValueError) as error:
         named = getattr(error, "filename", None) or path
-        raise Refused(f"{named}: {getattr(error, 'strerror', None) or 'is no seed'}") from error
+        raise Refused(f"{named}: {getattr(error, 'strerror', None) or 'is not a seed'}") from error
     with os.fdopen(handle, "w") as file:
         file.write(secret.hex() + "\n")
     typer.echo(f"{to}: key of node {public_key(secret).hex()}")
 
 
-@app.command("version")
+@app.command("version", rich_help_panel="Setup")
 def show_version() -> None:
     """Print the version."""
     typer.echo(release())

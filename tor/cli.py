@@ -25,12 +25,13 @@ UNAVAILABLE = 1
 app = typer.Typer(
     add_completion=False,
     no_args_is_help=True,
-    help="One onion service in front of several frontends, kept up for as long as this runs.",
+    help="Keep a Tor onion service in front of several frontends.",
     pretty_exceptions_enable=False,
 )
-ConfigFile = Annotated[Path, typer.Option("--config", "-c", help="YAML configuration")]
+ConfigFile = Annotated[Path, typer.Option("--config", "-c", help="YAML configuration file.")]
 DEFAULT = Path("/etc/lntor/tor.yaml")
-AsJson = Annotated[bool, typer.Option("--json", help="for programs")]
+TargetAddress = Annotated[str, typer.Argument(help="Its address, as in the configuration.")]
+AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def main() -> None:
@@ -47,7 +48,7 @@ def main() -> None:
 
 @app.command()
 def run(config: ConfigFile = DEFAULT) -> None:
-    """Serve, until SIGTERM. SIGHUP reads the targets again."""
+    """Manage the onion service until SIGTERM. SIGHUP reloads the targets."""
     settings = load(config)
     _configure_log(settings.log)
     if settings.service.single_hop_mode:
@@ -76,20 +77,20 @@ def show_status(config: ConfigFile = DEFAULT, as_json: AsJson = False) -> None:
 
 
 @app.command()
-def drain(target: str, config: ConfigFile = DEFAULT) -> None:
-    """Give this target no new connections; those that are open stay."""
+def drain(target: TargetAddress, config: ConfigFile = DEFAULT) -> None:
+    """Send no new connections to a target. Open connections stay."""
     _drain(config, target, "drain")
 
 
 @app.command()
-def undrain(target: str, config: ConfigFile = DEFAULT) -> None:
-    """Give this target connections again."""
+def undrain(target: TargetAddress, config: ConfigFile = DEFAULT) -> None:
+    """Send connections to a drained target again."""
     _drain(config, target, "undrain")
 
 
 @app.command()
 def check(config: ConfigFile = DEFAULT, as_json: AsJson = False) -> None:
-    """Say what is wrong with this host's tor, and what to change; status 1 if something is."""
+    """Check this host's Tor setup and suggest fixes. Exits with 1 on a problem."""
     found = asyncio.run(findings(load(config)))
     if as_json:
         facts = [{"level": each.level, "about": each.about, "text": each.text} for each in found]
@@ -105,7 +106,7 @@ def check(config: ConfigFile = DEFAULT, as_json: AsJson = False) -> None:
 def show_torrc(
     config: ConfigFile = DEFAULT,
     service: Annotated[
-        bool, typer.Option(help="also the service, so that tor serves from its start on")
+        bool, typer.Option(help="Include the service, so that Tor serves it before lntor starts.")
     ] = False,
 ) -> None:
     """Print the lines that torrc needs."""
@@ -114,7 +115,7 @@ def show_torrc(
 
 @app.command("config")
 def show_config() -> None:
-    """Print every field of the configuration with its default and meaning."""
+    """Print every setting with its default and description."""
     typer.echo(documented_defaults(), nl=False)
 
 

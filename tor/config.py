@@ -31,124 +31,131 @@ def about(text: str, **limits: Any) -> Meta:
 
 
 class Control(Section, frozen=True):
-    address: Annotated[str, about("tor's control socket or port: unix:PATH or HOST:PORT")] = (
+    address: Annotated[str, about("Tor's control socket or port: unix:PATH or HOST:PORT.")] = (
         "unix:/run/tor/control"
     )
-    password: Annotated[str, about("control password; better in password_file")] = ""
-    password_file: Annotated[str, about("file whose first line is the control password")] = ""
-    cookie_file: Annotated[str, about("the control cookie, where it is not where tor says it is")] = ""
-    timeout_s: Annotated[float, about("longest wait for an answer of tor", gt=0, le=60)] = 5.0
-    retry_s: Annotated[float, about("pause before tor is tried again", gt=0, le=60)] = 0.5
-    watch_s: Annotated[float, about("how often tor is asked whether all is as it should be", gt=0, le=60)] = (
-        2.0
-    )
+    password: Annotated[str, about("Control password. Prefer `password_file`.")] = ""
+    password_file: Annotated[str, about("File whose first line is the control password.")] = ""
+    cookie_file: Annotated[
+        str, about("Path of the control cookie, if it differs from the path that Tor reports.")
+    ] = ""
+    timeout_s: Annotated[float, about("Timeout of a control command.", gt=0, le=60)] = 5.0
+    retry_s: Annotated[float, about("Delay between attempts to reach Tor.", gt=0, le=60)] = 0.5
+    watch_s: Annotated[float, about("Interval between checks of Tor's configuration.", gt=0, le=60)] = 2.0
 
 
 class Service(Section, frozen=True):
     mode: Annotated[
         str,
         about(
-            "directory: a HiddenServiceDir, targets change live; ephemeral: ADD_ONION, for a tor whose files are not ours",
+            "`directory`: a HiddenServiceDir, whose targets can change live. `ephemeral`: ADD_ONION, "
+            "which needs no access to Tor's files.",
             pattern="^(directory|ephemeral)$",
         ),
     ] = "directory"
-    directory: Annotated[
-        str, about("directory mode: where tor keeps the service's key; as tor's user sees it")
-    ] = "/var/lib/tor/lnsim"
-    key_file: Annotated[
-        str, about("ephemeral mode: the service's key, in the format of tor's own key file")
-    ] = ""
-    port: Annotated[int, about("the port of the onion address", ge=1, le=65535)] = 9735
+    directory: Annotated[str, about("Directory mode: the HiddenServiceDir, which holds the key.")] = (
+        "/var/lib/tor/lnsim"
+    )
+    key_file: Annotated[str, about("Ephemeral mode: the service key, in the format of Tor's key file.")] = ""
+    port: Annotated[int, about("Port of the onion address.", ge=1, le=65535)] = 9735
     announce: Annotated[
-        bool, about("announce the address by address_file and backend.api; false takes it back")
+        bool, about("Publish the address through `address_file` and `backend.api`. False withdraws it.")
     ] = True
     address_file: Annotated[
-        str, about("file that holds ADDRESS.onion:PORT while it is announced; empty: none")
+        str, about("File that holds ADDRESS.onion:PORT while it is announced. If empty, none.")
     ] = ""
-    keep: Annotated[bool, about("directory mode: the service stays in tor when lntor ends")] = True
+    keep: Annotated[bool, about("Directory mode: leave the service running in Tor when lntor exits.")] = True
     replace_s: Annotated[
-        float, about("ephemeral mode: least time between changes of targets, each of which republishes", ge=1)
+        float,
+        about(
+            "Ephemeral mode: minimum time between target changes, since each republishes the service.", ge=1
+        ),
     ] = 30.0
     watch_key_s: Annotated[
-        float, about("how often the network is asked whether another tor serves this key; 0: never", ge=0)
+        float, about("Interval between checks that no other Tor serves this key. 0 turns them off.", ge=0)
     ] = 600.0
     num_introduction_points: Annotated[
-        Annotated[int, Meta(ge=3, le=20)] | None, about("directory mode; tor's default is 3")
+        Annotated[int, Meta(ge=3, le=20)] | None,
+        about("Directory mode: number of introduction points. Tor's default is 3."),
     ] = None
     max_streams: Annotated[
-        int, about("connections that one circuit may hold; 0: no limit", ge=0, le=65535)
+        int, about("Maximum connections per circuit. 0 means no limit.", ge=0, le=65535)
     ] = 0
-    max_streams_close_circuit: Annotated[bool, about("close the circuit that goes above max_streams")] = False
-    pow_defenses_enabled: Annotated[bool, about("proof of work under attack; needs tor 0.4.8")] = False
+    max_streams_close_circuit: Annotated[bool, about("Close a circuit that exceeds `max_streams`.")] = False
+    pow_defenses_enabled: Annotated[bool, about("Require proof of work under load. Needs Tor 0.4.8.")] = False
     pow_queue_rate: Annotated[
-        Annotated[int, Meta(ge=0)] | None, about("rendezvous requests taken a second")
+        Annotated[int, Meta(ge=0)] | None, about("Rendezvous requests served per second.")
     ] = None
     pow_queue_burst: Annotated[
-        Annotated[int, Meta(ge=0)] | None, about("rendezvous requests taken at once")
+        Annotated[int, Meta(ge=0)] | None, about("Burst size of rendezvous requests.")
     ] = None
     enable_intro_dos_defense: Annotated[
-        bool, about("directory mode: limit rates at the introduction points")
+        bool, about("Directory mode: rate-limit at the introduction points.")
     ] = False
     enable_intro_dos_rate_per_sec: Annotated[
-        Annotated[int, Meta(ge=0)] | None, about("introductions a second")
+        Annotated[int, Meta(ge=0)] | None, about("Introductions per second.")
     ] = None
     enable_intro_dos_burst_per_sec: Annotated[
-        Annotated[int, Meta(ge=0)] | None, about("introductions at once")
+        Annotated[int, Meta(ge=0)] | None, about("Burst size of introductions.")
     ] = None
     export_circuit_id: Annotated[
-        bool, about("directory mode: each connection begins with a PROXY line that names its circuit")
+        bool, about("Directory mode: start each connection with a PROXY header that identifies its circuit.")
     ] = False
     single_hop_mode: Annotated[
-        bool, about("NOT ANONYMOUS: tor shows where this service is, for speed; tor has to be started so")
+        bool,
+        about(
+            "NOT ANONYMOUS: reveal the service's location in exchange for lower latency. Tor must be "
+            "started in this mode."
+        ),
     ] = False
     authorized_clients: Annotated[
         dict[Annotated[str, Meta(pattern="^[a-z0-9_-]{1,16}$")], Annotated[str, Meta(pattern=CLIENT_KEY)]],
-        about("only these clients find the service: name and x25519 public key in base32"),
+        about("Client authorization: a map from client name to base32 x25519 public key."),
     ] = {}
     onion_balance_master: Annotated[
         str,
-        about("directory mode: address of the onionbalance in front", pattern=r"^([a-z2-7]{56}\.onion)?$"),
+        about(
+            "Directory mode: onion address of the Onionbalance frontend.", pattern=r"^([a-z2-7]{56}\.onion)?$"
+        ),
     ] = ""
     vanguards_lite_enabled: Annotated[
-        bool | None, about("for the whole tor: guards against guard discovery; empty: as tor decides")
+        bool | None, about("Protect against guard discovery, for the whole Tor daemon. If null, Tor decides.")
     ] = None
 
 
 class Target(Section, frozen=True):
-    address: Annotated[
-        str, about("a frontend: HOST:PORT, [V6]:PORT or unix:PATH; an IP address, tor resolves no name")
-    ]
-    weight: Annotated[int, about("share of new connections beside the others", ge=1, le=16)] = 1
+    address: Annotated[str, about("A frontend: IP:PORT, [V6]:PORT or unix:PATH. Host names are not allowed.")]
+    weight: Annotated[int, about("Relative share of new connections.", ge=1, le=16)] = 1
     health: Annotated[
-        str, about("http://HOST:PORT/PATH that answers 200 while ready; empty: connecting is enough")
+        str, about("HTTP URL that returns 200 while the frontend is ready. If empty, a TCP check is used.")
     ] = ""
 
 
 class Check(Section, frozen=True):
-    interval_s: Annotated[float, about("pause between checks of a target", gt=0, le=60)] = 0.5
-    timeout_s: Annotated[float, about("longest wait for a target", gt=0, le=60)] = 1.0
-    fall: Annotated[int, about("failed checks that take a target out", ge=1, le=100)] = 2
-    rise: Annotated[int, about("good checks that put it back", ge=1, le=100)] = 2
+    interval_s: Annotated[float, about("Interval between health checks.", gt=0, le=60)] = 0.5
+    timeout_s: Annotated[float, about("Timeout of a health check.", gt=0, le=60)] = 1.0
+    fall: Annotated[int, about("Failed checks after which a target is removed.", ge=1, le=100)] = 2
+    rise: Annotated[int, about("Passed checks after which it is restored.", ge=1, le=100)] = 2
 
 
 class Admin(Section, frozen=True):
-    socket: Annotated[str, about("Unix socket of status, metrics and drain; its owner's alone")] = (
+    socket: Annotated[str, about("Unix socket for status, metrics and draining (mode 0600).")] = (
         "/run/lntor/admin.sock"
     )
-    metrics: Annotated[str, about("HOST:PORT for Prometheus, metrics only; empty: none")] = ""
+    metrics: Annotated[str, about("HOST:PORT of Prometheus metrics. If empty, off.")] = ""
 
 
 class Backend(Section, frozen=True):
     api: Annotated[
         str | tuple[str, ...],
         about(
-            "API of the backend, HOST:PORT or unix:PATH, that is told of the address; a list, with those of its standbys"
+            "Backend API to report the address to: HOST:PORT or unix:PATH, or a list that includes standbys."
         ),
     ] = ()
     authority: Annotated[
-        str, about("authority.pem of the `lnnode certs` that made the backend's certificate; empty: no TLS")
+        str, about("CA certificate (authority.pem) of the backend's API. If empty, TLS is not used.")
     ] = ""
-    password_file: Annotated[str, about("file whose first line is the backend's api_onion_password")] = ""
+    password_file: Annotated[str, about("File whose first line is the backend's `api_onion_password`.")] = ""
 
     @property
     def apis(self) -> tuple[str, ...]:
@@ -156,10 +163,13 @@ class Backend(Section, frozen=True):
 
 
 class Log(Section, frozen=True):
-    level: Annotated[str, about("debug, info, warning or error", pattern="^(debug|info|warning|error)$")] = (
-        "info"
-    )
-    format: Annotated[str, about("json for machines, text for people", pattern="^(json|text)$")] = "json"
+    level: Annotated[
+        str,
+        about("Minimum log level: debug, info, warning or error.", pattern="^(debug|info|warning|error)$"),
+    ] = "info"
+    format: Annotated[
+        str, about("Log format: json (one object per line) or text.", pattern="^(json|text)$")
+    ] = "json"
 
 
 class Config(Section, frozen=True):
@@ -167,7 +177,7 @@ class Config(Section, frozen=True):
 
     control: Control = Control()
     service: Service = Service()
-    targets: Annotated[tuple[Target, ...], about("the frontends", min_length=1)] = (
+    targets: Annotated[tuple[Target, ...], about("The frontends.", min_length=1)] = (
         Target(address="127.0.0.1:9735"),
     )
     check: Check = Check()
@@ -204,7 +214,9 @@ def check(config: Config) -> None:
         field = f"targets[{number}]"
         check_target(target.address, f"{field}.address")
         if target.address in seen:
-            raise Refused(f"{field}.address: {target.address} is there twice; give the first a weight of 2")
+            raise Refused(
+                f"{field}.address: {target.address} is listed twice; list it once with a weight of 2"
+            )
         seen.add(target.address)
         if target.health:
             split_url(target.health, f"{field}.health")
@@ -231,7 +243,7 @@ def _check_service(service: Service) -> None:
         return
     if not service.key_file:
         raise Refused(
-            "service.key_file: ephemeral mode needs a file to keep its key in, or every start had a new address"
+            "service.key_file: ephemeral mode needs a file to keep its key in, or each start would create a new address"
         )
     only_directory = {
         "num_introduction_points": service.num_introduction_points is not None,
@@ -249,7 +261,7 @@ def _check_backend(backend: Backend) -> None:
     if len(backend.apis) > MAX_APIS:
         raise Refused(f"backend.api: more than {MAX_APIS}; name those of one node")
     if not backend.apis and (backend.authority or backend.password_file):
-        raise Refused("backend.api: is missing; say where the backend's API listens, HOST:PORT")
+        raise Refused("backend.api: is missing; set it to HOST:PORT of the backend's API")
     for address in backend.apis:
         if address.startswith("unix:"):
             _check_path(address.removeprefix("unix:"), "backend.api")
@@ -279,25 +291,21 @@ def check_target(address: str, field: str) -> None:
         return
     host, _ = split_address(address, field)
     if not (re.fullmatch(r"\d{1,3}(\.\d{1,3}){3}", host) or ":" in host):
-        raise Refused(
-            f'{field}: "{host}" is no IP address; tor takes names for targets, but asks for them in clear'
-        )
+        raise Refused(f'{field}: "{host}" is not an IP address; Tor would resolve a host name in the clear')
 
 
 def _check_path(path: str, field: str) -> None:
     if not PLAIN_PATH.fullmatch(path):
-        raise Refused(
-            f'{field}: "{path}" will not do; an absolute path of letters, digits and ._-/@:+, please'
-        )
+        raise Refused(f'{field}: "{path}" is not valid; use an absolute path of letters, digits and ._-/@:+,')
 
 
 def split_address(address: str, field: str) -> tuple[str, int]:
     host, colon, port = address.rpartition(":")
     bare = host.removeprefix("[").removesuffix("]")
     if not (colon and host and port.isascii() and port.isdigit() and 1 <= int(port) <= 65_535):
-        raise Refused(f'{field}: "{address}" is no address; say HOST:PORT, [V6]:PORT or unix:PATH')
+        raise Refused(f'{field}: "{address}" is not an address; use HOST:PORT, [V6]:PORT or unix:PATH')
     if (":" in bare) != (host != bare) or not re.fullmatch(r"[\w.:%-]+", bare):
-        raise Refused(f'{field}: "{address}" is no address; an IPv6 address stands in brackets: [::1]:9735')
+        raise Refused(f'{field}: "{address}" is not an address; put an IPv6 address in brackets: [::1]:9735')
     return bare, int(port)
 
 
@@ -305,7 +313,7 @@ def split_url(url: str, field: str) -> tuple[str, int, str]:
     """Host, port and path of an http URL."""
     found = re.fullmatch(r"http://([^/\s]+)(/\S*)", url)
     if not found:
-        raise Refused(f'{field}: "{url}" is no URL of this kind: http://HOST:PORT/PATH')
+        raise Refused(f'{field}: "{url}" is not a URL of the form http://HOST:PORT/PATH')
     return *split_address(found.group(1), field), found.group(2)
 
 
@@ -333,9 +341,9 @@ def _read(path: Path) -> dict[str, Any]:
     except (yaml.YAMLError, UnicodeDecodeError) as error:
         mark = getattr(error, "problem_mark", None)
         line = f", line {mark.line + 1}" if mark else ""
-        raise Refused(f"{path}{line}: is not YAML: {getattr(error, 'problem', error)}") from error
+        raise Refused(f"{path}{line}: invalid YAML: {getattr(error, 'problem', error)}") from error
     if raw is not None and not isinstance(raw, dict):
-        raise Refused(f"{path}: holds no mapping; write lines such as `service: {{port: 9735}}`")
+        raise Refused(f"{path}: expected a YAML mapping; write lines such as `service: {{port: 9735}}`")
     return raw or {}
 
 

@@ -134,15 +134,18 @@ class Metrics(Collector):
     def collect(self) -> Iterator[GaugeMetricFamily | CounterMetricFamily | InfoMetricFamily]:
         state = self._keeper.state
         figures = {
-            "connected": ("control connection to tor is up", state.connected),
-            "serving": ("tor holds the service", state.serving is not None),
-            "in_sync": ("tor has the targets that it should have", state.serving == wanted(state)),
+            "connected": ("1 if the control connection is up", state.connected),
+            "serving": ("1 if Tor serves the onion service", state.serving is not None),
+            "in_sync": ("1 if Tor has the intended targets", state.serving == wanted(state)),
             "client_circuits": ("rendezvous circuits of clients", state.circuits),
-            "served_elsewhere": ("another tor served this key within three hours", _elsewhere(state)),
+            "served_elsewhere": (
+                "1 if another Tor served this key in the last three hours",
+                _elsewhere(state),
+            ),
         }
         if self._keeper.config.backend.apis:
             told = publishing.is_announced(self._keeper.publisher.state)
-            figures["announced"] = ("the backend took the address when it was told last", told)
+            figures["announced"] = ("1 if the backend accepted the last report of the address", told)
         for name, (about, value) in figures.items():
             yield GaugeMetricFamily(f"lntor_{name}", about, float(value))
         yield CounterMetricFamily("lntor_control_connections", "control connections made", float(state.term))
@@ -150,9 +153,11 @@ class Metrics(Collector):
         yield CounterMetricFamily(
             "lntor_descriptor_failures", "descriptors refused", float(state.failed_uploads)
         )
-        yield InfoMetricFamily("lntor_tor", "the tor", {"version": state.tor_version})
-        up = GaugeMetricFamily("lntor_target_up", "target passes its checks", labels=["target"])
-        drained = GaugeMetricFamily("lntor_target_drained", "target gets nothing new", labels=["target"])
+        yield InfoMetricFamily("lntor_tor", "version of Tor", {"version": state.tor_version})
+        up = GaugeMetricFamily(
+            "lntor_target_up", "1 if the target passes its health checks", labels=["target"]
+        )
+        drained = GaugeMetricFamily("lntor_target_drained", "1 if the target is drained", labels=["target"])
         for target in state.targets:
             up.add_metric([target.address], float(bool(target.up)))
             drained.add_metric([target.address], float(target.drained))

@@ -1,4 +1,4 @@
-# promtool check rules alerts.yml; what to do about each: docs/operations.md
+# promtool check rules alerts.yml; docs/operate/monitoring.md has the response to each.
 groups:
   - name: lnnode
     rules:
@@ -15,7 +15,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "No backend is ready"
-          description: "Channels stand still. docs/operations.md, \"no backend is ready\"."
+          description: "No payments are processed. Its /readyz names the cause."
       - alert: TwoBackendsReady
         expr: sum(lnnode_backend_ready) > 1
         for: 10s
@@ -28,71 +28,71 @@ groups:
         for: 10s
         labels: {severity: page}
         annotations:
-          summary: "The backend's lease runs out"
-          description: "PostgreSQL is slow or away."
+          summary: "The backend's lease is about to expire"
+          description: "PostgreSQL is slow or unreachable."
       - alert: ChainLost
         expr: 'lnnode_chain_trouble{cause="away"} == 1'
         for: 1m
         labels: {severity: page}
         annotations:
           summary: "The backend can't follow the chain"
-          description: "Cheating peers go unseen until bitcoind is back; no new channels meanwhile."
+          description: "Breaches go undetected and new channels are refused until bitcoind is back."
       - alert: ChainStalls
         expr: 'lnnode_chain_trouble{cause="stalled"} == 1'
         for: 0m
         labels: {severity: page}
         annotations:
           summary: "No block for two hours (bitcoind.max_block_gap_s)"
-          description: "No new channels and payments are taken. Has bitcoind peers, and room on its disk?"
+          description: "New channels and payments are refused. Check bitcoind's peers and disk space."
       - alert: ChainSyncs
         expr: 'lnnode_chain_trouble{cause="syncing"} == 1'
         for: 1m
         labels: {severity: page}
         annotations:
           summary: "bitcoind is far behind its headers"
-          description: "No new channels and payments are taken until it has caught up."
+          description: "New channels and payments are refused until it has caught up."
       - alert: CloseUnconfirmed
         expr: lnnode_closes_unconfirmed > 0
         for: 6h
         labels: {severity: ticket}
         annotations:
-          summary: "A channel's last commitment is in no block after six hours"
-          description: "`closes` names it; `bump` pays more for it, from the wallet."
+          summary: "A force close is unconfirmed after six hours"
+          description: "`lnnode closes` shows it, and `lnnode bump` raises its feerate by CPFP."
       - alert: ClaimLate
         expr: lnnode_claims_blocks_left < 12
         for: 0m
         labels: {severity: page}
         annotations:
-          summary: "Money of a closed channel can be lost within two hours"
-          description: "`closes` tells why it waits: a wallet without coins, or fees that `bump` has to meet."
+          summary: "A peer can claim an unswept force-close output within 12 blocks"
+          description: "See `lnnode closes`. Fund the wallet, or raise the feerate with `lnnode bump`."
       - alert: PeerCheated
         expr: increase(lnnode_cheated_total[1h]) > 0
         for: 0m
         labels: {severity: page}
         annotations:
-          summary: "A peer published a commitment that it had revoked"
-          description: "The backend takes all of the channel. See that it can: `closes`, and coins in the wallet."
+          summary: "Breach: a peer broadcast a revoked commitment"
+          description: "Check in `lnnode closes` that the penalty transaction confirms."
       - alert: MoneyLost
         expr: increase(lnnode_lost_sat_total[1h]) > 0
         for: 0m
         labels: {severity: page}
         annotations:
-          summary: "Somebody else took money that was ours"
-          description: "`money_lost` in the backend's log names channel and amount. Was the backend away, or the wallet empty?"
+          summary: "Funds of ours were claimed on-chain by someone else"
+          description: "`money_lost` in the backend's log names channel and amount. Was the backend offline, or the wallet empty?"
       - alert: DataLost
         expr: 'lnnode_channels{phase="data_loss"} > 0'
         for: 0m
         labels: {severity: page}
         annotations:
-          summary: "A peer has proven that our database is older than what we promised"
-          description: "Put the newest copy back if there is one (docs/database.md); the peer closes the channel."
+          summary: "Data loss: a peer has proved that the database is stale"
+          description: "Restore a newer database if one exists (docs/operate/backup-recovery.md). Otherwise the peer force-closes the channel."
       - alert: WalletLow
         expr: lnnode_wallet_sat < lnnode_wallet_reserve_sat
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: "The wallet holds too little to bring closes into a block"
-          description: "Send coins to it: an HTLC that can't pay its fee is lost at its expiry."
+          summary: "The wallet balance is below the anchor reserve"
+          description: "Fund the wallet: an HTLC that can't pay its fee is lost at its expiry."
       - alert: NoFrontend
         expr: lnnode_frontends < 1
         for: 30s
@@ -113,13 +113,13 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "A frontend's link is slow"
-          description: "Network, or a backend at its limit."
+          description: "The network is slow, or the backend is overloaded."
       - alert: LinkSilent
         expr: lnnode_link_silence_seconds > 2 or increase(lnnode_frontend_link_welcomes_total[10m]) > 3
         for: 0m
         labels: {severity: ticket}
         annotations:
-          summary: "A frontend is not heard from, or its link breaks again and again"
+          summary: "A frontend misses heartbeats, or its link keeps breaking"
           description: "A link ends after 3 s of silence; its sessions are held and taken up again."
       - alert: LinkQueueGrows
         expr: lnnode_link_queue_bytes > 16777216 or lnnode_frontend_link_queue_bytes > 16777216
@@ -134,21 +134,21 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "A frontend's copy of the graph is old"
-          description: "It serves peers what is no longer so."
+          description: "It serves stale gossip."
       - alert: VerdictsSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(lnnode_frontend_verdict_seconds_bucket[5m]))) > 5
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "Gossip waits for verdicts"
+          summary: "Gossip validation is slow"
           description: "bitcoind answers slowly, or the backend is at its limit."
       - alert: ChannelBackupFails
         expr: lnnode_channel_backup_failed == 1
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "The channel backup can't be written"
-          description: "Should the disk be lost now, channels opened since the last good one are known to peers alone. `getinfo` says why."
+          summary: "The static channel backup cannot be written"
+          description: "After a disk loss, newer channels could be recovered only from peer storage. `getinfo` says why."
       - alert: CommitsSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(lnnode_commit_seconds_bucket[5m]))) > 0.5
         for: 5m
@@ -161,21 +161,21 @@ groups:
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: "Releases differ in the cluster"
-          description: "An upgrade that was not finished."
+          summary: "The cluster runs more than one version"
+          description: "Finish the upgrade."
       - alert: HandshakesFail
         expr: 'sum by (instance) (rate(lnnode_frontend_handshakes_failed_total{cause!="connection_lost"}[5m])) > 20'
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "Many handshakes fail"
-          description: "Strangers at the door; see the causes."
+          description: "This may be a scan or a DoS attempt; see the cause label."
       - alert: HandshakesRefused
         expr: rate(lnnode_handshakes_refused_total[5m]) > 1
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "Handshakes are refused for their rate"
+          summary: "Handshakes are being rate-limited"
           description: "handshakes_per_s is reached."
       - alert: ForwardsFail
         expr: 'rate(lnnode_forwards_total{outcome="failed"}[15m]) > 10 * rate(lnnode_forwards_total{outcome="settled"}[15m]) + 1'
@@ -183,18 +183,18 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Most forwards fail"
-          description: "Balances are one-sided, or peers are away."
+          description: "Balances are one-sided, or peers are offline."
       - alert: ChannelsUnusable
         expr: 'lnnode_channels_usable < 0.8 * sum without (phase) (lnnode_channels{phase="normal"})'
         for: 15m
         labels: {severity: ticket}
         annotations:
           summary: "One channel in five can't be used"
-          description: "Their peers are away."
+          description: "Their peers are offline."
       - alert: FilesRunOut
         expr: process_open_fds / process_max_fds > 0.8
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "Sockets run out"
+          summary: "File descriptors are running out"
           description: "Raise LimitNOFILE or add a frontend."

@@ -32,33 +32,37 @@ def main(arguments: list[str]) -> None:
 def bench(
     names: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[NAME]...", help=f"Which: {', '.join(BENCHMARKS)}; none: all."),
+        typer.Argument(metavar="[NAME]...", help=f"Any of: {', '.join(BENCHMARKS)}. Default: all."),
     ] = None,
     *,
-    json: Annotated[bool, typer.Option("--json", help="Figures as JSON on the last line, no table.")] = False,
+    json: Annotated[bool, typer.Option("--json", help="Print JSON instead of a table.")] = False,
     seconds: Annotated[
-        float | None, typer.Option("--seconds", min=0.05, help="How long each measurement takes.")
+        float | None, typer.Option("--seconds", min=0.05, help="Duration of each measurement.")
     ] = None,
     quick: Annotated[
-        bool, typer.Option("--quick", help="Small sizes: rough figures within a minute.")
+        bool, typer.Option("--quick", help="Use small sizes, for rough figures within a minute.")
     ] = False,
     database: Annotated[
         str, typer.Option("--database", help="URL of an empty PostgreSQL database, for `store`.")
     ] = "",
     target: Annotated[
         list[str] | None,
-        typer.Option(metavar="NODE_ID@HOST:PORT", help="For `relay`: another node, beside ours; repeatable."),
+        typer.Option(
+            metavar="NODE_ID@HOST:PORT", help="For `relay`: another node to compare with. Repeatable."
+        ),
     ] = None,
     chain: Annotated[
         str, typer.Option(metavar="URL", help="http://USER:PASSWORD@HOST:PORT, the targets' regtest RPC.")
     ] = "",
-    chain_cookie: Annotated[Path | None, typer.Option(help="bitcoind's .cookie, in place of a user.")] = None,
+    chain_cookie: Annotated[
+        Path | None, typer.Option(help="bitcoind's .cookie file, instead of a user and password.")
+    ] = None,
     pid: Annotated[
         list[int] | None,
-        typer.Option(help="The target's processes, where its port does not show them; repeatable."),
+        typer.Option(help="A process of the target, if it cannot be found by its port. Repeatable."),
     ] = None,
 ) -> None:
-    """Measure the node against the limits of this machine."""
+    """Benchmark the node, beside this machine's limits measured in the same run."""
     chosen = list(dict.fromkeys(names or BENCHMARKS))
     unknown = [name for name in chosen if name not in BENCHMARKS]
     if unknown:
@@ -88,7 +92,7 @@ def _others(targets: Sequence[str], chain: str, cookie: Path | None, pids: Seque
     if bool(targets) != bool(chain):
         raise Refused("--target and --chain go together: channels with another node need its regtest chain")
     if pids and len(targets) != 1:
-        raise Refused("--pid: is of a single --target; of several, each is found by its port")
+        raise Refused("--pid needs exactly one --target; several targets are found by their ports")
     if not targets:
         return plans.Others()
     return plans.Others(tuple(map(Target.parse, targets)), ChainEndpoint.parse(chain, cookie), tuple(pids))

@@ -69,7 +69,7 @@ BENCHMARKS = {
         ),
         Benchmark(
             "graph_load",
-            "a frontend takes up the graph",
+            "a frontend loads the graph",
             graph_load.run,
             (Goal(("s",), at_most=3.0), Goal(("rss_mb",), at_most=250.0)),
             graph=True,
@@ -88,7 +88,7 @@ BENCHMARKS = {
             idle_peer.run,
             (Goal(("kib",), at_most=20.0),),
         ),
-        Benchmark("store", "one update a transaction, and a hundred", store.run),
+        Benchmark("store", "database commits of 1 and of 100 updates", store.run),
         Benchmark("route", "routes found on the graph", route.run, graph=True),
         Benchmark(
             "forwards",
@@ -117,7 +117,7 @@ BENCHMARKS = {
         ),
         Benchmark(
             "channels",
-            "a backend with so many channels",
+            "a backend with a growing number of channels",
             channels.run,
             (
                 Goal(("50000", "start_s"), at_most=30.0),

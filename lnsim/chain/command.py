@@ -17,10 +17,8 @@ MAX_PORT = 65_535
 
 def chain(
     *,
-    datadir: Annotated[Path | None, typer.Option(help="Where the cookie and the scratch files go.")] = None,
-    host: Annotated[
-        str, typer.Option(help="Where RPC and ZMQ listen; whoever reaches it can try passwords.")
-    ] = HOST,
+    datadir: Annotated[Path | None, typer.Option(help="Directory of the cookie and scratch files.")] = None,
+    host: Annotated[str, typer.Option(help="Address on which RPC and ZMQ listen.")] = HOST,
     rpc_port: Annotated[
         int, typer.Option(min=0, max=MAX_PORT, help="JSON-RPC port; 0 takes a free one.")
     ] = 0,
@@ -28,14 +26,18 @@ def chain(
         int, typer.Option(min=0, max=MAX_PORT, help="ZMQ port, all topics; 0 takes a free one.")
     ] = 0,
     zmq_tx_port: Annotated[
-        int, typer.Option(min=0, max=MAX_PORT, help="The same topics once more: LND wants rawtx elsewhere.")
+        int, typer.Option(min=0, max=MAX_PORT, help="Second ZMQ port, since LND needs one for rawtx.")
     ] = 0,
-    rpcuser: Annotated[str | None, typer.Option(help="With --rpcpassword: instead of a cookie.")] = None,
-    rpcpassword: Annotated[str | None, typer.Option()] = None,
-    blocks: Annotated[int, typer.Option(min=0, help="Blocks to begin with; 101 make the first coin.")] = 110,
-    mine_every: Annotated[float | None, typer.Option(min=0.01, help="Mine a block every so often.")] = None,
+    rpcuser: Annotated[str | None, typer.Option(help="RPC user, instead of a cookie.")] = None,
+    rpcpassword: Annotated[str | None, typer.Option(help="RPC password, with --rpcuser.")] = None,
+    blocks: Annotated[
+        int, typer.Option(min=0, help="Initial blocks; the first coinbase matures after 101.")
+    ] = 110,
+    mine_every: Annotated[
+        float | None, typer.Option(min=0.01, help="Mine a block at this interval, in seconds.")
+    ] = None,
 ) -> None:
-    """Run a regtest chain that speaks bitcoind's JSON-RPC and ZMQ, checked by Bitcoin Core's own engine."""
+    """Run an in-memory regtest chain with bitcoind's JSON-RPC and ZMQ."""
     options = ServerOptions(
         datadir=datadir,
         host=host,

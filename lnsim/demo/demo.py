@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 BLOCK_S = 10.0
 REFILL_S = 3.0  # long enough to see that a frontend that is back is empty
 CALM_S = 3.0  # most that a thief waits for payments to end
-KILLABLE = "say frontend, f1, f2 ..., backend, or tor where there is one"
+KILLABLE = "use frontend, f1, f2 ..., backend, or tor (with --tor)"
 
 
 class Show(Protocol):
@@ -167,7 +167,7 @@ class Demo:
                     await self._network.spread()
 
     async def _check(self, accounts: Accounts) -> Verdict:
-        self._monitor.phase = "checking the books"
+        self._monitor.phase = "reconciling balances"
         checked = await accounts.close(had_guests=bool(self._monitor.guests))
         for complaint in checked.complaints:
             self._say("bad", complaint)
@@ -207,7 +207,7 @@ class Demo:
     async def cheat(self) -> Theft:
         """A peer tries to steal; payments wait until nothing is on its way. Raises BadArgument."""
         if self._traffic is None or self._thieves is None or self._monitor.phase != RUNNING:
-            raise BadArgument("nobody pays just now")
+            raise BadArgument("no payments are running")
         was_going = self._traffic.going.is_set()
         self._traffic.going.clear()
         try:
@@ -229,14 +229,14 @@ class Demo:
         """End a process as a crash would; returns its name. Raises BadArgument."""
         if what == TOR and self._onion is not None:
             if not self._onion.kill():
-                raise BadArgument("tor is down just now")
+                raise BadArgument("tor is down")
             return what
         children = self._cluster.supervisor.children
         states = self._monitor.frontends
         if what == "frontend":  # the one whose loss is felt most
             up = [name for name in self._cluster.frontends if name in children and children[name].is_up]
             if not up:
-                raise BadArgument("no frontend is up just now")
+                raise BadArgument("no frontend is up")
             what = max(up, key=lambda name: states[name].sessions)
         if what not in (*self._cluster.frontends, "backend") or what not in children:
             raise BadArgument(f'"{what}" cannot be killed: {KILLABLE}')

@@ -55,7 +55,7 @@ def duration(text: str) -> float:
     """Seconds in "20s", "1.5m", "2h" or "20". Raises BadArgument."""
     match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|s|m|h|)", text.strip())
     if not match or float(match[1]) == 0:
-        raise BadArgument(f'"{text}" is no duration: say 20s, 5m or 1h')
+        raise BadArgument(f'"{text}" is not a duration; use 20s, 5m or 1h')
     return float(match[1]) * UNIT_S[match[2]]
 
 
@@ -63,7 +63,7 @@ def fault(text: str) -> Fault:
     """What "frontend@8s" says. Raises BadArgument."""
     what, at, when = text.partition("@")
     if not at or not (what in ("frontend", "backend", TOR) or re.fullmatch(r"f[1-9]", what)):
-        raise BadArgument(f'"{text}" is no kill: say frontend@8s, f1@8s, backend@8s or tor@8s')
+        raise BadArgument(f'"{text}" is not a valid --kill; use frontend@8s, f1@8s, backend@8s or tor@8s')
     return Fault(what, duration(when))
 
 
@@ -81,7 +81,7 @@ def check_faults(options: Options) -> None:
     """Raises BadArgument for the first that these options leave no room for."""
     for each in options.faults:
         if each.what == TOR and not options.tor:
-            raise BadArgument(f"{each}: there is a tor with --tor only")
+            raise BadArgument(f"{each}: needs --tor")
         if each.what[1:].isdigit() and int(each.what[1:]) > options.frontends:
             raise BadArgument(f"{each}: there {_frontends(options.frontends)}")
         if options.for_s is not None and each.at_s >= options.for_s:

@@ -49,7 +49,7 @@ class Thieves:
     async def begin(self) -> Theft:
         """The peer with the most at stake publishes a revoked commitment. Raises BadArgument."""
         if self.theft is not None:
-            raise BadArgument(f"{self.theft.thief} is still at it")
+            raise BadArgument(f"{self.theft.thief} is still being penalized")
         channels = await self._cluster.api.call("channels")
         stakes = Counter({c["node_id"]: c["remote_msat"] for c in channels if c["usable"]})
         peers = {peer.node_id: peer for peer in self._cluster.peers}
@@ -59,7 +59,7 @@ class Thieves:
                     loot = await peers[node_id].call("cheat")
                     return self._began(peers[node_id], loot)
         raise BadArgument(
-            "nobody has an old state that is worth more than the newest; wait for some payments"
+            "no peer has a revoked state worth more than its current one; wait for some payments"
         )
 
     def _began(self, thief: Peer, loot: Mapping[str, Any]) -> Theft:
@@ -87,7 +87,7 @@ class Thieves:
             await asyncio.sleep(PACE_S)
             await self._begin_anew(thief)
         except CallFailed as error:
-            self._say("bad", f"after the theft: {error}")
+            self._say("bad", f"after the breach: {error}")
         finally:
             self.theft = None
 
@@ -95,7 +95,7 @@ class Thieves:
         """One block for the theft, one for the penalty."""
         assert self.theft is not None
         await asyncio.sleep(PACE_S)
-        self._say("info", f"block {await self._cluster.mine(1)} holds the theft")
+        self._say("info", f"block {await self._cluster.mine(1)} confirms the breach")
         claims: list[dict[str, Any]] = []
 
         async def are_out() -> bool:
@@ -133,4 +133,4 @@ class Thieves:
             return any(c["usable"] for c in await thief.call("channels"))
 
         await wait_until(usable, CLAIM_TIMEOUT_S, "a new channel")
-        self._say("info", f"{thief.name} has a new channel, and means well")
+        self._say("info", f"{thief.name} has a new channel")

@@ -25,19 +25,19 @@ SECONDS = {"s": 1, "m": 60, "h": 3_600}
 
 def explore(
     file: Annotated[
-        Path | None, typer.Argument(help="Faults come on top of this scenario; else of small random ones.")
+        Path | None, typer.Argument(help="Scenario to add faults to. Default: small random ones.")
     ] = None,
     *,
     seeds: Annotated[
-        int | None, typer.Option(min=1, help="How many; without it, until the time is up.")
+        int | None, typer.Option(min=1, help="Number of seeds. Default: 100, or until --time is up.")
     ] = None,
     first: Annotated[int, typer.Option(min=0, help="The first seed; the others follow.")] = 0,
-    time_: Annotated[str, typer.Option("--time", help="No seed is begun later: 60s, 10m.")] = "",
-    jobs: Annotated[int, typer.Option(min=1, help="Processes.")] = os.cpu_count() or 1,
-    keep_going: Annotated[bool, typer.Option(help="Past failures, and without making them small.")] = False,
-    json: Annotated[bool, typer.Option("--json", help="Nothing but a summary on the last line.")] = False,
+    time_: Annotated[str, typer.Option("--time", help="Start no new seed after this time: 60s, 10m.")] = "",
+    jobs: Annotated[int, typer.Option(min=1, help="Number of processes.")] = os.cpu_count() or 1,
+    keep_going: Annotated[bool, typer.Option(help="Continue after a failure, without shrinking it.")] = False,
+    json: Annotated[bool, typer.Option("--json", help="Print only a JSON summary.")] = False,
 ) -> None:
-    """Run random faults over many seeds; exit status 1 and the smallest failing scenario if something breaks."""
+    """Run deterministic simulations with random faults over many seeds, and shrink the first failure."""
     from lnsim.explore.world import what_breaks  # noqa: PLC0415 - a whole node, which no other command waits for
 
     try:
@@ -87,7 +87,7 @@ def _told(run: Runs) -> Runs:
     turns = itertools.count(1)
 
     def telling(scenario: Scenario, seed: int) -> tuple[str, ...]:
-        typer.echo(f"\rmaking it small: run {next(turns)} of at most {MAX_RUNS} ", nl=False)
+        typer.echo(f"\rshrinking: run {next(turns)} of at most {MAX_RUNS} ", nl=False)
         return run(scenario, seed)
 
     return telling
@@ -97,7 +97,7 @@ def _tell(found: Found, *, quiet: bool) -> str:
     """Write the small scenario where we are, and say how to run it."""
     line = _write(found.scenario, found.seed)
     if not quiet:
-        typer.echo(f"\nmade small in {found.runs} runs: {_size(found.scenario)}")
+        typer.echo(f"\nshrunk in {found.runs} runs: {_size(found.scenario)}")
         for complaint in found.complaints:
             typer.echo(f"  {complaint}")
         typer.echo(f"reproduce with: {line}")

@@ -21,19 +21,19 @@ LND = Path("~/.lnd")
 @asks
 def record(
     node: Node,
-    file: Annotated[Path, typer.Argument(help="The scenario to be written.")],
-    last: Annotated[str, typer.Option(help="How far back: 90m, 24h.")] = "24h",
+    file: Annotated[Path, typer.Argument(help="The scenario file to write.")],
+    last: Annotated[str, typer.Option(help="How much history to read: 90m, 24h.")] = "24h",
     lasts: Annotated[
-        str, typer.Option("--for", help="How long the replay takes: 60s, 10m; else it is chosen.")
+        str, typer.Option("--for", help="Duration of the replay: 60s, 10m. Chosen automatically by default.")
     ] = "",
     lnd: Annotated[
-        str, typer.Option(metavar="https://HOST:8080", help="Ask an LND by its REST API instead.")
+        str, typer.Option(metavar="https://HOST:8080", help="Read from an LND's REST API instead.")
     ] = "",
-    macaroon: Annotated[Path, typer.Option(help="With --lnd.")] = LND
+    macaroon: Annotated[Path, typer.Option(help="LND's macaroon, with --lnd.")] = LND
     / "data/chain/bitcoin/mainnet/readonly.macaroon",
-    tls_cert: Annotated[Path, typer.Option(help="With --lnd.")] = LND / "tls.cert",
+    tls_cert: Annotated[Path, typer.Option(help="LND's certificate, with --lnd.")] = LND / "tls.cert",
 ) -> None:
-    """Turn a node's forwards into a scenario that replays them: rates, amounts and pairs, without names and sums."""
+    """Turn a node's forwarding history into an anonymized scenario."""
     try:
         since_s = dt.datetime.now(dt.UTC).timestamp() - seconds(last)
         lasts_s = seconds(lasts) if lasts else None
@@ -42,7 +42,7 @@ def record(
         def progress(count: int) -> None:
             console.print(f"{count:,} forwards read")
 
-        with console.status("the node looks up what it has forwarded"):
+        with console.status("reading the forwarding history"):
             if lnd:
                 forwards = from_lnd(Lnd(lnd, macaroon, tls_cert), since_s, progress)
             else:

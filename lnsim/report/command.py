@@ -15,14 +15,12 @@ PAGE = "compare.html"
 
 
 def compare(
-    run1: Annotated[
-        Path, typer.Argument(help="A directory written by --report, or one with several of them.")
-    ],
-    run2: Annotated[Path, typer.Argument(help="Another, to be seen beside it.")],
+    run1: Annotated[Path, typer.Argument(help="A --report directory, or a directory of several.")],
+    run2: Annotated[Path, typer.Argument(help="The run or runs to compare it with.")],
     *,
-    report: Annotated[Path | None, typer.Option(help="A directory for the page with the plots.")] = None,
+    report: Annotated[Path | None, typer.Option(help="Write an HTML comparison into this directory.")] = None,
 ) -> None:
-    """Show what changed from one run to another by more than runs vary; exit status 2 for a file that is no result."""
+    """Compare runs, ignoring differences within run-to-run noise."""
     try:
         comparison = compare_results(directory.read_all(run1), directory.read_all(run2))
         if report is not None:

@@ -81,18 +81,18 @@ def compare(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> Comparison:
 def headline(comparison: Comparison) -> str:
     """The verdict in one sentence: what broke, what was asked for by name, and only then a count of others."""
     if comparison.two.complaints and not comparison.one.complaints:
-        return f"The second run went wrong: {comparison.two.complaints[0]}."
+        return f"The second run failed: {comparison.two.complaints[0]}."
     if lost := [each for each in comparison.expected if each.is_lost]:
-        hair = "" if any(each.judgement == "worse" for each in lost) else ", by no more than runs vary"
+        hair = "" if any(each.judgement == "worse" for each in lost) else ", though within run-to-run noise"
         return f"{' and '.join(each.metric for each in lost[:MAX_IN_HEADLINE])} no longer holds{hair}."
     told = [each for each in notable(comparison) if each.judgement in ("better", "worse")]
     first = [each for each in told if each.held is not None or each.metric in FIRST_ASKED][:MAX_IN_HEADLINE]
     others = [each.judgement for each in told if each not in first]
     counts = [f"{others.count(which)} {which}" for which in ("better", "worse") if which in others]
     if not told:
-        return "Nothing has changed by more than runs vary."
+        return "Nothing changed beyond run-to-run noise."
     if not first:
-        return f"Of the figures that matter, {' and '.join(counts)}."
+        return f"Of the key metrics, {' and '.join(counts)}."
     words = " and ".join(f"{each.metric.split()[0]} {_moved(each)}" for each in first)
     return f"{words}; of the others, {' and '.join(counts)}." if counts else f"{words}."
 
@@ -207,4 +207,6 @@ def _conditions(one: RunResult, two: RunResult) -> Iterator[Condition]:
                 yield Condition(f"{kind} {key}", before, after)
     shares = others_share(one), others_share(two)
     if max(shares) > MAX_OTHERS_SHARE:
-        yield Condition("machine, by others: times say nothing", *(f"{share:.0%}" for share in shares))
+        yield Condition(
+            "CPU used by other programs; timings are unreliable", *(f"{share:.0%}" for share in shares)
+        )

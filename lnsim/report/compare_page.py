@@ -27,10 +27,10 @@ def render(comparison: Comparison) -> str:
     body = [
         _head(comparison),
         _conditions(comparison),
-        f"<h2>What matters</h2>{_table(notable(comparison))}",
+        f"<h2>Key metrics</h2>{_table(notable(comparison))}",
         missing_plotly(),
         f"<h2>Over time</h2>{marks_part(happened)}{_plots(panels, 0)}" if panels else "",
-        f"<h2>How long things took</h2>{_plots(shapes, len(panels))}" if shapes else "",
+        f"<h2>Latency distributions</h2>{_plots(shapes, len(panels))}" if shapes else "",
         f"<h2>All metrics</h2><details><summary>{len(comparison.differences)} figures</summary>{_table(comparison.differences)}</details>",
     ]
     data = figure_data([*panels, *shapes], happened, max(one.duration_s, two.duration_s))
@@ -61,7 +61,7 @@ def _conditions(comparison: Comparison) -> str:
         f'<tr><td>{escape(each.what)}</td><td class="words">{escape(each.one)}</td><td class="words">{escape(each.two)}</td></tr>'
         for each in comparison.conditions
     )
-    return f'<h2>Not the same</h2><div class="wide"><table><tr><th></th><th>first</th><th>second</th></tr>{rows}</table></div>'
+    return f'<h2>What differs</h2><div class="wide"><table><tr><th></th><th>first</th><th>second</th></tr>{rows}</table></div>'
 
 
 def _table(differences: Iterable[Difference]) -> str:

@@ -21,7 +21,7 @@ def render(comparison: Comparison) -> RenderableType:
         rows += [_conditions(comparison), Text()]
     told_first = notable(comparison)
     rows += [
-        _figures(told_first) if told_first else Text("No figure that is good or bad has changed."),
+        _figures(told_first) if told_first else Text("No metric got better or worse."),
         Text(),
     ]
     more = len(comparison.differences) - len(told_first)
@@ -56,7 +56,7 @@ def value(metric: str, number: float | None) -> str:
 
 
 def _title(which: str, result: RunResult) -> Text:
-    word, style = ("holds", "green") if result.holds else ("falls short", "red")
+    word, style = ("passed", "green") if result.holds else ("failed", "red")
     return Text.assemble(
         (f"{which}  ", DIM),
         (result.name, "bold"),
@@ -67,7 +67,7 @@ def _title(which: str, result: RunResult) -> Text:
 
 
 def _conditions(comparison: Comparison) -> Table:
-    table = Table("not the same", "first", "second", box=None, pad_edge=False, header_style=DIM)
+    table = Table("what differs", "first", "second", box=None, pad_edge=False, header_style=DIM)
     for condition in comparison.conditions:
         table.add_row(Text(condition.what), Text(condition.one), Text(condition.two))
     return table

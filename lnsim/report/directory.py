@@ -51,7 +51,7 @@ def read(path: Path) -> RunResult:
         size = file.stat().st_size
         if size > MAX_RESULT_BYTES:
             raise Refused(
-                f"{file}: {size:,} bytes are no result of a run; name the directory given to --report"
+                f"{file}: {size:,} bytes is too large for a run's result; name the directory given to --report"
             )
         data = file.read_bytes()
     except OSError as error:
@@ -66,7 +66,7 @@ def _decode(data: bytes, file: Path) -> RunResult:
         result = msgspec.json.decode(data, type=RunResult)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Refused(
-            f"{file}: {error}; this is no result that this lnsim wrote, run the scenario again with --report"
+            f"{file}: {error}; this version of lnsim cannot read it; run the scenario again with --report"
         ) from None
     for name, series in result.series.items():
         if len(series.times) != len(series.values):

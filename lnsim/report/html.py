@@ -23,12 +23,12 @@ HEADLINES = {
     "payments.settled": "payments settled",
     "payments.success_ratio": "of payments succeed",
     "payments.p99_s": "latency, 99th percentile",
-    "reconnect.p99_s": "until peers are back, p99",
+    "reconnect.p99_s": "reconnect time, p99",
     "gossip.propagation.p99_s": "gossip propagation, p99",
     "sync.p99_s": "graph sync, p99",
     "handshake.p99_s": "handshake, p99",
-    "frontend.rss_mb.max": "largest frontend",
-    "generator.machine_share.mean": "of all CPU: load generator",
+    "frontend.rss_mb.max": "peak frontend memory",
+    "generator.machine_share.mean": "CPU share of the load generator",
 }
 MAX_HEADLINES = 6
 
@@ -50,7 +50,7 @@ def render(result: RunResult) -> str:
         _scenario(result.scenario),
         _origin(result),
     ]
-    word = "holds" if result.holds else "falls short"
+    word = "passed" if result.holds else "failed"
     data = figure_data([*panels, *shapes], result.marks, result.duration_s)
     return page(f"{result.name} {word}", "".join(body), data)
 
@@ -130,8 +130,8 @@ def _plotly() -> str:
 def verdict_words(result: RunResult) -> str:
     checks = (*result.expectations, *result.invariants)
     held = sum(check.holds for check in checks)
-    word, kind = ("It holds", "good") if result.holds else ("It falls short", "bad")
-    return f'<div class="verdict {kind}"><strong>{word}.</strong><span>{held} of {len(checks)} checks hold</span></div>'
+    word, kind = ("Passed", "good") if result.holds else ("Failed", "bad")
+    return f'<div class="verdict {kind}"><strong>{word}.</strong><span>{held} of {len(checks)} checks passed</span></div>'
 
 
 def _head(result: RunResult) -> str:
@@ -156,7 +156,7 @@ def _headlines(metrics: Mapping[str, float]) -> str:
 def _checks(result: RunResult) -> str:
     parts = [
         f'<section><h3>{title}</h3><ul class="plain">{"".join(map(_check, checks))}</ul></section>'
-        for title, checks in (("Expected", result.expectations), ("Always true", result.invariants))
+        for title, checks in (("Expectations", result.expectations), ("Invariants", result.invariants))
         if checks
     ]
     return f'<div class="checks">{"".join(parts)}</div>' if parts else ""
@@ -185,16 +185,12 @@ def _failures(metrics: Mapping[str, float]) -> str:
         f'<tr><td class="words">{escape(reason)}</td><td>{count:,.0f}</td></tr>'
         for reason, count in failures(metrics).items()
     )
-    return f'<h2>What failed, and why</h2><div class="wide"><table>{rows}</table></div>' if rows else ""
+    return f'<h2>Failed payments by reason</h2><div class="wide"><table>{rows}</table></div>' if rows else ""
 
 
 def _complaints(complaints: Iterable[str]) -> str:
     items = "".join(f"<li>{escape(complaint)}</li>" for complaint in complaints)
-    return (
-        f'<div class="complaints"><h3>What went wrong</h3><ul class="plain">{items}</ul></div>'
-        if items
-        else ""
-    )
+    return f'<div class="complaints"><h3>Errors</h3><ul class="plain">{items}</ul></div>' if items else ""
 
 
 def _warnings(warnings: Iterable[str]) -> str:
@@ -212,7 +208,7 @@ def _distributions(panels: list[Panel], first: int) -> str:
     if not panels:
         return ""
     plots = "".join(panel_part(panel, number) for number, panel in enumerate(panels, first))
-    return f'<h2>How long things took</h2><div class="columns">{plots}</div>'
+    return f'<h2>Latency distributions</h2><div class="columns">{plots}</div>'
 
 
 def _all_metrics(metrics: Mapping[str, float]) -> str:
@@ -222,7 +218,7 @@ def _all_metrics(metrics: Mapping[str, float]) -> str:
         f"<div>{metric_name(name)}<span>{escape(told(name, value))}</span></div>"
         for name, value in sorted(metrics.items())
     )
-    return f'<h2>All metrics</h2><details><summary>{len(metrics)} figures that an expectation may name</summary><div class="metrics">{"".join(lines)}</div></details>'
+    return f'<h2>All metrics</h2><details><summary>{len(metrics)} metrics that an expectation can use</summary><div class="metrics">{"".join(lines)}</div></details>'
 
 
 def _scenario(text: str) -> str:
@@ -237,11 +233,11 @@ def _origin(result: RunResult) -> str:
         "mode": result.mode,
         "started": moment(result.started),
         "ran for": seconds(result.duration_s),
-        "took": seconds(result.wall_s),
+        "wall time": seconds(result.wall_s),
     }
     facts = "".join(map(_facts, (run, result.versions, result.machine)))
     return (
-        f'<h2>The same again</h2><pre class="command">{escape(result.command)}</pre>'
+        f'<h2>Reproduce this run</h2><pre class="command">{escape(result.command)}</pre>'
         f'<div class="facts">{facts}</div>'
     )
 

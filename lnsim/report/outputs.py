@@ -112,12 +112,16 @@ class _Figures(Collector):
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         result, name = self._result, self._result.name
-        holds = GaugeMetricFamily("lnsim_holds", "Whether everything held.", labels=("scenario",))
+        holds = GaugeMetricFamily("lnsim_holds", "1 if the run passed.", labels=("scenario",))
         holds.add_metric((name,), float(result.holds))
-        checks = GaugeMetricFamily("lnsim_expectation_holds", "Each of them.", labels=("scenario", "text"))
+        checks = GaugeMetricFamily(
+            "lnsim_expectation_holds", "1 if the check passed.", labels=("scenario", "text")
+        )
         for check in result.expectations:
             checks.add_metric((name, check.text), float(check.holds))
-        failures = GaugeMetricFamily("lnsim_failures", "What failed, and why.", labels=("scenario", "reason"))
+        failures = GaugeMetricFamily(
+            "lnsim_failures", "Failed payments by reason.", labels=("scenario", "reason")
+        )
         yield from (holds, checks)
         for metric, value in result.metrics.items():
             if metric.startswith(FAILURES):

@@ -57,22 +57,20 @@ class Question(Struct, frozen=True):
 
 
 QUESTIONS = (
-    Question("Payments a second", r"payments\.(?P<part>settled|failed)_per_s", "/s", ("settled", "failed")),
-    Question("Payment latency, each second", r"payments\.(?P<part>p50|p99)_s", "s"),
+    Question("Payments per second", r"payments\.(?P<part>settled|failed)_per_s", "/s", ("settled", "failed")),
+    Question("Payment latency", r"payments\.(?P<part>p50|p99)_s", "s"),
     Question("Payments in flight", r"payments\.(?P<part>in_flight)", "", ("in_flight",)),
-    Question("Sessions of each frontend", r"(?P<part>f\d+)\.sessions"),
+    Question("Sessions per frontend", r"(?P<part>f\d+)\.sessions"),
     Question("Light peers connected", r"swarm\.(?P<part>.+)\.connected"),
-    Question("Messages in, each frontend", r"(?P<part>f\d+)\.messages_in_per_s", "/s"),
-    Question("Messages out, each frontend", r"(?P<part>f\d+)\.messages_out_per_s", "/s"),
-    Question("Bytes out, each frontend", r"(?P<part>f\d+)\.bytes_out_per_s", "B/s"),
-    Question("Delay on the link to the backend", r"(?P<part>f\d+)\.link_delay_ms", "ms"),
-    Question(
-        "Gossip, from sent to received", r"gossip\.(?:propagation\.)?(?P<part>propagation|p50|p99)_s", "s"
-    ),
-    Question("CPU of each process, in cores", r"(?P<part>[^.]+)\.cpu_share", ""),
-    Question("Memory of each process", r"(?P<part>[^.]+)\.rss_mb", "MB"),
-    Question("Commits of the backend", r"(?P<part>backend)\.commits_per_s", "/s", ("backend",)),
-    Question("Height of the chain", r"(?P<part>chain)\.height", from_zero=False),
+    Question("Messages in, per frontend", r"(?P<part>f\d+)\.messages_in_per_s", "/s"),
+    Question("Messages out, per frontend", r"(?P<part>f\d+)\.messages_out_per_s", "/s"),
+    Question("Bytes out, per frontend", r"(?P<part>f\d+)\.bytes_out_per_s", "B/s"),
+    Question("Link round-trip time", r"(?P<part>f\d+)\.link_delay_ms", "ms"),
+    Question("Gossip propagation", r"gossip\.(?:propagation\.)?(?P<part>propagation|p50|p99)_s", "s"),
+    Question("CPU per process, in cores", r"(?P<part>[^.]+)\.cpu_share", ""),
+    Question("Memory per process", r"(?P<part>[^.]+)\.rss_mb", "MB"),
+    Question("Database commits", r"(?P<part>backend)\.commits_per_s", "/s", ("backend",)),
+    Question("Block height", r"(?P<part>chain)\.height", from_zero=False),
 )
 ROLES = {
     "settled": "good",
@@ -87,12 +85,12 @@ ROLES = {
 }
 FRONTENDS = ("blue", "violet", "teal", "ochre", "rose", "slate")
 TITLES = {
-    "payments": "Payment, until settled",
-    "reconnect": "Connection lost, until back",
-    "handshake": "Handshake, until ready",
-    "gossip.propagation": "Gossip, from sent to received",
-    "sync": "Whole graph, until complete",
-    "ping": "Ping, until answered",
+    "payments": "Payment settlement",
+    "reconnect": "Reconnect",
+    "handshake": "Handshake",
+    "gossip.propagation": "Gossip propagation",
+    "sync": "Full graph sync",
+    "ping": "Ping round trip",
 }
 
 

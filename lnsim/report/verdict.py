@@ -42,7 +42,7 @@ def render(result: RunResult) -> RenderableType:
 
 
 def _headline(result: RunResult) -> Text:
-    word, style = ("holds", GOOD) if result.holds else ("falls short", BAD)
+    word, style = ("passed", GOOD) if result.holds else ("failed", BAD)
     took = f"{result.mode}, seed {result.seed}, {seconds(result.duration_s)}"
     if result.mode == "world":
         took += f" in {seconds(result.wall_s)}"
@@ -63,7 +63,7 @@ def _row(check: Check) -> tuple[Text, Text, Text]:
 def _invariants(checks: list[Check]) -> Text:
     held = sum(check.holds for check in checks)
     if held == len(checks) == 1:  # that no process is left
-        return Text("   it ended before its books were read: nothing is known of them", DIM)
+        return Text("   the run ended early, so the invariants were not checked", DIM)
     if held == len(checks):
         return Text.assemble(("✓", GOOD), f"  {held} invariants hold: nothing was lost")
     return Text.assemble(
@@ -85,8 +85,8 @@ def _failures(result: RunResult) -> list[RenderableType]:
     found = list(failures(result.metrics).items())
     lines = [Text(f"{count:>6,.0f}  {reason}", DIM) for reason, count in found[:MAX_REASONS]]
     if len(found) > MAX_REASONS:
-        lines.append(Text(f"        and {len(found) - MAX_REASONS} reasons more: --report DIR", DIM))
-    return [Text(), Text("failed, and why", DIM), *lines] if lines else []
+        lines.append(Text(f"        and {len(found) - MAX_REASONS} more reasons: --report DIR", DIM))
+    return [Text(), Text("failed payments by reason", DIM), *lines] if lines else []
 
 
 def _generator(result: RunResult) -> list[Text]:

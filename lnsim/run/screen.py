@@ -27,8 +27,8 @@ PHASES = {
     "starting": "starting processes",
     "building": "connecting peers, opening channels",
     "running": "running",
-    "settling": "waiting for what is in flight",
-    "checking": "checking the books",
+    "settling": "waiting for payments in flight",
+    "checking": "reconciling balances",
     "stopping": "stopping",
     "done": "done",
 }
@@ -164,7 +164,7 @@ def _expected(run: Shown, width: int) -> list[Text]:
                 (sign, kind), (f"{each.text:<{width - 12}}", style.TEXT), (f"{now:>10}", style.STRONG)
             )
         )
-    return lines or [Text("the invariants, nothing else", style.DIM)]
+    return lines or [Text("only the invariants", style.DIM)]
 
 
 def _events(marks: Sequence[Mark], words: Words, rows: int) -> list[Text]:

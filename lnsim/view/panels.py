@@ -89,7 +89,7 @@ def payments(scene: Scene, width: int, height: int) -> list[Text]:
     state = scene.payments
     rate = state.per_s[-1] if state.per_s else 0.0
     first = Text.assemble(
-        (f"{rate:.0f}", style.STRONG), (" a second", style.DIM),
+        (f"{rate:.0f}", style.STRONG), (" per second", style.DIM),
         ("   p50 ", style.DIM), (f"{state.p50_ms:.0f}", style.STRONG), (" ms", style.DIM),
         ("   p99 ", style.DIM), (f"{state.p99_ms:.0f}", style.STRONG), (" ms", style.DIM),
     )  # fmt: skip
@@ -188,7 +188,7 @@ def _folded(notes: Sequence[Note]) -> list[Note]:
 def onion(tor: TorState, *, short: bool) -> Text:
     """One line: its tor, its descriptor, its targets, its clients; the figures alone where it is to be short."""
     if tor.health is Health.STARTING:
-        return Text("a private network is being built …", style.DIM)
+        return Text("building a private Tor network …", style.DIM)
     line = Text(f"{tor.bootstrapped}%", style.GOOD if tor.bootstrapped == FULL else style.BAD)
     line.append("" if short else " bootstrapped", style.DIM)
     line.append_text(_descriptor(tor))

@@ -106,7 +106,7 @@ def _footer(scene: Scene, width: int) -> list[Text]:
             (address, style.TEXT),
             "  ",
             chain,
-            ("  all of it: ", style.DIM),
+            ("  details: ", style.DIM),
             ("lnsim demo address", style.TEXT),
         ),
     ]

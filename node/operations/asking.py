@@ -16,21 +16,23 @@ P = ParamSpec("P")
 
 OPTIONS: dict[str, tuple[Any, Any]] = {
     "api": (
-        Annotated[str, typer.Option(envvar="LNNODE_API", help="the backend's API: unix:PATH or HOST:PORT")],
+        Annotated[str, typer.Option(envvar="LNNODE_API", help="The backend's API: unix:PATH or HOST:PORT.")],
         DEFAULT_API,
     ),
     "password": (
-        Annotated[str, typer.Option(envvar="LNNODE_API_PASSWORD", help="where it listens on TCP")],
+        Annotated[str, typer.Option(envvar="LNNODE_API_PASSWORD", help="The API password.")],
         "",
     ),
     "authority": (
         Annotated[
-            str, typer.Option(envvar="LNNODE_API_AUTHORITY", help="authority.pem, where the API speaks TLS")
+            str, typer.Option(envvar="LNNODE_API_AUTHORITY", help="CA certificate, if the API uses TLS.")
         ],
         "",
     ),
     "config": (
-        Annotated[Path | None, typer.Option(help="the backend's configuration, instead of --api")],
+        Annotated[
+            Path | None, typer.Option(help="Read the three settings above from this backend configuration.")
+        ],
         None,
     ),
 }

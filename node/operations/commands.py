@@ -17,7 +17,7 @@ from node.runtime.runtime import SystemRuntime
 
 UNITS_S = {"s": 1.0, "m": 60.0, "h": 3600.0}
 
-AsJson = Annotated[bool, typer.Option("--json", help="for programs")]
+AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -26,59 +26,64 @@ def register(app: typer.Typer) -> None:
     wallet.register(app)
     routing.register(app)
     care.register(app)
-    for command in (asks(cluster), asks(drain), asks(undrain), doctor, recover):
-        app.command()(command)
-    bundles = typer.Typer(no_args_is_help=True, help="Make a bundle of this release for a cloud.")
+    for asking in (cluster, drain, undrain):
+        app.command(rich_help_panel="Cluster")(asks(asking))
+    for command in (doctor, recover):
+        app.command(rich_help_panel="Monitoring and maintenance")(command)
+    bundles = typer.Typer(no_args_is_help=True, help="Build a deployment bundle for a cloud platform.")
     bundles.command()(beanstalk)
     bundles.callback()(_bundles)
-    app.add_typer(bundles, name="bundle")
+    app.add_typer(bundles, name="bundle", rich_help_panel="Setup")
 
 
 def _bundles() -> None:
     """With one command alone, typer would leave its name out."""
 
 
-def beanstalk(out: Annotated[Path, typer.Argument(help="the zip file to write")]) -> None:
-    """A frontend for AWS Elastic Beanstalk, configured by environment properties."""
+def beanstalk(out: Annotated[Path, typer.Argument(help="The zip file to write.")]) -> None:
+    """Bundle a frontend for AWS Elastic Beanstalk, configured by environment properties."""
     from node.operations.beanstalk import bundle  # noqa: PLC0415 - only here
 
     typer.echo(f"{out}: {len(bundle(out))} files; upload it, then set LNNODE_BACKEND")
 
 
 def cluster(node: Node, as_json: AsJson = False) -> None:
-    """Show the backend and its frontends: sessions, load, versions, link, graph, state."""
+    """Show the state, sessions, traffic and version of each frontend."""
     _show(node("cluster"), as_json=as_json)
 
 
 def drain(
     node: Node,
-    frontend: Annotated[str, typer.Argument(help="its id, as `lnnode cluster` shows it")],
-    over: Annotated[str, typer.Option(help="how long moving its peers takes: 60s, 5m, 1h")] = "60s",
+    frontend: Annotated[str, typer.Argument(help="Its id, as in `lnnode cluster`.")],
+    over: Annotated[
+        str, typer.Option(help="Time over which its peers are disconnected: 60s, 5m, 1h.")
+    ] = "60s",
 ) -> None:
-    """Have a frontend take no new peers, and move those that it has to the others."""
+    """Move a frontend's peers to the other frontends, and accept no new ones."""
     seen = node("drain", frontend=frontend, over_s=seconds(over))
-    typer.echo(f"{frontend}: draining, {seen['sessions']} sessions go within {over}")
+    typer.echo(f"{frontend}: draining, {seen['sessions']} sessions will be closed within {over}")
 
 
 def undrain(
     node: Node,
-    frontend: Annotated[str, typer.Argument(help="its id, as `lnnode cluster` shows it")],
+    frontend: Annotated[str, typer.Argument(help="Its id, as in `lnnode cluster`.")],
 ) -> None:
-    """Have a drained frontend serve again."""
+    """Let a drained frontend accept peers again."""
     node("undrain", frontend=frontend)
     typer.echo(f"{frontend}: serves again")
 
 
 def recover(
-    config: Annotated[Path, typer.Argument(help="the backend's configuration; it runs")],
-    backup: Annotated[
-        Path | None, typer.Argument(help="a channel backup; without it, what was found already")
-    ] = None,
+    config: Annotated[Path, typer.Argument(help="Configuration of the running backend.")],
+    backup: Annotated[Path | None, typer.Argument(help="A static channel backup to import.")] = None,
     peer: Annotated[
-        list[str] | None, typer.Option(help="NODE_ID@HOST:PORT of one that may have kept our backup")
+        list[str] | None,
+        typer.Option(
+            help="NODE_ID@HOST:PORT of a peer that may hold our backup in peer storage. Repeatable."
+        ),
     ] = None,
 ) -> None:
-    """Get back what is in channels whose state is lost; say it again to see how far that is."""
+    """Recover channel balances from a static channel backup, and show the progress."""
     place, node = load(BackendConfig, config), Node("", config=config)
     for each in peer or ():
         node("connect", node_id=each)
@@ -90,12 +95,12 @@ def recover(
 
 
 def doctor(
-    config: Annotated[Path, typer.Argument(help="a process's YAML configuration")],
+    config: Annotated[Path, typer.Argument(help="YAML configuration of a process.")],
     kind: Annotated[
-        str | None, typer.Option(help="backend, frontend or standalone; else told by its fields")
+        str | None, typer.Option(help="backend, frontend or standalone. Detected from the file by default.")
     ] = None,
 ) -> None:
-    """Check this host against a configuration, and say what to mend; exit status 1 where it must be."""
+    """Check this host against a configuration and suggest fixes. Exits with 1 on a serious problem."""
     from node.operations.doctor import examine, patient, worst  # noqa: PLC0415 - loads much
     from node.operations.finding import Level  # noqa: PLC0415 - as above
 
@@ -117,7 +122,7 @@ def seconds(text: str) -> float:
     except ValueError:
         value = -1.0
     if not 0 <= value < float("inf"):
-        raise Refused(f'"{text}" is no time: say 60s, 5m or 1h')
+        raise Refused(f'"{text}" is not a duration; use 60s, 5m or 1h')
     return value
 
 
@@ -132,7 +137,7 @@ def _show(view: dict[str, Any], *, as_json: bool) -> None:
     node = view["backend"]
     console = Console() if sys.stdout.isatty() else Console(width=PIPED_WIDTH)
     console.print(
-        f"backend {node['version']}, {node['network']}, term {node['epoch']}, block {node['block_height']}, "
+        f"backend {node['version']}, {node['network']}, epoch {node['epoch']}, block {node['block_height']}, "
         f"{node['channels']} channels"
     )
     if node["chain_trouble"]:

@@ -17,23 +17,25 @@ US_PER_S = 1_000_000  # the numbers of entries are microseconds since 1970
 MONTH_DAYS = 30
 
 Since = Annotated[
-    datetime | None, typer.Option(formats=["%Y-%m-%d"], help="from this day on, UTC; else thirty days back")
+    datetime | None, typer.Option(formats=["%Y-%m-%d"], help="First day (UTC). Default: 30 days back.")
 ]
-Until = Annotated[datetime | None, typer.Option(formats=["%Y-%m-%d"], help="up to and with this day, UTC")]
+Until = Annotated[datetime | None, typer.Option(formats=["%Y-%m-%d"], help="Last day (UTC), inclusive.")]
 
 
 def register(app: typer.Typer) -> None:
     for command in (forwards, earned, history):
-        app.command(rich_help_panel="The books")(asks(command))
+        app.command(rich_help_panel="Accounting")(asks(command))
 
 
 def forwards(
     node: Node,
     count: Count = SHOWN,
-    failed: Annotated[bool, typer.Option("--failed", help="those that did not go through, and why")] = False,
+    failed: Annotated[
+        bool, typer.Option("--failed", help="List failed forwards and their reasons instead.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """List payments of others that went through this node."""
+    """List forwarded payments."""
     seen = node("forwards", failed=failed, count=count)
     if as_json:
         print_json(seen)
@@ -51,7 +53,7 @@ def forwards(
             )
             for each in reversed(seen)
         ),
-        "none so far",
+        "no forwards",
     )
 
 
@@ -61,7 +63,7 @@ def earned(
     until: Until = None,
     as_json: AsJson = False,
 ) -> None:
-    """Show what forwards earned and own payments cost, by the day."""
+    """Show routing income and payment fees per day."""
     first, last = _span(since, until)
     seen = [each for each in node("days") if first <= date.fromisoformat(each["date"]) <= last]
     if as_json:
@@ -73,7 +75,7 @@ def earned(
     )
     total = {name: sum(each[name] for each in seen) for name in columns}
     print_table(
-        ("day", "forwards", "of sat", "earned", "rebalanced for", "sent", "for fees of", "received"),
+        ("day", "forwards", "volume", "earned", "rebalance fees", "sent", "fees paid", "received"),
         (
             (
                 each["date"],
@@ -85,7 +87,7 @@ def earned(
                 shown_sat(each["sent_fees_msat"]),
                 f"{each['received']:,}",
             )
-            for each in (*seen, {"date": "together", **total})
+            for each in (*seen, {"date": "total", **total})
         ),
         "",
     )
@@ -93,16 +95,14 @@ def earned(
 
 def history(
     node: Node,
-    as_csv: Annotated[
-        bool, typer.Option("--csv", help="for a spreadsheet or a program for accounts")
-    ] = False,
+    as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV.")] = False,
     since: Since = None,
     until: Until = None,
     each_forward: Annotated[
-        bool, typer.Option("--each-forward", help="a line each, instead of one a day")
+        bool, typer.Option("--each-forward", help="Print one line per forward instead of one per day.")
     ] = False,
 ) -> None:
-    """List all that changed what we own: payments sent and received, forwards; the oldest first."""
+    """List payments sent, payments received and routing income, oldest first."""
     first, last = _span(since, until)
     entries = sorted(_entries(node, first, last, each_forward=each_forward), key=lambda entry: entry[0])
     columns = ("time", "what", "sat", "fee_sat", "payment_hash", "with", "description")
@@ -112,7 +112,7 @@ def history(
     rows = (
         (when, what, sat, fee, key[:16], who[:16], text) for when, what, sat, fee, key, who, text in entries
     )
-    print_table(("time", "what", "sat", "fee", "payment", "with", "for"), rows, "nothing in this time")
+    print_table(("time", "what", "sat", "fee", "payment", "with", "for"), rows, "nothing in this period")
 
 
 Entry = tuple[str, str, str, str, str, str, str]

@@ -27,8 +27,8 @@ SHORT = {
     "cltv_delta": "delta",
     "htlc_minimum_msat": "min",
     "htlc_maximum_msat": "max",
-    "inbound_discount_base_msat": "off",
-    "inbound_discount_ppm": "off",
+    "inbound_discount_base_msat": "discount",
+    "inbound_discount_ppm": "discount",
 }
 
 
@@ -42,29 +42,30 @@ def fees(
     of: Annotated[
         str | None,
         typer.Argument(
-            metavar="[CHANNEL|PEER|default]", help="what to show or to set: as `lnnode fees` names them"
+            metavar="[CHANNEL|PEER|default]",
+            help="The channel or peer to show or set, or `default` for the node.",
         ),
     ] = None,
-    ppm: Annotated[int | None, typer.Option(min=0, help="millionths of the amount")] = None,
-    base_sat: Annotated[float | None, typer.Option(min=0, help="for any forward")] = None,
-    delta: Annotated[int | None, typer.Option(min=1, help="blocks between a forward's expiries")] = None,
-    min_sat: Annotated[float | None, typer.Option(min=0, help="the smallest forward")] = None,
-    max_sat: Annotated[float | None, typer.Option(min=0, help="the largest forward")] = None,
+    ppm: Annotated[int | None, typer.Option(min=0, help="Proportional fee in millionths.")] = None,
+    base_sat: Annotated[float | None, typer.Option(min=0, help="Base fee.")] = None,
+    delta: Annotated[int | None, typer.Option(min=1, help="cltv_expiry_delta in blocks.")] = None,
+    min_sat: Annotated[float | None, typer.Option(min=0, help="Smallest HTLC to forward.")] = None,
+    max_sat: Annotated[float | None, typer.Option(min=0, help="Largest HTLC to forward.")] = None,
     discount_ppm: Annotated[
         int | None,
-        typer.Option(min=0, help="off the fee of what comes in by the channel; LND's payers know of it"),
+        typer.Option(min=0, help="Negative inbound fee (bLIP 18), in millionths."),
     ] = None,
-    discount_base_sat: Annotated[float | None, typer.Option(min=0, help="likewise, for any forward")] = None,
+    discount_base_sat: Annotated[float | None, typer.Option(min=0, help="Negative inbound base fee.")] = None,
     disabled: Annotated[
-        bool | None, typer.Option("--disable/--enable", help="whether it takes no forwards, and says so")
+        bool | None, typer.Option("--disable/--enable", help="Stop or resume forwarding, and announce it.")
     ] = None,
-    reset: Annotated[bool, typer.Option("--reset", help="forget what was set there before")] = False,
+    reset: Annotated[bool, typer.Option("--reset", help="Clear the values set at this level.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show what forwards cost over each channel; or set it, for a channel, a peer's channels, or by default.
+    """Show or set the routing policy of a channel, a peer or the node.
 
-    The nearest counts: what is set for a channel, then for its peer, then by default. A change is announced at once,
-    and who has not heard of it can pay as before for ten minutes.
+    A channel's setting overrides its peer's, which overrides the default. A change is announced at once, and
+    the previous policy is still accepted for ten minutes.
     """
     wanted = {
         "ppm": ppm,
@@ -86,7 +87,7 @@ def fees(
             _print(node, shown)
         return
     if of is None:
-        raise Refused("say for whom: a channel, a peer, or default")
+        raise Refused("name a channel, a peer or `default` to set a policy for")
     scope = _scope(seen, of)
     changed = node("setfees", **scope, **changes, reset=reset)["changed"]
     if as_json:
@@ -94,29 +95,31 @@ def fees(
     elif changed:
         _print(node, {"channels": changed})
     else:
-        typer.echo("kept; no channel's terms change by it: `lnnode fees` shows what is set nearer")
+        typer.echo("saved, but no channel's policy changes; `lnnode fees` shows the overrides")
 
 
 def rebalance(
     node: Node,
-    out: Annotated[str, typer.Argument(metavar="FROM", help="a channel, as `lnnode channels` names it")],
-    into: Annotated[str, typer.Argument(metavar="TO", help="another one")],
-    sat: Annotated[int, typer.Argument(min=1, help="what is to arrive")],
+    out: Annotated[str, typer.Argument(metavar="FROM", help="The channel to send from.")],
+    into: Annotated[str, typer.Argument(metavar="TO", help="The channel to receive on.")],
+    sat: Annotated[int, typer.Argument(min=1, help="Amount to move, in satoshis.")],
     max_fee_sat: Annotated[
-        int | None, typer.Option(min=0, help="at most; else one percent, or 10 sat where that is more")
+        int | None, typer.Option(min=0, help="Fee limit. Default: 1% or 10 sat, whichever is more.")
     ] = None,
-    timeout_s: Annotated[float, typer.Option(min=1)] = 60.0,
+    timeout_s: Annotated[
+        float, typer.Option(min=1, help="Start no new attempt after this many seconds.")
+    ] = 60.0,
     yes: Yes = False,
     as_json: AsJson = False,
 ) -> None:
-    """Move balance from one channel to another, by a payment to ourselves through the network."""
+    """Move balance from one channel to another with a circular payment."""
     known = node("channels")
     first, last = find_channel(known, out), find_channel(known, into)
     limit = {} if max_fee_sat is None else {"max_fee_msat": max_fee_sat * SAT}
     cost = "one percent" if max_fee_sat is None else f"{max_fee_sat:,} sat"
     ask_first(f"Move {sat:,} sat from {_name(first)} to {_name(last)}, for fees of {cost} at most?", yes=yes)
     channels = {"out_channel": first["channel_id"], "in_channel": last["channel_id"]}
-    with waiting("looking for a way round"):
+    with waiting("looking for a route"):
         result = node(
             "rebalance",
             answer_s=timeout_s + ANSWER_MARGIN_S,
@@ -149,7 +152,7 @@ def _scope(seen: dict[str, Any], name: str) -> dict[str, Any]:
         peers.add(name)
     found = [*channels, *({"node_id": each} for each in peers if name and each.startswith(name))]
     if len(found) != 1:
-        raise Refused(f'"{name}" names {len(found) or "no"} channel or peer: see lnnode fees')
+        raise Refused(f'"{name}" matches {len(found) or "no"} channels or peers; see `lnnode fees`')
     return found[0]
 
 
@@ -165,7 +168,7 @@ def _print(node: Node, seen: dict[str, Any]) -> None:
     """With how much of each channel is ours: what fees are to steer."""
     ours = {c["channel_id"]: f"{c['local_msat'] // (c['capacity_sat'] * 10)} %" for c in node("channels")}
     print_table(
-        ("channel", "peer", "ours", "base", "ppm", "delta", "min", "max", "off", "set for"),
+        ("channel", "peer", "local", "base", "ppm", "delta", "min", "max", "discount", "set for"),
         _rows(seen, ours),
         "no such channel",
     )

@@ -21,15 +21,15 @@ from node.operations.daily import (
 
 def register(app: typer.Typer) -> None:
     for command in (wallet, address, withdraw):
-        app.command(rich_help_panel="The wallet")(asks(command))
+        app.command(rich_help_panel="On-chain wallet")(asks(command))
 
 
 def wallet(
     node: Node,
-    coins: Annotated[bool, typer.Option("--coins", help="each by its name, as --coin takes it")] = False,
+    coins: Annotated[bool, typer.Option("--coins", help="List the UTXOs instead.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show what is on the chain: confirmed, on its way, and how much of it closes may need."""
+    """Show the on-chain balance and the anchor reserve."""
     if coins:
         _show_coins(node("coins"), as_json=as_json)
         return
@@ -40,8 +40,8 @@ def wallet(
     print_pairs(
         {
             "confirmed": f"{seen['confirmed_sat']:,} sat",
-            "on its way": f"{seen['unconfirmed_sat']:,} sat",
-            "kept for closes": f"{seen['kept_for_closes_sat']:,} sat",
+            "unconfirmed": f"{seen['unconfirmed_sat']:,} sat",
+            "anchor reserve": f"{seen['kept_for_closes_sat']:,} sat",
             "free to spend": f"{seen['free_sat']:,} sat",
         }
     )
@@ -52,33 +52,36 @@ def _show_coins(seen: list[dict[str, Any]], *, as_json: bool) -> None:
         print_json(seen)
         return
     print_table(
-        ("coin", "sat", "blocks"),
+        ("UTXO", "sat", "confirmations"),
         (
             (f"{each['txid']}:{each['output']}", f"{each['sat']:,}", str(each["confirmations"]))
             for each in seen
         ),
-        "no coins: `lnnode address` makes one to send them to",
+        "no UTXOs; send funds to `lnnode address`",
     )
 
 
 def address(node: Node) -> None:
-    """Make a new address to be paid at."""
+    """Print a new on-chain address."""
     typer.echo(node("newaddress")["address"])
 
 
 def withdraw(
     node: Node,
-    to: Annotated[str, typer.Argument(metavar="ADDRESS")],
+    to: Annotated[str, typer.Argument(metavar="ADDRESS", help="Destination address.")],
     sat: Annotated[
-        str, typer.Argument(help='what is to arrive, or "all" that closes don\'t need, less the fee')
+        str, typer.Argument(help="Amount in satoshis, or `all` for everything but the anchor reserve.")
     ],
     sat_per_vbyte: SatPerVbyte = None,
     coin: Coins = None,
     yes: Yes = False,
 ) -> None:
-    """Send coins of the wallet to an address."""
+    """Send on-chain funds to an address."""
     if sat != "all" and not sat.isdecimal():
-        raise Refused(f'"{sat}": a number of satoshis, or all')
+        raise Refused(f'"{sat}" is not an amount; use whole satoshis or `all`')
     amount = {} if sat == "all" else {"amount_sat": int(sat)}
-    ask_first(f"Send {'all that is free' if sat == 'all' else f'{int(sat):,} sat'} to {to}?", yes=yes)
+    ask_first(
+        f"Send {'everything but the anchor reserve' if sat == 'all' else f'{int(sat):,} sat'} to {to}?",
+        yes=yes,
+    )
     typer.echo(f"sent with {node('withdraw', address=to, **amount, **spending(sat_per_vbyte, coin))['txid']}")

@@ -36,7 +36,7 @@ async def page(cluster, tmp_path):
     async with browser(tmp_path) as made:
         await made.do("Page.navigate", url=cluster.page.url)
         await shows(made, "location.href + document.readyState", f"{cluster.page.url}complete")
-        await shows(made, "document.getElementById('state-text').textContent", "all is well")
+        await shows(made, "document.getElementById('state-text').textContent", "healthy")
         yield made
         assert made.trouble == []
 
@@ -74,7 +74,7 @@ async def test_a_frontend_is_drained_by_keyboard_alone(cluster, page):
     assert await page.value("document.activeElement.textContent") == "No"
     await page.press("Tab")
     await page.press("Enter", "\r")
-    await shows(page, f"{CARD.format('f1')}.querySelector('button').textContent", "Serve again")
+    await shows(page, f"{CARD.format('f1')}.querySelector('button').textContent", "Undrain")
     states = {each["id"]: each["state"] for each in (await cluster.api.call("cluster"))["frontends"]}
     assert states == {"f1": states["f1"], "f2": "serving"}
     assert states["f1"] in ("draining", "drained")

@@ -181,7 +181,7 @@ def test_relays_stand_side_by_side():
     ("options", "words"),
     [
         (["--target", f"{'02' * 33}@127.0.0.1:1"], "--target and --chain go together"),
-        (["--pid", "1"], "--pid: is of a single --target"),
+        (["--pid", "1"], "--pid needs exactly one --target"),
     ],
 )
 def test_a_relay_without_what_it_needs_is_refused(options, words):

@@ -27,7 +27,7 @@ def test_durations(text: str, seconds: float) -> None:
 
 @pytest.mark.parametrize("text", ["", "0s", "-1s", "soon", "5d"])
 def test_no_durations(text: str) -> None:
-    with pytest.raises(BadArgument, match="say 20s"):
+    with pytest.raises(BadArgument, match="use 20s"):
         duration(text)
 
 

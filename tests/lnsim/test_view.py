@@ -59,7 +59,7 @@ def test_the_onion_service_is_seen(width: int, height: int) -> None:
     away = drawn(by_onion(Health.DOWN), width, height)
     assert "restarting …" in away
     assert "down" in away
-    assert "being built" in drawn(by_onion(Health.STARTING), width, height)
+    assert "building a private" in drawn(by_onion(Health.STARTING), width, height)
     assert "tor" not in drawn(running(), width, height)
 
 
@@ -123,7 +123,7 @@ def test_failures_far_apart_stay_apart() -> None:
     assert "01:01 ✗ 2 payments failed: no way" in text
 
 
-@pytest.mark.parametrize("phase", ["running", "opening channels", "checking the books"])
+@pytest.mark.parametrize("phase", ["running", "opening channels", "reconciling balances"])
 @pytest.mark.parametrize("seed", [42, 999_999])
 def test_the_seed_is_never_cut(seed: int, phase: str) -> None:
     title = drawn(replace(running(), seed=seed, phase=phase), 80, 24).split("\n")[0]

@@ -40,7 +40,7 @@ def test_payments_by_onion_while_tor_is_killed():
 def test_a_tor_to_kill_needs_one():
     done = demo("--kill", "tor@2s")
     assert done.returncode == 2
-    assert "there is a tor with --tor only" in done.stderr
+    assert "needs --tor" in done.stderr
 
 
 def test_without_tor_one_sentence_says_what_to_install(tmp_path, monkeypatch):

@@ -109,15 +109,17 @@ def test_times_on_a_machine_that_others_use_are_not_judged():
     )
     comparison = compare([example_run(metrics=quiet)], [example_run(metrics=busy)])
     assert comparison.differences[-1].judgement == "other"
-    assert comparison.conditions[-1] == Condition("machine, by others: times say nothing", "10%", "90%")
+    assert comparison.conditions[-1] == Condition(
+        "CPU used by other programs; timings are unreliable", "10%", "90%"
+    )
 
 
 @pytest.mark.parametrize(
     ("found", "words"),
     [
-        (1.1, "payments.p95_s < 1 between 5s and 9s no longer holds, by no more than runs vary."),
+        (1.1, "payments.p95_s < 1 between 5s and 9s no longer holds, though within run-to-run noise."),
         (9.0, "payments.p95_s < 1 between 5s and 9s no longer holds."),
-        (0.8, "Nothing has changed by more than runs vary."),
+        (0.8, "Nothing changed beyond run-to-run noise."),
     ],
 )
 def test_an_expectation_that_no_longer_holds_is_told_first(found, words):
@@ -134,8 +136,8 @@ def test_an_expectation_that_no_longer_holds_is_told_first(found, words):
             {"payments.p50_s": 0.4, "f1.rss_mb.max": 70.0, "backend.rss_mb.mean": 40.0, "ping.late": 90.0},
             "payments.p50_s fell by 60 % (better); of the others, 1 better and 1 worse.",
         ),
-        ({"backend.rss_mb.mean": 40.0}, "Of the figures that matter, 1 better."),
-        ({}, "Nothing has changed by more than runs vary."),
+        ({"backend.rss_mb.mean": 40.0}, "Of the key metrics, 1 better."),
+        ({}, "Nothing changed beyond run-to-run noise."),
     ],
 )
 def test_the_verdict_names_what_was_asked_for(metrics, words):
@@ -148,7 +150,7 @@ def test_the_page_has_both_runs_over_each_other():
     page = without_plotly(compare_page.render(compare([example_run()], [example_run(7, slower=2.0)])))
     panels = data_of(page)["panels"]
     assert {trace["name"] for trace in panels[0]["traces"]} == {"first", "second"}
-    assert "Payments a second: settled" in page
+    assert "Payments per second: settled" in page
     assert 'class="worse"' in page
     assert "--seed 4711" in page
     assert "--seed 7" in page

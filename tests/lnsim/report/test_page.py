@@ -44,7 +44,7 @@ def test_the_page_holds_everything_and_asks_for_nothing():
     assert not re.search(r"(src|href)=[\"'](?!data:)|url\(|@import|https?://", own)
     assert "A frontend dies under two hundred payments" in own
     assert "lnsim run scenarios/frontend_churn.yaml --seed 4711" in own
-    assert "It holds." in own
+    assert "Passed." in own
 
 
 def test_what_the_scenario_says_stays_text():
@@ -81,8 +81,8 @@ def test_faults_are_on_the_axis_of_every_plot():
     assert data["marks"][0] == {"kind": "fault", "text": "kill f1", "at_s": 20.0, "until_s": None}
     assert data["duration_s"] == DURATION_S
     assert [panel["title"] for panel in data["panels"]][:3] == [
-        "Payments a second",
-        "Payment latency, each second",
+        "Payments per second",
+        "Payment latency",
         "Payments in flight",
     ]
 
@@ -134,12 +134,12 @@ def test_without_plotly_there_are_tables_and_a_sentence(monkeypatch):
     page = html.render(example_run())
     assert len(page) < 200_000
     assert 'pip install "lnsim[sim]"' in page
-    assert "Payments a second" in page
+    assert "Payments per second" in page
 
 
 def test_a_verdict_that_holds_is_short():
     text = terminal(verdict.render(example_run()))
-    assert "frontend_churn holds" in text
+    assert "frontend_churn passed" in text
     assert "5 invariants hold: nothing was lost" in text
     assert re.search(r"reconnect.p99_s < 5\s+\d\.\d+ s", text)
     assert text.count("\n") < 16
@@ -152,7 +152,7 @@ def test_a_verdict_that_falls_short_says_what_was_found_and_how_to_see_it_again(
         complaints=["p[3]: 1,200 msat are missing [bold]"],
     )
     text = terminal(verdict.render(run))
-    assert "falls short" in text
+    assert "failed" in text
     assert re.search(r"✗  reconnect.p99_s < 5\s+7.25 s", text)
     assert re.search(r"✗  sync.p99_s < 2\s+not measured", text)
     assert "1 of 2 invariants are broken" in text

@@ -63,7 +63,7 @@ def test_who_is_not_there_is_named_with_who_is():
 def test_times_as_people_write_them():
     assert [seconds(text) for text in ("60s", "5m", "1h", "2.5")] == [60, 300, 3600, 2.5]
     for text in ("", "s", "-1s", "soon", "nan", "infs"):
-        with pytest.raises(Refused, match="is no time"):
+        with pytest.raises(Refused, match="is not a duration"):
             seconds(text)
 
 

@@ -388,10 +388,10 @@ def test_show_lists_who_has_what(place) -> None:
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (["init"], "is there already"),
+        (["init"], "already exists"),
         (["issue", "a b"], "is no name"),
         (["issue", "../f1"], "is no name"),
-        (["issue", "authority"], "name of its own"),
+        (["issue", "authority"], "are reserved"),
         (["revoke", "nobody"], 'nothing was issued to "nobody"'),
     ],
 )

@@ -78,7 +78,7 @@ async function question(text) {
 async function drain(id, isServing, sessions) {
   const text = isServing
     ? `Move the ${sessions} peers of ${id} to the other frontends, within a minute?`
-    : `Have ${id} serve again?`;
+    : `Let ${id} accept peers again?`;
   if (!await question(text)) return;
   try {
     await ask(isServing ? "drain" : "undrain", { frontend: id });
@@ -114,7 +114,7 @@ function showFrontend(each, now) {
   known.text.textContent = `${size(known.traffic.at(-1) ?? 0)}/s, link ${each.delay_ms.toFixed(1)} ms`;
   curve(known.curve, known.traffic, 200, 34, SPAN_S);
   const isServing = each.state === "serving" || each.state === "syncing";
-  known.button.textContent = isServing ? "Drain" : "Serve again";
+  known.button.textContent = isServing ? "Drain" : "Undrain";
   known.button.hidden = !controls;
   known.button.onclick = () => drain(each.id, isServing, each.sessions);
   return known.card;
@@ -124,9 +124,9 @@ function showAway(id, held) {
   const known = frontends.get(id) ?? card(id);
   frontends.set(id, known);
   known.card.className = "card frontend away";
-  known.state.textContent = "away";
+  known.state.textContent = "offline";
   known.sessions.textContent = count.format(held);
-  known.text.textContent = "held for its return";
+  known.text.textContent = "sessions held until it returns";
   known.button.hidden = true;
   known.before = null;
   return known.card;
@@ -156,17 +156,17 @@ async function showCluster() {
     ...[...away].map(([id, held]) => [id, showAway(id, held)]),
   ].sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
   place($("frontends"), cards.map(([, each]) => each));
-  $("epoch").textContent = `leads, term ${backend.epoch}`;
+  $("epoch").textContent = `leader, epoch ${backend.epoch}`;
   $("backend").replaceChildren(...pairs([
     ["block", count.format(backend.block_height)], ["channels", count.format(backend.channels)],
     ["peers", count.format(cluster.frontends.reduce((sum, each) => sum + each.sessions, 0))],
-    ["graph", `${count.format(backend.graph_sequence)} changes`], ["release", backend.version],
+    ["graph", `${count.format(backend.graph_sequence)} updates`], ["version", backend.version],
   ]));
   $("alarms").hidden = !alarms.length;
   $("alarms").replaceChildren(...alarms.map((each) =>
     element("li", each.urgent ? { class: "urgent" } : {}, each.text, element("small", {}, each.remedy))));
   const urgent = alarms.some((each) => each.urgent);
-  state(urgent ? "bad" : "good", urgent ? "needs you" : "all is well");
+  state(urgent ? "bad" : "good", urgent ? "needs attention" : "healthy");
 }
 
 async function showNode() {
@@ -175,14 +175,14 @@ async function showNode() {
   $("about").replaceChildren(element("code", {}, node.node_id), ` on ${node.network}`);
   $("totals").replaceChildren(...[
     ["forwarded", count.format(node.forwards.settled)], ["earned, sat", sat(node.forwards.fee_msat)],
-    ["under way", count.format(node.forwards.pending + node.sent.pending)],
+    ["in flight", count.format(node.forwards.pending + node.sent.pending)],
     ["sent", count.format(node.sent.settled)], ["received", count.format(node.received.count)],
   ].map((pair) => element("div", {}, ...pairs([pair]))));
 }
 
 // channels
 
-const BALANCE = ["ours", "", "theirs"];
+const BALANCE = ["local", "", "remote"];
 
 async function showChannels() {
   const [channels, { closes }] = await Promise.all([ask("channels"), ask("closes")]);
@@ -193,13 +193,13 @@ async function showChannels() {
     element("tr", {}, ...head.map((name) => element("th", BALANCE.includes(name) && name ? { class: "number" } : {}, name))),
     ...channels.slice(0, MOST_CHANNELS).map((each) => element("tr", {},
       element("td", {}, each.short_channel_id ?? each.channel_id.slice(0, 12)), element("td", {}, element("code", {}, each.node_id.slice(0, 16))),
-      element("td", {}, each.phase === "normal" && !each.usable ? "peer away" : each.phase.replaceAll("_", " ")),
+      element("td", {}, each.phase === "normal" && !each.usable ? "peer offline" : each.phase.replaceAll("_", " ")),
       element("td", { class: "number" }, sat(each.local_msat)),
       element("td", { class: "bar" }, element("span", { class: "balance" }, element("i", { style: `width:${100 * each.local_msat / (1000 * each.capacity_sat || 1)}%` }))),
       element("td", { class: "number" }, sat(each.remote_msat)))));
   $("closes-section").hidden = !closes.length;
-  $("closes").replaceChildren(element("tr", {}, ...["channel", "what", "sat", "until block", "how far"].map((name) => element("th", {}, name))),
-    ...closes.flatMap((close) => (close.claims.length ? close.claims : [{ what: "nothing more", sat: 0, state: close.depth ? `${close.depth} blocks deep` : "waits for a block" }])
+  $("closes").replaceChildren(element("tr", {}, ...["channel", "output", "sat", "deadline", "state"].map((name) => element("th", {}, name))),
+    ...closes.flatMap((close) => (close.claims.length ? close.claims : [{ what: "nothing to sweep", sat: 0, state: close.depth ? `${close.depth} confirmations` : "unconfirmed" }])
       .map((each) => element("tr", {}, element("td", {}, element("code", {}, close.channel_id.slice(0, 12))), element("td", {}, each.what.replaceAll("_", " ")),
         element("td", { class: "number" }, count.format(each.sat)), element("td", {}, each.deadline_height ?? "–"), element("td", {}, each.state)))));
 }
@@ -252,7 +252,7 @@ setInterval(() => {
   passed = 0;
   rates.splice(0, rates.length - SPAN_S);
   curve($("rate"), rates, 600, 120, SPAN_S);
-  $("rate-text").textContent = `${rates.at(-1)} a second now, ${Math.max(...rates)} at most`;
+  $("rate-text").textContent = `${rates.at(-1)} per second, peak ${Math.max(...rates)}`;
 }, 1000);
 
 // each for ever; who serves the page may be away, and comes back
