@@ -10,7 +10,7 @@ from lnsim.cluster.process import command
 from lnsim.clustered_peer import ClusteredPeer, groups_of
 from lnsim.scenario.clusters import clustered, other_processes, process_names
 from lnsim.scenario.model import Topology
-from lnsim.scenario.network import node_names
+from lnsim.scenario.network import node_names, node_settings
 from lnsim.stage import Group
 from node.runtime.addresses import join_address
 
@@ -41,7 +41,7 @@ class OtherClusters:
         address = join_address(self._listen, self._ports[name].number)
         config = peer_config(hub.directory, name, hub.endpoint, FLUSH_INTERVAL_S)["backend"] | {
             "announce_addresses": [address],
-            "channels": self._topology.cluster.channels,
+            **node_settings(self._topology, name),
             "assume_channels_valid": self._topology.graph is not None,
         }
         argv = [*command("lnnode"), "backend", hub.write(backend, config)]

@@ -32,7 +32,7 @@ from lnsim.metrics.recorder import Recorder
 from lnsim.onion.needed import require_tor
 from lnsim.scenario.clusters import BACKENDS
 from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario
-from lnsim.scenario.network import node_names, wallets
+from lnsim.scenario.network import node_names, node_settings, wallets
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.slow_backend import ARGV as SLOW_ARGV
 from lnsim.slow_backend import write_away, write_delay
@@ -331,7 +331,7 @@ class ClusterStage:
     def _node_config(self, name: str) -> dict[str, Any]:
         config = peer_config(self._place, name, self._hub.endpoint, FLUSH_INTERVAL_S)
         topology = self.scenario.topology
-        config["backend"]["channels"] = topology.cluster.channels
+        config["backend"] |= node_settings(topology, name)
         config["backend"]["assume_channels_valid"] = topology.graph is not None
         if self._onion is not None and name in self._by_onion:
             config["backend"]["tor"] = self._onion.peer_config()

@@ -27,11 +27,12 @@ from lnsim.scenario.network import SHAPES, edges, mortals, pairs_of
 from lnsim.scenario.scopes import end_s, name_of
 from lnsim.scenario.script import load_script
 from node.errors import Refused
-from node.runtime.config import BackendConfig, ChannelConfig
+from node.runtime.config import BackendConfig, ChannelConfig, FeeConfig
 from tor.config import Check, Service
 
 # Of all channels: wallets get up to ten times that, of a chain that pays half as much for a block after every 150.
 MAX_TOTAL_SAT = 70_000_000_000
+MAX_WALLET_SAT = 2_000_000_000
 MAX_COMPLAINTS = 10  # of one file: what is mended may mend others
 MODES = ("cluster", "world")
 CHANNEL_TYPES = ("anchors", "static_remotekey")
@@ -107,6 +108,7 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
             )
         if spec.implementation != OURS:
             yield from _neighbour(path, spec, scenario)
+        yield from _peer_settings(path, spec)
     yield from cluster_complaints(scenario)
     funded = [spec for spec in topology.peers.values() if spec.channels is not None]
     between_sat = sum(edge.spec.capacity_sat for edge in edges(topology))
@@ -117,6 +119,7 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
     if topology.chain.bitcoind:
         yield from _bitcoind(scenario)
     cluster = topology.cluster
+    yield from _wallet(scenario)
     yield from _settings("topology.cluster.channels", cluster.channels, ChannelConfig)
     yield from _settings("topology.cluster.backend", cluster.backend, BackendConfig, SET_BY_THE_RUN)
     if cluster.tor is not None:
@@ -124,6 +127,27 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
             yield "modes", "[cluster] where topology.cluster.tor is set: there is no tor in the world"
         yield from _settings("topology.cluster.tor.service", cluster.tor.service, Service, OURS_OF_TOR)
         yield from _settings("topology.cluster.tor.check", cluster.tor.check, Check)
+
+
+def _peer_settings(path: str, spec: PeersSpec) -> Iterator[tuple[str, str]]:
+    for field, settings, kind in (
+        ("channel_config", spec.channel_config, ChannelConfig),
+        ("fees", spec.fees, FeeConfig),
+    ):
+        if settings and (spec.channels is None or spec.implementation != OURS):
+            yield f"{path}.{field}", f"only for peers with channels that run {OURS}; leave it out"
+        yield from _settings(f"{path}.{field}", settings, kind)
+
+
+def _wallet(scenario: Scenario) -> Iterator[tuple[str, str]]:
+    wallet = scenario.topology.cluster.wallet
+    if wallet is None:
+        return
+    total_sat = wallet.utxos * wallet.utxo_sat
+    funded_sat = sum(edge.spec.capacity_sat for edge in edges(scenario.topology) if edge.opener == wl.HUB)
+    if not funded_sat < total_sat <= MAX_WALLET_SAT:
+        limits = f"more than the {funded_sat:,} sat that {wl.HUB} funds, and at most {MAX_WALLET_SAT:,}"
+        yield "topology.cluster.wallet", f"holds {total_sat:,} sat; it needs {limits}"
 
 
 def _neighbour(path: str, spec: PeersSpec, scenario: Scenario) -> Iterator[tuple[str, str]]:

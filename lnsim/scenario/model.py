@@ -10,6 +10,7 @@ MAX_FRONTENDS = 16  # of one run, on one machine
 MAX_PEERS_WITH_CHANNELS = 500  # each is a whole node
 MAX_LIGHT_PEERS = 50_000  # of a group; a port has as many numbers for connections
 MAX_CAPACITY_SAT = 1_000_000_000  # of a channel: no node of ours takes a larger one
+MAX_UTXOS = 200  # of a wallet at the start
 MAX_DURATION_S = 24 * 3_600.0
 
 OURS = "ours"  # what a peer with channels runs; the others are `lnsim.foreign`
@@ -35,6 +36,13 @@ class TorSpec(Section, frozen=True, kw_only=True):
     check: dict[str, Any] = {}  # tor.config.Check, by field
 
 
+class WalletSpec(Section, frozen=True, kw_only=True):
+    """The on-chain wallet of the node under test at the start."""
+
+    utxos: Annotated[int, Meta(ge=1, le=MAX_UTXOS)] = 1
+    utxo_sat: Annotated[int, Meta(ge=1_000, le=MAX_CAPACITY_SAT)] = 10_000_000  # of each
+
+
 class ClusterSpec(Section, frozen=True, kw_only=True):
     """The node under test: one backend and its frontends."""
 
@@ -44,6 +52,7 @@ class ClusterSpec(Section, frozen=True, kw_only=True):
     backend: dict[str, Any] = {}  # node.runtime.config.BackendConfig, by field
     channels: dict[str, int] = {}  # node.runtime.config.ChannelConfig, by field; simulated peers have it too
     tor: TorSpec | None = None
+    wallet: WalletSpec | None = None  # None: a large UTXO for each channel that it funds, and four more
 
 
 class ChannelsSpec(Section, frozen=True, kw_only=True):
@@ -67,6 +76,9 @@ class PeersSpec(Section, frozen=True, kw_only=True):
     ping_interval_s: Annotated[float, Meta(gt=0)] = 20.0  # of light peers
     listens: bool = False  # light peers: asks for gossip from now on (gossip_timestamp_filter)
     connect_per_s: Annotated[float, Meta(gt=0)] = 500.0  # light peers: how fast they come in at the start
+    # node.runtime.config.ChannelConfig, by field: where these peers differ from topology.cluster.channels
+    channel_config: dict[str, int] = {}
+    fees: dict[str, int] = {}  # node.runtime.config.FeeConfig, by field: their forwarding fees and CLTV delta
 
 
 class BetweenSpec(Section, frozen=True, kw_only=True):

@@ -70,12 +70,22 @@ def wallets(topology: Topology) -> dict[str, tuple[int, int]]:
     opens = Counter(edge.opener for edge in edges(topology))
     largest_sat = max((between.capacity_sat for between in topology.channels), default=0)
     found = {HUB: (opens[HUB] + SPARE_COINS, max(LEAST_COIN_SAT, 2 * largest_sat))}
+    if (wallet := topology.cluster.wallet) is not None:
+        found[HUB] = wallet.utxos, wallet.utxo_sat
     for group, spec in topology.peers.items():
         if spec.channels is not None:
             coin_sat = max(LEAST_COIN_SAT, 2 * spec.channels.capacity_sat, 2 * largest_sat)
             for name in node_names(group, spec):
                 found[name] = spec.channels.each + opens[name] + SPARE_COINS, coin_sat
     return found
+
+
+def node_settings(topology: Topology, name: str) -> dict[str, dict[str, int]]:
+    """The sections `channels` and `fees` of a simulated node's backend configuration."""
+    for group, spec in topology.peers.items():
+        if spec.channels is not None and name in node_names(group, spec):
+            return {"channels": topology.cluster.channels | spec.channel_config, "fees": spec.fees}
+    return {"channels": topology.cluster.channels, "fees": {}}
 
 
 def pairs_of(between: BetweenSpec, topology: Topology) -> Iterator[tuple[str, str]]:

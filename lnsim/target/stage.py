@@ -18,6 +18,7 @@ from lnsim.cluster.stage import MAX_COMPLAINTS, WORKERS
 from lnsim.demo.place import make_place, remove_place
 from lnsim.metrics.recorder import Recorder
 from lnsim.scenario.model import PeersSpec, Scenario
+from lnsim.scenario.network import node_settings
 from lnsim.stage import Chain, Group, LinkState
 from lnsim.target.chain import TargetChain
 from lnsim.target.target import Target, greet
@@ -156,7 +157,7 @@ class TargetStage:
             "wallet": self._chain.wallet(name),
             "poll_interval_s": POLL_INTERVAL_S,
         }
-        config["backend"]["channels"] = self.scenario.topology.cluster.channels
+        config["backend"] |= node_settings(self.scenario.topology, name)
         return config
 
     def _swarm_config(self, spec: PeersSpec) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from lnsim.clustered_peer import ClusteredPeer, groups_of
 from lnsim.metrics.recorder import Recorder
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
-from lnsim.scenario.network import node_names, wallets
+from lnsim.scenario.network import node_names, node_settings, wallets
 from lnsim.scenario.workloads import STANDBY, Rude
 from lnsim.stage import Chain, Group, LinkState, fill_blocks
 from lnsim.worker.pool import Crew, populate
@@ -44,6 +44,7 @@ from node.runtime.config import (
     BackendConfig,
     BitcoindConfig,
     ChannelConfig,
+    FeeConfig,
     StandaloneConfig,
 )
 
@@ -254,13 +255,15 @@ class WorldStage:
         return clusters
 
     def _config(self, name: str) -> BackendConfig:
+        settings = node_settings(self.scenario.topology, name)
         return BackendConfig(
             data_dir=str(self.world.directory / name),
             alias=name,
             link=f"unix:/{name}/link",
             flush_interval_s=FLUSH_INTERVAL_S,
             bitcoind=BitcoindConfig(wallet=name, poll_interval_s=POLL_INTERVAL_S),
-            channels=msgspec.convert(self.scenario.topology.cluster.channels, ChannelConfig),
+            channels=msgspec.convert(settings["channels"], ChannelConfig),
+            fees=msgspec.convert(settings["fees"], FeeConfig),
             assume_channels_valid=self.scenario.topology.graph is not None,
         )
 

@@ -1,0 +1,43 @@
+"""Scenario fields that give the two ends of a channel different parameters, and the hub its UTXOs."""
+
+import pytest
+from built_world import built
+
+from lnsim.scenario.check import check
+from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology, WalletSpec
+from lnsim.world.loop import run
+from node.errors import Refused
+
+
+def test_the_two_ends_of_a_channel_have_their_own_parameters():
+    cluster = ClusterSpec(channels={"to_self_delay": 50, "max_accepted_htlcs": 7}, wallet=WalletSpec(utxos=3))
+    peers = PeersSpec(
+        count=1, channels=ChannelsSpec(), channel_config={"to_self_delay": 20}, fees={"cltv_delta": 99}
+    )
+
+    async def look():
+        async with built(Topology(cluster=cluster, peers={"payers": peers})) as stage:
+            backends = stage._backends()
+            (record,) = backends["hub"].channels.by_id.values()
+            return record.channel, backends["payers1"].config.fees, await stage.hub.call("coins")
+
+    channel, fees, coins = run(look())
+    assert (channel.local.to_self_delay, channel.remote.to_self_delay) == (50, 20)
+    assert channel.remote.max_accepted_htlcs == 7
+    assert fees.cltv_delta == 99
+    assert [coin["sat"] for coin in coins] == [10_000_000] * 3
+
+
+@pytest.mark.parametrize(
+    ("peers", "complaint"),
+    [
+        (PeersSpec(count=1, fees={"ppm": 1}), "topology.peers.p.fees: only for peers with channels"),
+        (
+            PeersSpec(count=1, channels=ChannelsSpec(), channel_config={"to_self_delay": 0}),
+            "topology.peers.p.channel_config.to_self_delay: Expected `int` >= 1",
+        ),
+    ],
+)
+def test_settings_that_cannot_apply_are_refused(peers, complaint):
+    with pytest.raises(Refused, match=complaint):
+        check(Scenario(duration_s=1, topology=Topology(peers={"p": peers})))
