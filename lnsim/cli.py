@@ -96,6 +96,9 @@ def demo(
     web: Annotated[
         bool, typer.Option("--web", help="Show it in a browser, too, at an address of this machine.")
     ] = False,
+    bitcoind: Annotated[
+        bool, typer.Option("--bitcoind", help="Start Bitcoin Core on regtest in place of the embedded chain.")
+    ] = False,
     picture: Annotated[
         Path | None, typer.Option(hidden=True, help="An SVG of the view's last moment.")
     ] = None,
@@ -115,6 +118,7 @@ def demo(
             tor=tor,
             web=web,
             neighbours=implementations(with_),
+            bitcoind=bitcoind,
         )
         check_faults(options)
     except BadArgument as error:
@@ -211,7 +215,8 @@ def _tell(summary: dict[str, Any]) -> None:
 
 def _again(options: Options) -> str:
     beside = [f"--with {','.join(options.neighbours)}"] if options.neighbours else []
-    more = " ".join([*(["--tor"] if options.tor else []), *beside, *map(str, options.faults)])
+    flags = [flag for flag, given in (("--tor", options.tor), ("--bitcoind", options.bitcoind)) if given]
+    more = " ".join([*flags, *beside, *map(str, options.faults)])
     return f"--peers {options.peers} --frontends {options.frontends} --rate {options.rate_per_s:g} {more}".strip()
 
 

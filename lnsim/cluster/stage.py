@@ -99,7 +99,7 @@ class ClusterStage:
         self._backend_links = self._pair.links if self._pair else [self._hub.link]
         self.hub = self._api = self._pair or self._hub.api
         if bitcoind is not None:
-            self._hub.chain_program = Bitcoind(bitcoind)
+            self._hub.chain_program = Bitcoind(bitcoind, txindex=bool(self._neighbours.groups))
         if web:
             self._hub.serve_page()
         self.hub_address = self._hub.address

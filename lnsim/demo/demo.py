@@ -19,7 +19,9 @@ from lnsim.demo.place import Command, listen, make_place, remove_place
 from lnsim.demo.state import HUB, RUNNING, Scene, Theft
 from lnsim.demo.theft import Thieves
 from lnsim.demo.traffic import PAYMENT_TIMEOUT_S, Traffic
+from lnsim.foreign.bitcoind import Bitcoind, version
 from lnsim.foreign.neighbourhood import Neighbourhood
+from lnsim.foreign.programs import require
 from lnsim.onion.needed import require_tor
 from lnsim.peer_load import percentile
 from lnsim.run.accounts import Accounts, Verdict
@@ -52,7 +54,11 @@ class Demo:
         self._options = options
         self._show = show
         self._place = place
+        bitcoind = require("bitcoind", "--bitcoind") if options.bitcoind else None
         self._cluster = Cluster(place, options.frontends, list(NAMES[: options.peers]), self._say)
+        if bitcoind is not None:
+            self._cluster.chain_program = Bitcoind(bitcoind, txindex=bool(options.neighbours))
+        self._chain_version = ""
         self._page = self._cluster.serve_page() if options.web else None
         beside = _beside(options.neighbours)
         self._leaves = leaves(beside)
@@ -119,6 +125,9 @@ class Demo:
 
     async def _build(self) -> None:
         await self._cluster.start()
+        self._chain_version = await version(self._cluster.chain)
+        if self._options.bitcoind:
+            self._monitor.say("info", f"on {self._chain_version}")
         if self._page is not None:
             self._monitor.say("info", f"watch it at {self._page.url}")
         self._monitor.phase = "opening channels"
@@ -329,6 +338,7 @@ class Demo:
         of_tor = {} if self._onion is None else {"tor": self._onion.summary()}
         return {
             "seed": self._options.seed,
+            "chain": self._chain_version,
             "duration_s": round(self._paid_s, 3),
             "frontends": frontends,
             "backend": {

@@ -49,6 +49,7 @@ class Options(Struct, frozen=True, kw_only=True):
     tor: bool = False
     web: bool = False
     neighbours: tuple[str, ...] = ()  # a node of each of these implementations beside the peers
+    bitcoind: bool = False  # a real one, in place of the embedded chain
 
 
 def duration(text: str) -> float:

@@ -19,8 +19,10 @@ MINER = "miner"  # the wallet that blocks pay
 class Bitcoind:
     """Implements `lnsim.cluster.cluster.ChainProgram`."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, *, txindex: bool = True) -> None:
+        """`txindex`: other implementations need it; without it a run shows that our node does not."""
         self._path = path
+        self._txindex = txindex
         self._ports = [ReservedPort(LOOPBACK) for _ in range(3)]
 
     async def start(self, supervisor: Supervisor, directory: Path, blocks: int) -> dict[str, Any]:
@@ -42,7 +44,8 @@ class Bitcoind:
                 return False
             return True
 
-        child = Program("chain", command(self._path, directory, at), directory.parent, answers, START_S)
+        argv = command(self._path, directory, at, txindex=self._txindex)
+        child = Program("chain", argv, directory.parent, answers, START_S)
         await supervisor.look_after(child)
         await at.wallet(None).call("createwallet", MINER)
         address = await at.wallet(MINER).call("getnewaddress")
@@ -67,10 +70,11 @@ async def version(chain: ChainRpc) -> str:
     return str((await chain.call("getnetworkinfo"))["subversion"]).strip("/")
 
 
-def command(path: str, directory: Path, at: BitcoindAt) -> Sequence[str]:
+def command(path: str, directory: Path, at: BitcoindAt, *, txindex: bool = True) -> Sequence[str]:
     """Wallets make addresses that channels can be funded from: Bitcoin Knots would make others by itself."""
     return [
-        *(path, "-regtest", f"-datadir={directory}", "-listen=0", "-txindex", "-fallbackfee=0.00001"),
+        *(path, "-regtest", f"-datadir={directory}", "-listen=0", "-connect=0", "-dnsseed=0"),
+        *(f"-txindex={txindex:d}", "-fallbackfee=0.00001"),
         *("-addresstype=bech32", "-changetype=bech32"),
         *(f"-rpcport={at.port}", f"-rpcuser={at.user}", f"-rpcpassword={at.password}"),
         *(f"-zmqpubrawblock={at.zmq_blocks}", f"-zmqpubhashblock={at.zmq_blocks}"),

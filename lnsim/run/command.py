@@ -24,6 +24,7 @@ from node.errors import Refused
 FALLS_SHORT = 1
 WRONG_FILE = 2
 MAX_SEED = 1_000_000
+ON_BITCOIND = ("topology.chain.bitcoind=true", "modes=[cluster]")
 PASSWORD = re.compile(r"(?<=://)([^:/@]*):[^@]*@")  # of an RPC, in a URL: reports are shown to others
 
 
@@ -68,10 +69,14 @@ def run(
     listen: Annotated[
         str, typer.Option(metavar="HOST", help="With --ray: this machine's address, as its nodes reach it.")
     ] = "",
+    bitcoind: Annotated[
+        bool, typer.Option("--bitcoind", help="Start Bitcoin Core on regtest in place of the embedded chain.")
+    ] = False,
 ) -> None:
     """Run one scenario; exit status 0 if everything held, 1 if not, 2 for a file that can't be run."""
     try:
         overrides = [*(set_ or ()), *(["fail_fast=true"] if fail_fast else [])]
+        overrides += ON_BITCOIND if bitcoind else ()
         scenario = load(file, overrides)
         outputs = [Output.parse(each) for each in out or ()]
         if report is not None:
