@@ -1,6 +1,7 @@
 """The settings that concern Tor, and what a node that speaks through Tor alone may not be configured to do."""
 
 import ipaddress
+import re
 from collections.abc import Mapping
 from typing import Annotated, Literal
 from urllib.parse import parse_qs, urlsplit
@@ -103,8 +104,11 @@ def check_socks(address: str, field: str) -> None:
 
 def _stays_near(url: str) -> bool:
     """Whether all hosts that this URL names are of this host or of a private network; a socket file is."""
-    parts = urlsplit(url)
-    hosts = [urlsplit(f"//{each}").hostname or "" for each in parts.netloc.rpartition("@")[2].split(",")]
+    try:
+        parts = urlsplit(re.sub("(?<=://)[^/?#]*@", "", url, count=1))  # a password may contain brackets
+        hosts = [urlsplit(f"//{each}").hostname or "" for each in parts.netloc.split(",")]
+    except ValueError:  # its text may show a piece of the password
+        return False
     query = parse_qs(parts.query)  # where PostgreSQL's hosts may be, too
     named = ",".join((*query.get("host", ()), *query.get("hostaddr", ())))
     return all(map(_is_near, (*hosts, *named.split(","))))

@@ -58,6 +58,8 @@ def test_a_mistake_is_named(file, text: str, says: str):
         ("BITCOIND__ZMQ", "ipc:///run/bitcoind/zmq", True),
         ("BITCOIND__ZMQ", "tcp://1.2.3.4:28332", False),
         ("DATABASE", "postgresql:///lnnode", True),
+        ("DATABASE", "postgresql://ln:p[as]s@192.168.1.2/lnnode", True),
+        ("DATABASE", "postgresql://ln:p[as]/s@192.168.1.2/lnnode", False),
         ("DATABASE", "postgresql://ln:p%40ss@192.168.1.2,localhost:5433/lnnode", True),
         ("DATABASE", "postgresql://ln@192.168.1.2,db.example/lnnode", False),
         ("DATABASE", "postgresql:///lnnode?host=/run/postgresql", True),
