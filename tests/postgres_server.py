@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from lnsim.cluster.postgres import USER, binaries
+from lnsim.cluster.postgres import DEBIAN, USER, binaries
 
 SETTINGS = "-c listen_addresses= -c fsync=on -c synchronous_commit=on -c full_page_writes=on"
 
@@ -29,14 +29,20 @@ def require() -> Path:
 class Server:
     """Started and stopped at will; the databases survive."""
 
-    def __init__(self) -> None:
+    def __init__(self, replica_of: "Server | None" = None) -> None:
+        """A replica streams from its primary, asynchronously until that is configured otherwise."""
         self._bin = require()
         self.directory = Path(tempfile.mkdtemp(prefix="pg-"))
         self._databases = 0
         if os.getuid() == 0:  # the server refuses to run as root
             owner = pwd.getpwnam("postgres")
             os.chown(self.directory, owner.pw_uid, owner.pw_gid)
-        self._run("initdb", "-U", USER, "-A", "trust", "-E", "UTF8", "--no-locale", "-N")
+        if replica_of is None:
+            self._run("initdb", "-U", USER, "-A", "trust", "-E", "UTF8", "--no-locale", "-N")
+        else:
+            if not (self._bin / "pg_basebackup").exists():
+                self._bin = max(DEBIAN.glob("*/bin/pg_basebackup")).parent
+            self._run("pg_basebackup", "-d", replica_of.url("postgres"), "-R", "-N", "-c", "fast")
         self.start()
 
     def _run(self, program: str, *arguments: str) -> None:
@@ -45,14 +51,17 @@ class Server:
         with (self.directory / "commands").open("ab") as log:
             subprocess.run(command, check=True, user=user, cwd=self.directory, stdout=log, stderr=log)
 
-    def start(self) -> None:
+    def start(self, options: str = "") -> None:
         """Returns once it answers."""
         log = str(self.directory / "log")
-        self._run("pg_ctl", "start", "-w", "-l", log, "-o", f"-k {self.directory} {SETTINGS}")
+        self._run("pg_ctl", "start", "-w", "-l", log, "-o", f"-k {self.directory} {SETTINGS} {options}")
 
     def stop(self, how: str = "fast") -> None:
         """`immediate`: as if the machine's power had failed. Finds its process by the cluster's own pid file."""
         self._run("pg_ctl", "stop", "-w", "-m", how)
+
+    def promote(self) -> None:
+        self._run("pg_ctl", "promote", "-w")
 
     @contextmanager
     def frozen(self) -> Iterator[None]:
