@@ -33,9 +33,16 @@ async def close_channel(node: Node, request: ln.CloseChannelRequest) -> AsyncIte
         raise Failed(
             Code.UNIMPLEMENTED, "delivery_address: after a forced close ours goes to the node's wallet"
         )
+    cap, asked = request.max_fee_per_vbyte, request.sat_per_vbyte or request.sat_per_byte
+    if cap and request.force:
+        raise wrong("max_fee_per_vbyte: applies to a cooperative close only; leave it out with force")
+    if 0 < cap < asked:
+        raise wrong(f"max_fee_per_vbyte: {cap} is below sat_per_vbyte; use at least {asked}")
     view = await channel_at(node, request.channel_point)
     channel_id, told = view["channel_id"], b""
     more = {} if request.force else spending.rate(request.sat_per_vbyte, request.sat_per_byte)
+    if cap:
+        more["max_feerate_per_kw"] = spending.per_kw(cap)
     if request.delivery_address:
         more["address"] = request.delivery_address
     await node.ask("forceclose" if request.force else "close", channel_id=channel_id, **more)

@@ -5,6 +5,7 @@ from typing import Any
 
 from lndapi.errors import wrong
 from lndapi.messages.node import OutPoint
+from node.channel.parameters import MIN_FEERATE_PER_KW
 
 KW_PER_VBYTE = 250  # thousandths of a weight unit: a rate in sat/kw is so many times that in sat/vbyte
 
@@ -14,7 +15,12 @@ def rate(sat_per_vbyte: int, sat_per_byte: int) -> dict[str, Any]:
     asked = sat_per_vbyte or sat_per_byte
     if asked < 0:
         raise wrong("sat_per_vbyte: above nothing")
-    return {"feerate_per_kw": asked * KW_PER_VBYTE} if asked else {}
+    return {"feerate_per_kw": per_kw(asked)} if asked else {}
+
+
+def per_kw(sat_per_vbyte: int) -> int:
+    """1 sat/vB is 253 sat/kw, as in LND: at 250, rounding leaves a transaction below the relay fee."""
+    return max(MIN_FEERATE_PER_KW, sat_per_vbyte * KW_PER_VBYTE)
 
 
 def coins(outpoints: Iterable[OutPoint]) -> dict[str, Any]:

@@ -22,6 +22,8 @@ from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault
 from node.wire import bolt1, bolt2
 
+SIGNATURE_SLACK_WEIGHT = 6  # two signatures of 70 bytes, where `closing_weight` counts 73
+
 
 class Range(Struct, frozen=True):
     """The closing fees that one side accepts."""
@@ -122,7 +124,22 @@ def _own_range(ch: Channel) -> Range:
     # closes that release 0.1.0 began may go up to 100,000 sat/kw
     high_per_kw = min(rates.max_per_kw, CLOSE_ROOM * rates.preferred_per_kw)
     high_sat = min(high_per_kw * weight // 1000, _payable_sat(ch))
+    if ch.is_opener:
+        high_sat = capped_sat(ch, high_sat, ch.local.dust_limit_sat)
     return Range(min(rates.min_per_kw * weight // 1000, high_sat), high_sat)
+
+
+def capped_sat(ch: Channel, fee_sat: int, dust_sat: int) -> int:
+    """A fee that we pay, within the operator's cap. Without the peer's output, below `dust_sat`, the close is smaller."""
+    assert ch.closing is not None, "there is a close to negotiate"
+    if (limit_per_kw := ch.closing.feerates.limit_per_kw) is None:
+        return fee_sat
+    ours, theirs = payouts(ch)
+    weight = closing_weight(
+        (ours.script, theirs.script) if theirs.balance_sat >= dust_sat else (ours.script,)
+    )
+    relay_sat = -(-weight // 4)  # 1 sat/vB
+    return min(fee_sat, max(relay_sat, limit_per_kw * (weight - SIGNATURE_SLACK_WEIGHT) // 1000))
 
 
 def _payable_sat(ch: Channel) -> int:

@@ -12,6 +12,13 @@ class Feerates(Struct, frozen=True):
     preferred_per_kw: int
     min_per_kw: int
     max_per_kw: int
+    limit_per_kw: int | None = None  # the operator's cap, which holds for the transaction's real size
+
+    def capped(self, limit_per_kw: int) -> "Feerates":
+        preferred, low, high = (
+            min(rate, limit_per_kw) for rate in (self.preferred_per_kw, self.min_per_kw, self.max_per_kw)
+        )
+        return Feerates(preferred, low, high, limit_per_kw)
 
 
 class Closing(Struct, frozen=True):

@@ -14,7 +14,7 @@ from node.bitcoin.closing import (
 from node.bitcoin.fees import script_dust_sat
 from node.bitcoin.scripts import is_standard_shutdown_script
 from node.channel import commitments
-from node.channel.closing_legacy import agreed, payouts
+from node.channel.closing_legacy import agreed, capped_sat, payouts
 from node.channel.effects import Effects, Publish, Send, Store
 from node.channel.failing import warn
 from node.channel.model import Channel
@@ -39,6 +39,7 @@ def begin_simple(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     fee_sat = min(ch.closing.feerates.preferred_per_kw * weight // 1000, closer.balance_sat - kept_sat)
     if fee_sat < ch.closing.feerates.min_per_kw * weight // 1000:
         return ch, (Store(),)  # it would not be relayed; the peer's close pays for both
+    fee_sat = capped_sat(ch, fee_sat, script_dust_sat(closee.script))
     signatures = {
         variant.value: secp.sign(  # bolt2.closing_complete.our_signatures
             keys.funding_secret, _close(ch, variant, fee_sat, ch.height, ours=True).sighash

@@ -18,7 +18,7 @@ from node.channel.closing_model import Feerates
 from node.channel.feerates import for_close
 from node.channel.model import ENDED
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.errors import Refused
+from node.errors import ErrorCode, Invalid, Refused
 from node.wire.features import ChannelType
 
 COMMAND_TIMEOUT_S = 30.0
@@ -58,7 +58,10 @@ class ChannelCalls(Calls):
     async def disconnect(self, *, node_id: str) -> View:
         """Disconnect a peer. A peer with channels is reconnected automatically."""
         if self._node.switchboard.session_of(given.node_id(node_id)) is None:
-            raise Refused("this peer is not connected")
+            raise Refused(
+                f"node_id: {node_id} is not connected; `peers` lists those that are",
+                error_code=ErrorCode.PEER_NOT_CONNECTED,
+            )
         self._node.switchboard.end_session(given.node_id(node_id), "asked for")
         return {}
 
@@ -103,7 +106,7 @@ class ChannelCalls(Calls):
         `feerate_per_kw`, `coins` and `key` are as for `open`.
         """
         if not 0 < len(channels) <= MAX_AT_ONCE:
-            raise Refused(f"channels: 1 to {MAX_AT_ONCE}")
+            raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_AT_ONCE}")
         work = partial(self._open_many, channels, _purse(feerate_per_kw, coins))
         return await self._node.once.run(key, "openmany", tuple(channels), work)
 
@@ -118,7 +121,9 @@ class ChannelCalls(Calls):
         found = await asyncio.gather(*opening, return_exceptions=True)
         for each, task, result in zip(channels, opening, found, strict=True):
             if task in ended and isinstance(result, Refused):
-                raise Refused(f"{each.node_id}: {result}; none was opened") from result
+                raise Refused(
+                    f"{each.node_id}: {result}; none was opened", error_code=result.error_code
+                ) from result
         return await self._published([task.result() for task in opening])
 
     def _funded(self, *channels: Wanted) -> AbstractAsyncContextManager[None]:
@@ -129,7 +134,10 @@ class ChannelCalls(Calls):
     async def _opened(self, wanted: Wanted, kind: ChannelType | None, batch: Batch) -> Record:
         session = self._node.switchboard.session_of(given.node_id(wanted.node_id))
         if session is None:
-            raise Refused("connect to this peer first")
+            raise Refused(
+                f"node_id: {wanted.node_id} is not connected; connect to this peer first",
+                error_code=ErrorCode.PEER_NOT_CONNECTED,
+            )
         anchors = kind is None or kind.anchors
         return await self._node.openings.open(
             session,
@@ -158,9 +166,18 @@ class ChannelCalls(Calls):
         return [views.channel(record, channels) for record in records]
 
     async def close(
-        self, *, channel_id: str, feerate_per_kw: int | None = None, address: str | None = None
+        self,
+        *,
+        channel_id: str,
+        feerate_per_kw: int | None = None,
+        address: str | None = None,
+        max_feerate_per_kw: int | None = None,
     ) -> View:
-        """Start a cooperative close. `address` receives our balance instead of the wallet."""
+        """Start a cooperative close. `address` receives our balance instead of the wallet.
+
+        `max_feerate_per_kw` caps what this node pays, in the negotiation and in later fee bumps. If the fee estimate is
+        higher, the close is offered at the cap and may confirm late.
+        """
         record = self._record(channel_id)
         if feerate_per_kw is None:
             feerates = for_close(record.channel, self._node.channels.policy)
@@ -168,6 +185,13 @@ class ChannelCalls(Calls):
             feerates = Feerates(
                 feerate_per_kw, max(MIN_FEERATE_PER_KW, feerate_per_kw // 2), 2 * feerate_per_kw
             )
+        if max_feerate_per_kw is not None:
+            if max_feerate_per_kw < (least := max(MIN_FEERATE_PER_KW, feerate_per_kw or 0)):
+                raise Invalid(
+                    f"max_feerate_per_kw: {max_feerate_per_kw} is below feerate_per_kw or the minimum relay "
+                    f"feerate; use at least {least}"
+                )
+            feerates = feerates.capped(max_feerate_per_kw)
         script, client = b"", self._node.client
         if address is not None:
             script = await client.script_of(address)
@@ -198,7 +222,10 @@ class ChannelCalls(Calls):
         """Raise the feerate of a force close: CPFP the unconfirmed commitment and RBF its sweeps."""
         record = self._record(channel_id)
         if record.channel.phase not in ENDED:
-            raise Refused("channel_id: this channel is not closed by force; `close` takes a feerate_per_kw")
+            raise Refused(
+                f"channel_id: the channel is {record.channel.phase.value}, not force-closed; "
+                "to bump a cooperative close, repeat `close` with a higher feerate_per_kw"
+            )
         self._node.chain.sweeper.bump(record, given.feerate(feerate_per_kw))
         return {"channel_id": channel_id}
 
@@ -207,7 +234,14 @@ class ChannelCalls(Calls):
         command = openings.new_command()
         reply = openings.expect(command)
         self._node.channels.apply(record, event(command))
-        await openings.answer(reply, COMMAND_TIMEOUT_S)
+        try:
+            await openings.answer(reply, COMMAND_TIMEOUT_S)
+        except Refused as error:
+            if record.channel.phase not in ENDED:
+                raise
+            raise Refused(
+                f"channel_id: {error}; `closes` shows its pending sweeps", error_code=ErrorCode.CHANNEL_CLOSED
+            ) from error
 
 
 def _purse(feerate_per_kw: int | None, coins: list[str] | None) -> Purse:
