@@ -11,7 +11,7 @@ import aiohttp
 import msgspec
 
 from lndapi.errors import Code, Failed
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.runtime.addresses import split_address
 
 View = dict[str, Any]
@@ -30,6 +30,8 @@ CODES = {
     409: Code.ALREADY_EXISTS,
     503: Code.UNAVAILABLE,
 }
+# Whatever the status: these say nothing against the request, and a client must not take them for a failed payment.
+UNCERTAIN = frozenset({ErrorCode.OUTCOME_UNKNOWN, ErrorCode.DATABASE_UNAVAILABLE, ErrorCode.STOPPING})
 
 
 class Backend:
@@ -83,7 +85,9 @@ class Backend:
             async with self._session.post(self._base + name, data=body, timeout=limits) as response:
                 if response.status != 200:
                     answer = msgspec.json.decode(await response.read())
-                    raise Failed(CODES.get(response.status, Code.INTERNAL), str(answer["error"]))
+                    error_code, code = answer.get("code", ""), CODES.get(response.status, Code.INTERNAL)
+                    code = Code.UNAVAILABLE if error_code in UNCERTAIN else code
+                    raise Failed(code, str(answer["error"]), error_code)
                 yield response
         except TimeoutError as error:
             raise Failed(Code.DEADLINE_EXCEEDED, "the node has not answered yet") from error

@@ -21,10 +21,12 @@ class Code(IntEnum):
 class Failed(Exception):  # noqa: N818 - the answer to a client, not a fault of ours
     """The answer to a call that can't be carried out. Some clients compare texts: those are LND's own."""
 
-    def __init__(self, code: Code, text: str) -> None:
+    def __init__(self, code: Code, text: str, error_code: str = "") -> None:
+        """`error_code`: the node's `ErrorCode`, where the node has refused."""
         super().__init__(text)
         self.code = code
         self.text = text
+        self.error_code = error_code
 
 
 def wrong(text: str) -> Failed:

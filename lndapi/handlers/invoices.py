@@ -1,6 +1,8 @@
 """Being paid: invoices, those that hold what is paid, and news of both."""
 
+import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
@@ -8,13 +10,17 @@ from lndapi.errors import Code, Failed, wrong
 from lndapi.handlers.paging import MAX_LISTED, listed
 from lndapi.messages import invoices as ln
 from lndapi.messages.invoices import InvoiceState
+from lndapi.news import Listener
 from lndapi.node import SAT, Node, View, now_s
+from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_FINAL_BLOCKS
 from node.errors import MalformedMessage
 from node.payment import invoice as bolt11
+from node.payment.custom_records import KEYSEND_PREIMAGE
+from node.payment.order import BLOCK_MARGIN
 
 DEFAULT_EXPIRY_S = 86_400
-# What arrived just in time may wait for its other parts: until then an expired invoice is none that is over.
-LAST_PARTS_S = 120.0
+MAX_CLTV_EXPIRY = MAX_EXPIRY_BLOCKS - BLOCK_MARGIN
+EXPIRY_LOOK_S = 5.0  # between looks at an invoice that has expired by our clock, and not yet by the node's
 UNKNOWN_INVOICE = "unable to locate invoice"
 
 
@@ -44,6 +50,10 @@ async def _made(node: Node, request: ln.Invoice | ln.AddHoldInvoiceRequest, **mo
         raise wrong("value and value_msat: only one of them")
     if request.value < 0 or request.value_msat < 0:
         raise wrong("value: an invoice can't ask for less than nothing")
+    if request.cltv_expiry > MAX_CLTV_EXPIRY:
+        raise wrong(f"cltv_expiry: {request.cltv_expiry} is too large; use at most {MAX_CLTV_EXPIRY} blocks")
+    if request.cltv_expiry:  # a minimum for the payer, so the node's own satisfies a lower one
+        more["min_final_cltv_expiry_delta"] = max(request.cltv_expiry, MIN_FINAL_BLOCKS)
     if request.description_hash:
         more["description_hash"] = request.description_hash.hex()
     made: View = await node.ask(
@@ -117,7 +127,8 @@ async def subscribe_invoices(node: Node, request: ln.InvoiceSubscription) -> Asy
             page := await node.ask("invoices", state="settled", after=settled, count=MAX_LISTED)
         ):
             for view in page:
-                yield shown(view)
+                if view["paid"]:
+                    yield shown(view)
             settled = page[-1]["paid_number"]
         async for view in events:
             if view["paid"] and view["paid_number"] > settled:
@@ -137,10 +148,25 @@ async def subscribe_single_invoice(
         seen = await _found(node, payment_hash)
         yield seen
         while seen.state in (InvoiceState.OPEN, InvoiceState.ACCEPTED):
-            view = await anext(events)
-            if view["payment_hash"] == payment_hash and (now := shown(view)).state is not seen.state:
+            view = await _next_event(events, seen)
+            now = await _found(node, payment_hash) if view is None else shown(view)
+            if now.state not in (
+                seen.state,
+                InvoiceState.OPEN,
+            ):  # an event may be older than the first answer
                 seen = now
                 yield seen
+
+
+async def _next_event(events: Listener, seen: ln.Invoice) -> View | None:
+    """About this invoice; None once it may have expired, which makes no event."""
+    left_s = max(seen.creation_date + seen.expiry + 1 - now_s(), EXPIRY_LOOK_S)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(left_s if seen.state is InvoiceState.OPEN else None):
+            async for view in events:
+                if view["payment_hash"] == seen.r_hash.hex():
+                    return view
+    return None
 
 
 async def decode_pay_req(node: Node, request: ln.PayReqString) -> ln.PayReq:
@@ -182,10 +208,10 @@ def decoded(text: str) -> bolt11.Invoice:
 def _state(view: View) -> InvoiceState:
     if view["paid"]:
         return InvoiceState.SETTLED
-    if view["state"] == "held":
+    if view["state"] in ("held", "stranded"):  # stranded: settled by the user, and not yet by the chain
         return InvoiceState.ACCEPTED
-    is_open = view["state"] == "open" and (view["expires_at_s"] or 0) + LAST_PARTS_S > now_s()
-    return InvoiceState.OPEN if is_open else InvoiceState.CANCELED
+    # by the node's clock, which decides whether a payment is still accepted
+    return InvoiceState.OPEN if view["state"] == "open" and not view["expired"] else InvoiceState.CANCELED
 
 
 def shown(view: View) -> ln.Invoice:
@@ -193,6 +219,8 @@ def shown(view: View) -> ln.Invoice:
     terms = decoded(view["bolt11"]) if view["bolt11"] else None
     asked_msat, paid_msat = view["amount_msat"] or 0, view["received_msat"] or view["held_msat"]
     state = _state(view)
+    if state is InvoiceState.ACCEPTED:
+        paid_msat += view["stranded_msat"]
     return ln.Invoice(
         memo=view["description"],
         r_preimage=bytes.fromhex(view["preimage"] or ""),
@@ -213,7 +241,7 @@ def shown(view: View) -> ln.Invoice:
         amt_paid_sat=paid_msat // SAT,
         amt_paid_msat=paid_msat,
         state=state,
-        htlcs=_held(view, terms.min_final_cltv_expiry_delta if terms else 0),
+        htlcs=_held(view, terms.min_final_cltv_expiry_delta if terms else 0) or _keysend(view),
         is_keysend=view["keysend"],
         payment_addr=terms.payment_secret or b"" if terms else b"",
     )
@@ -231,5 +259,21 @@ def _held(view: View, blocks: int) -> tuple[ln.InvoiceHTLC, ...]:
             expiry_height=until,
             state=ln.InvoiceHTLCState.ACCEPTED,
             mpp_total_amt_msat=view["held_msat"],
+        ),
+    )
+
+
+def _keysend(view: View) -> tuple[ln.InvoiceHTLC, ...]:
+    """Its HTLC, where clients look for the sender's custom records."""
+    if not view["custom_records"]:
+        return ()
+    records = {int(number): bytes.fromhex(value) for number, value in view["custom_records"].items()}
+    return (
+        ln.InvoiceHTLC(
+            amt_msat=view["received_msat"],
+            accept_time=int(view["created_s"]),
+            resolve_time=int(view["received_s"]),
+            state=ln.InvoiceHTLCState.SETTLED,
+            custom_records=records | {KEYSEND_PREIMAGE: bytes.fromhex(view["preimage"])},
         ),
     )

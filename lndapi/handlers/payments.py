@@ -1,6 +1,7 @@
 """Paying invoices, and what became of it."""
 
 import asyncio
+import secrets
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
@@ -10,12 +11,14 @@ from lndapi.handlers.invoices import decoded
 from lndapi.handlers.paging import MAX_LISTED, US, listed
 from lndapi.messages import payments as ln
 from lndapi.messages.payments import HTLCStatus, PaymentFailureReason, PaymentStatus
+from lndapi.news import Listener
 from lndapi.node import NS, SAT, Node, View
 from node.crypto.hashes import sha256
+from node.errors import ErrorCode
+from node.payment.custom_records import KEYSEND_PREIMAGE
 
 DEFAULT_TIMEOUT_S = 60
 ANSWER_S = 30.0  # a refusal comes at once; what a payee holds for longer must not keep a connection
-KEYSEND_PREIMAGE = 5_482_373_484  # the record that has it (bLIP 3)
 NO_PREIMAGE = "0" * 64
 MOST_BLOCKS = 2_016  # of any payment of the node's
 
@@ -24,40 +27,73 @@ STATUS = {
     "settled": PaymentStatus.SUCCEEDED,
     "failed": PaymentStatus.FAILED,
 }
-# The node's words, and LND's: the first that is part of them counts.
-REASONS = {
-    "timed out": PaymentFailureReason.FAILURE_REASON_TIMEOUT,
-    "IncorrectOrUnknown": PaymentFailureReason.FAILURE_REASON_INCORRECT_PAYMENT_DETAILS,
-    "our channels can send": PaymentFailureReason.FAILURE_REASON_INSUFFICIENT_BALANCE,
-    "no usable channel": PaymentFailureReason.FAILURE_REASON_INSUFFICIENT_BALANCE,
-    "no route": PaymentFailureReason.FAILURE_REASON_NO_ROUTE,
+REASONS: dict[str | None, PaymentFailureReason] = {
+    ErrorCode.TIMEOUT: PaymentFailureReason.FAILURE_REASON_TIMEOUT,
+    ErrorCode.INCORRECT_PAYMENT_DETAILS: PaymentFailureReason.FAILURE_REASON_INCORRECT_PAYMENT_DETAILS,
+    ErrorCode.INSUFFICIENT_BALANCE: PaymentFailureReason.FAILURE_REASON_INSUFFICIENT_BALANCE,
+    ErrorCode.NO_ROUTE: PaymentFailureReason.FAILURE_REASON_NO_ROUTE,
 }
+# LND's texts, which clients compare.
+DUPLICATES: dict[str, str] = {
+    ErrorCode.ALREADY_PAID: "invoice is already paid",
+    ErrorCode.PAYMENT_IN_FLIGHT: "payment is in transition",
+}
+START_S = 60.0  # for an attempt that got no answer to appear at the node
 
 
 async def send_payment(node: Node, request: ln.SendPaymentRequest) -> AsyncIterator[ln.Payment]:
     """Its end; before it, that it is under way, unless the client wants to hear no such thing.
 
-    What events say of this hash may be of another's attempt that came first: whether ours has failed, only its answer
-    says. One that takes long is held by the payee, and the only one there can be: then events do.
+    What events say of this hash may be of another attempt that came first: whether ours has failed, its answer says.
+    If that takes long, as when the payee holds the payment, only what carries our `attempt_id` does.
     """
     _check(request)
     order = await _order(node, request)
+    attempt_id = secrets.token_hex(8)
     async with node.news.listen("payment") as events:
-        paying = asyncio.create_task(_pay(node, order), name="pay")
+        paying = asyncio.create_task(_pay(node, order, attempt_id), name="pay")
         paying.add_done_callback(lambda _: events.end())
+        has_begun = False
         try:
             async for view in events:
-                is_ours = view["payment_hash"] == order.payment_hash
-                if is_ours and view["status"] == "running" and not request.no_inflight_updates:
-                    yield shown(view)
-            await paying
+                if view["payment_hash"] == order.payment_hash:
+                    has_begun |= _is_attempt(view, attempt_id)
+                    if view["status"] == "running" and not request.no_inflight_updates:
+                        yield shown(view)
+            has_begun |= await paying
         finally:
             paying.cancel()
-        view = await node.ask("payment", payment_hash=order.payment_hash)
-        while view["status"] == "running":
-            event = await anext(events)
-            view = event if event["payment_hash"] == order.payment_hash else view
-        yield shown(view)
+        if not has_begun:
+            await _begun(events, order.payment_hash, attempt_id)
+        yield shown(await _ended(events, await node.ask("payment", payment_hash=order.payment_hash)))
+
+
+def _is_attempt(view: View, attempt_id: str) -> bool:
+    return bool(view.get("attempt_id", attempt_id) == attempt_id)
+
+
+async def _begun(events: Listener, payment_hash: str, attempt_id: str) -> None:
+    """The request may still wait in a queue, and the node's last word on this hash be an older failure. Raises Failed."""
+    try:
+        async with asyncio.timeout(START_S):
+            async for view in events:
+                is_known = _is_attempt(view, attempt_id) or view["status"] == "settled"
+                if view["payment_hash"] == payment_hash and is_known:
+                    return
+    except TimeoutError as error:
+        raise Failed(
+            Code.UNAVAILABLE,
+            "the node has not answered, and may still send the payment; track it by its hash",
+        ) from error
+
+
+async def _ended(events: Listener, view: View) -> View:
+    """The end of the attempt that `view` shows. Events lag behind answers: an older one is of an earlier attempt."""
+    while view["status"] == "running":
+        event = await anext(events)
+        if event["payment_hash"] == view["payment_hash"] and event["number"] >= view["number"]:
+            view = event
+    return view
 
 
 def _check(request: ln.SendPaymentRequest) -> None:
@@ -95,7 +131,11 @@ async def _order(node: Node, request: ln.SendPaymentRequest) -> _Order:
     if not request.payment_request:
         return _keysend(request, arguments)
     terms = decoded(request.payment_request)
-    arguments |= {"bolt11": request.payment_request, **await chosen(node, request, terms.node_id.hex())}
+    try:
+        arguments |= {"bolt11": request.payment_request, **await chosen(node, request, terms.node_id.hex())}
+    except Failed:  # the channel that an earlier attempt took may be gone by now
+        await _check_unpaid(node, terms.payment_hash.hex())
+        raise
     if request.max_parts:
         arguments["max_parts"] = request.max_parts
     return _Order("pay", terms.payment_hash.hex(), arguments)
@@ -116,20 +156,39 @@ def _keysend(request: ln.SendPaymentRequest, arguments: dict[str, Any]) -> _Orde
     return _Order("keysend", request.payment_hash.hex(), arguments)
 
 
-async def _pay(node: Node, order: _Order) -> None:
-    """Returns once it is over, or has gone on for long.
-
-    Raises Failed: ALREADY_EXISTS says that this hash is paid or under way, with the words that clients look for.
-    """
+async def _check_unpaid(node: Node, payment_hash: str) -> None:
+    """Raises Failed unless the hash is certain to be neither paid nor in flight."""
     try:
-        await node.ask(order.call, answer_s=ANSWER_S, **order.arguments)
+        status = (await node.ask("payment", payment_hash=payment_hash))["status"]
     except Failed as error:
-        if error.code is Code.ALREADY_EXISTS:
-            is_paid = "paid" in error.text
-            text = "invoice is already paid" if is_paid else "payment is in transition"
-            raise Failed(Code.ALREADY_EXISTS, text) from error
+        if error.code is Code.NOT_FOUND:
+            return
+        raise
+    if status != "failed":
+        code = ErrorCode.ALREADY_PAID if status == "settled" else ErrorCode.PAYMENT_IN_FLIGHT
+        raise Failed(Code.ALREADY_EXISTS, DUPLICATES[code], code)
+
+
+async def _pay(node: Node, order: _Order, attempt_id: str) -> bool:
+    """Returns once it is over, or has gone on for long: whether the node has answered. Raises Failed."""
+    try:
+        await ask_to_pay(node, order.call, answer_s=ANSWER_S, attempt_id=attempt_id, **order.arguments)
+    except Failed as error:
         if error.code is not Code.DEADLINE_EXCEEDED:
             raise
+        return False
+    return True
+
+
+async def ask_to_pay(node: Node, call: str, **arguments: Any) -> View:
+    """Raises Failed: ALREADY_EXISTS says that this hash is paid or in flight, with the words that clients look for."""
+    try:
+        ended: View = await node.ask(call, **arguments)
+    except Failed as error:
+        if error.error_code in DUPLICATES:
+            raise Failed(Code.ALREADY_EXISTS, DUPLICATES[error.error_code], error.error_code) from error
+        raise
+    return ended
 
 
 async def track_payment(node: Node, request: ln.TrackPaymentRequest) -> AsyncIterator[ln.Payment]:
@@ -144,11 +203,8 @@ async def track_payment(node: Node, request: ln.TrackPaymentRequest) -> AsyncIte
             raise
         if view["status"] != "running" or not request.no_inflight_updates:
             yield shown(view)
-        while view["status"] == "running":
-            event = await anext(events)
-            if event["payment_hash"] == payment_hash and event["status"] != "running":
-                view = event
-                yield shown(view)
+        if view["status"] == "running":
+            yield shown(await _ended(events, view))
 
 
 async def track_payments(node: Node, request: ln.TrackPaymentsRequest) -> AsyncIterator[ln.Payment]:
@@ -226,5 +282,4 @@ def _attempts(view: View) -> tuple[ln.HTLCAttempt, ...]:
 def _reason(view: View) -> PaymentFailureReason:
     if view["status"] != "failed":
         return PaymentFailureReason.FAILURE_REASON_NONE
-    found = (reason for words, reason in REASONS.items() if words in view["reason"])
-    return next(found, PaymentFailureReason.FAILURE_REASON_ERROR)
+    return REASONS.get(view.get("failure_code"), PaymentFailureReason.FAILURE_REASON_ERROR)

@@ -3,7 +3,6 @@
 LND tells of a hop what its node sends on, the node's own API what arrives there: amounts and expiries are one hop apart.
 """
 
-import re
 from itertools import pairwise
 from typing import Any
 
@@ -11,14 +10,14 @@ from msgspec.structs import replace
 
 from lndapi.errors import Code, Failed, wrong
 from lndapi.handlers.ends import numbered
+from lndapi.handlers.payments import ask_to_pay
 from lndapi.messages import payments as ln
 from lndapi.messages.payments import FailureCode, HTLCStatus
 from lndapi.node import NS, SAT, Node, View, now_s, short_channel_id
+from node.errors import ErrorCode
 
 PART_S = 3_600.0  # the payee waits for the other parts, and may hold them all; who hears nothing can still track it
 NO_ROUTE = "unable to find a path to destination"
-# "hop 2: TemporaryChannelFailure 0x1007", or "payee: ..."
-WHO_FAILED = re.compile(r"(?:hop (\d+)|payee): (\w+)")
 
 
 async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRoutesResponse:
@@ -32,7 +31,7 @@ async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRo
     try:
         found = await node.ask("routes", node_id=request.pub_key, amount_msat=amount_msat, **more)
     except Failed as error:
-        if error.code is Code.INVALID_ARGUMENT and not error.text.split()[0].endswith(":"):  # of no argument
+        if error.error_code in (ErrorCode.NO_ROUTE, ErrorCode.INSUFFICIENT_BALANCE):
             raise Failed(Code.NOT_FOUND, NO_ROUTE) from error
         raise
     return ln.QueryRoutesResponse(routes=tuple(map(_route, found)), success_prob=1.0)
@@ -101,7 +100,8 @@ async def send_to_route(node: Node, request: ln.SendToRouteRequest) -> ln.HTLCAt
     more: dict[str, Any] = {}
     if record is not None:
         more = {"payment_secret": record.payment_addr.hex(), "total_msat": record.total_amt_msat}
-    ended = await node.ask(
+    ended = await ask_to_pay(
+        node,
         "sendtoroute",
         answer_s=PART_S,
         payment_hash=request.payment_hash.hex(),
@@ -115,7 +115,7 @@ async def send_to_route(node: Node, request: ln.SendToRouteRequest) -> ln.HTLCAt
         attempt_time_ns=int(begun_s * NS),
         resolve_time_ns=int(now_s() * NS),
         preimage=bytes.fromhex(ended["preimage"] or ""),
-        failure=None if settled else _failure(ended["reason"], len(request.route.hops)),
+        failure=None if settled else _failure(ended),
     )
 
 
@@ -133,11 +133,8 @@ def _given(route: ln.Route) -> list[View]:
     ]
 
 
-def _failure(reason: str, hops: int) -> ln.Failure:
-    found = WHO_FAILED.match(reason)
-    if found is None:  # our own channel, mostly
+def _failure(ended: View) -> ln.Failure:
+    if ended["onion_failure"] is None:  # our own channel, mostly
         return ln.Failure(code=FailureCode.TEMPORARY_CHANNEL_FAILURE)
-    hop, name = found.groups()
-    words = re.sub(r"(?<!^)(?=[A-Z])", "_", name).upper()
-    code = FailureCode.__members__.get(words, FailureCode.UNKNOWN_FAILURE)
-    return ln.Failure(code=code, failure_source_index=int(hop) if hop else hops)
+    code = FailureCode.__members__.get(ended["onion_failure"].upper(), FailureCode.UNKNOWN_FAILURE)
+    return ln.Failure(code=code, failure_source_index=ended["failed_hop"])

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from node.backend.api import given
 from node.backend.backend import Backend
+from node.backend.channels.channels import Record
 from node.backend.channels.htlcs import INTERNAL
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -192,6 +193,9 @@ class Courier:
         _end(ended, reason)
         return True
 
+    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes) -> None:
+        self._payer.closed_part_fulfilled(key, preimage)
+
     def is_astray(self, payment_hash: bytes, channel_id: ChannelId) -> bool:
         return self._payer.is_astray(payment_hash, channel_id)
 
@@ -205,6 +209,12 @@ class Courier:
             self._htlcs.settle(SettleHtlc(htlc.key, preimage))
         else:
             self._payee.part_arrived(htlc, final)
+
+    def part_removed(self, record: Record, key: HtlcKey) -> None:
+        self._payee.part_removed(record, key)
+
+    def follow_claims(self, record: Record) -> None:
+        self._payee.follow_claims(record)
 
     def preimage(self, htlc: relay.IncomingHtlc, node_secret: bytes) -> bytes | None:
         """Of an HTLC that did not come by the node's own road, if a courier has sent it."""

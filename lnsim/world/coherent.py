@@ -94,7 +94,13 @@ def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
         if htlc.state <= State.COMMITTED and htlc.resolution is None and key not in owned:
             yield f"nobody knows what offered HTLC {htlc.id} is for"
     kept = (
-        place(backend, name) for name in ("htlcs._ties._by_upstream", "htlcs._waiting", "intercepting._held")
+        place(backend, name)
+        for name in (
+            "htlcs._ties._by_upstream",
+            "htlcs._waiting",
+            "intercepting._held",
+            "receiving._unchecked",
+        )
     )
     deciding = set(chain(*kept))
     invoices = place(backend, "receiving._open").values()

@@ -91,5 +91,8 @@ class ChainNews:
         self._keeper.look_again()
         self._keeper.prune(height, time_s)
 
+    def caught_up(self) -> None:
+        self._htlcs.caught_up()
+
     def public_spent(self, short_channel_id: int, height: int | None) -> None:
         self._keeper.spent(short_channel_id, height)

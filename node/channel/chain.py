@@ -203,5 +203,7 @@ def _about_to_time_out(ch: Channel) -> Iterator[tuple[int, str]]:
     for htlc in ch.received.values():
         # bolt2.deadlines.received_passed
         is_due = ch.height >= htlc.cltv_expiry - deadlines.CLOSE_FOR_FULFILLED_BLOCKS
+        if htlc.is_short_keysend:
+            is_due = ch.height >= htlc.cltv_expiry - deadlines.CLOSE_FOR_KEYSEND_BLOCKS
         if isinstance(htlc.resolution, Fulfilled) and is_due and htlc.amount_msat >= trimmed_below_msat:
             yield htlc.amount_msat, f"received HTLC {htlc.id} is fulfilled and about to time out"

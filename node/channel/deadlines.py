@@ -22,7 +22,12 @@ CLOSE_FOR_FULFILLED_BLOCKS = 2 * REORGANISATION_BLOCKS + GRACE_BLOCKS + CLOSE_BL
 # know it. It leaves a claim the time to be confirmed, and no peer can have an HTLC time out by staying away.
 DOUBT_BLOCKS = 2 * REORGANISATION_BLOCKS + GRACE_BLOCKS
 LAST_CLAIM_BLOCKS = CLOSE_FOR_FULFILLED_BLOCKS + 2  # what is held so long before its expiry goes back
-MIN_FINAL_BLOCKS = CLOSE_FOR_FULFILLED_BLOCKS + 6  # most give a keysend 40 and more, Core Lightning 22
+MIN_FINAL_BLOCKS = CLOSE_FOR_FULFILLED_BLOCKS + 6  # what our invoices ask for at least
+# Core Lightning gives a keysend 22 blocks. One with less than MIN_FINAL_BLOCKS is fulfilled at once, and has a later
+# deadline, or the next block would close its channel. If the peer stalls, the commitment and the claim share one
+# confirmation window; at risk is that HTLC alone, since no other depends on it.
+CLOSE_FOR_KEYSEND_BLOCKS = 2 * REORGANISATION_BLOCKS + CONFIRMATION_BLOCKS  # before its expiry
+MIN_KEYSEND_BLOCKS = CLOSE_FOR_KEYSEND_BLOCKS + 2 * GRACE_BLOCKS
 
 # A forward that no close will decide, being too small for one, is failed upstream before that expires too.
 LAST_FAILURE_BLOCKS = 6

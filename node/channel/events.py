@@ -47,6 +47,7 @@ class Fulfill(Struct, frozen=True):
 
     htlc_id: int
     preimage: bytes
+    is_short_keysend: bool = False
 
 
 class Fail(Struct, frozen=True):

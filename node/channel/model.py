@@ -108,6 +108,7 @@ class Htlc(Struct, frozen=True, array_like=True):
     resolution: Resolution | None = None
     must_fail: bool = False  # received beyond our dust exposure, or after our shutdown
     since_commitment: int = 0  # of the peer's, the first that held it and was not its newest
+    is_short_keysend: bool = False  # received and fulfilled: its deadline is CLOSE_FOR_KEYSEND_BLOCKS
 
 
 class View(Struct, frozen=True, array_like=True):
@@ -199,6 +200,7 @@ class Spent(Struct, frozen=True, gc=False):
     number: int = 0  # of the commitment
     revoked_htlcs: tuple[RevokedHtlc, ...] | None = None  # those of a revoked one; None: not looked up yet
     second: tuple[SecondStage, ...] = ()  # what HTLC transactions made of some of the outputs
+    preimage_outputs: tuple[int, ...] = ()  # outputs whose last confirmed spend revealed a preimage
 
     @property
     def txid(self) -> bytes:

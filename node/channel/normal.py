@@ -109,7 +109,9 @@ def require_updating(ch: Channel) -> None:
         raise PeerFault(f"an update while {ch.phase.value}")
 
 
-def resolve(ch: Channel, htlc_id: int, resolution: Resolution) -> tuple[Channel, Effects]:
+def resolve(
+    ch: Channel, htlc_id: int, resolution: Resolution, *, is_short_keysend: bool = False
+) -> tuple[Channel, Effects]:
     """Decide a received HTLC: told to the peer now, or when it is back. Never fails what has a preimage."""
     htlc = ch.received.get(htlc_id)
     if htlc is None or htlc.resolution == resolution or isinstance(htlc.resolution, Fulfilled):
@@ -117,7 +119,7 @@ def resolve(ch: Channel, htlc_id: int, resolution: Resolution) -> tuple[Channel,
     if htlc.state is not State.COMMITTED:  # bolt5.htlcs.uncommitted, bolt2.removal.our_time
         raise Refused(f"HTLC {htlc_id} is {htlc.state.name}")
     _check_resolution(htlc, resolution)
-    decided = replace(htlc, resolution=resolution, onion=b"")
+    decided = replace(htlc, resolution=resolution, onion=b"", is_short_keysend=is_short_keysend)
     ch = replace(ch, received=ch.received | {htlc_id: decided})
     if not is_updating(ch):
         return ch, (Store(),)

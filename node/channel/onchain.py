@@ -62,7 +62,15 @@ def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> t
     else:
         outputs = ch.spent.outputs | {event.output_index: event.height}
         second = _second_stage(ch, keys, ch.spent, event)
-        spent = replace(ch.spent, outputs=outputs, second=(*_without(ch.spent, event.output_index), *second))
+        revealed = set(ch.spent.preimage_outputs) - {event.output_index}
+        if (ch.spent.txid, event.output_index) in preimages(transaction.parse(event.tx)):
+            revealed.add(event.output_index)
+        spent = replace(
+            ch.spent,
+            outputs=outputs,
+            second=(*_without(ch.spent, event.output_index), *second),
+            preimage_outputs=tuple(sorted(revealed)),
+        )
     return replace(ch, spent=spent), effects or (Store(),)
 
 

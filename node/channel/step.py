@@ -98,8 +98,8 @@ def _step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -
             return _followed(sign(ch, keys), keys, policy)
         case events.Add():
             return normal.add(ch, event, policy)
-        case events.Fulfill(htlc_id, preimage):
-            return normal.resolve(ch, htlc_id, Fulfilled(preimage))
+        case events.Fulfill(htlc_id, preimage, is_short_keysend):
+            return normal.resolve(ch, htlc_id, Fulfilled(preimage), is_short_keysend=is_short_keysend)
         case events.Fail(htlc_id, reason):
             return normal.resolve(ch, htlc_id, Failed(reason))
         case events.FailMalformed(htlc_id, sha256_of_onion, failure_code):

@@ -20,6 +20,7 @@ class SettleHtlc(Struct, frozen=True):
 
     key: HtlcKey
     preimage: bytes
+    is_short_keysend: bool = False  # it came with fewer blocks than an invoice asks for
 
 
 class FailHtlc(Struct, frozen=True):

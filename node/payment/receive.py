@@ -11,9 +11,9 @@ from typing import assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.channel.deadlines import LAST_CLAIM_BLOCKS, MIN_FINAL_BLOCKS
+from node.channel.deadlines import LAST_CLAIM_BLOCKS, MIN_FINAL_BLOCKS, MIN_KEYSEND_BLOCKS
 from node.crypto.hashes import sha256
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.payment.invoice import Invoice
 from node.payment.relay import IncomingHtlc
@@ -70,6 +70,8 @@ class PaymentIn(Struct, frozen=True, kw_only=True):
     release_height: int | None = None  # when a Tick will give a set up, held or incomplete
     preimage: bytes | None = None
     phase: Phase = Phase.OPEN
+    awaits_chain: bool = False  # claimed, and the chain has not decided every stranded part yet
+    lost_msat: int = 0  # of stranded parts that we did not get
 
     @property
     def is_blank(self) -> bool:
@@ -78,10 +80,13 @@ class PaymentIn(Struct, frozen=True, kw_only=True):
 
     @property
     def status(self) -> str:
-        """open, held, cancelled, settled, or stranded: claimed, and nothing of it can be had but on the chain."""
+        """open, held, settled, cancelled, or stranded: the preimage is released, and on-chain claims are pending."""
         if self.preimage is None:
             return self.phase.value
-        return "stranded" if self.stranded_msat and not self.amount_msat else "settled"
+        # release 0.2.0 did not follow the claims: what it left with nothing certain stays undecided
+        if self.awaits_chain or (self.stranded_msat and not self.amount_msat):
+            return "stranded"
+        return Phase.CANCELLED.value if self.lost_msat and not self.parts else "settled"
 
     @property
     def amount_msat(self) -> int:
@@ -108,6 +113,13 @@ class Stranded(Struct, frozen=True):
     """The channels of these HTLCs, and of no others, are closed, or about to be."""
 
     keys: frozenset[HtlcKey]
+
+
+class PartResolved(Struct, frozen=True):
+    """A stranded part of a claimed payment has paid us, or never will."""
+
+    key: HtlcKey
+    is_claimed: bool
 
 
 class Tick(Struct, frozen=True):
@@ -143,7 +155,7 @@ class StorePaymentReceived(Struct, frozen=True):
     keysend: bool
 
 
-Event = PartArrived | Stranded | Tick | Settle | Cancel
+Event = PartArrived | Stranded | PartResolved | Tick | Settle | Cancel
 Effect = StorePayment | StorePaymentReceived | SettleHtlc | FailHtlc
 Effects = tuple[Effect, ...]
 Step = tuple[PaymentIn, Effects]
@@ -175,6 +187,8 @@ def step(payment: PaymentIn, event: Event) -> Step:
             return _receive(payment, event)
         case Stranded(keys):
             return _strand(payment, keys)
+        case PartResolved():
+            return _resolve(payment, event)
         case Tick():
             return _pass_time(payment, event)
         case Settle():
@@ -253,10 +267,11 @@ def _receive_keysend(payment: PaymentIn, event: PartArrived) -> Step:
         preimage is None
         or sha256(preimage) != payment.payment_hash
         or (data is not None and data.total_msat != amount_msat)  # bolt4.final.total
-        or event.htlc.cltv_expiry < event.height + MIN_FINAL_BLOCKS
+        or event.htlc.cltv_expiry < event.height + MIN_KEYSEND_BLOCKS
     ):
         return payment, (_unknown(event),)  # bolt4.final.unknown
-    return _claim(replace(payment, parts=(_part(event),)), preimage, keysend=True)
+    is_short = event.htlc.cltv_expiry < event.height + MIN_FINAL_BLOCKS
+    return _claim(replace(payment, parts=(_part(event),)), preimage, keysend=True, is_short=is_short)
 
 
 def _part(event: PartArrived) -> Part:
@@ -265,9 +280,11 @@ def _part(event: PartArrived) -> Part:
     return Part(event.htlc.key, event.htlc.amount_msat, declared_msat, event.shared_secret)
 
 
-def _claim(payment: PaymentIn, preimage: bytes, *, keysend: bool) -> Step:
+def _claim(payment: PaymentIn, preimage: bytes, *, keysend: bool, is_short: bool = False) -> Step:
     claimed = replace(payment, preimage=preimage, deadline_s=None, release_height=None)
-    settled = tuple(SettleHtlc(part.key, preimage) for part in payment.parts)  # bolt4.set.complete
+    settled = tuple(SettleHtlc(part.key, preimage, is_short) for part in payment.parts)  # bolt4.set.complete
+    if payment.stranded_msat:
+        return replace(claimed, awaits_chain=True), (StorePayment(), *settled)
     stored = StorePaymentReceived(payment.payment_hash, preimage, payment.amount_msat, keysend)
     return claimed, (stored, *settled)
 
@@ -286,6 +303,24 @@ def _strand(payment: PaymentIn, keys: frozenset[HtlcKey]) -> Step:
     return replace(payment, parts=left) if left else empty, failed
 
 
+def _resolve(payment: PaymentIn, event: PartResolved) -> Step:
+    """The payment is reported once, with what it brought in the end."""
+    part = next((part for part in payment.parts if part.key == event.key and part.is_stranded), None)
+    if part is None or payment.preimage is None or not payment.awaits_chain:
+        return payment, ()
+    others = tuple(each for each in payment.parts if each is not part)
+    if event.is_claimed:
+        after = replace(payment, parts=(*others, replace(part, is_stranded=False)))
+    else:
+        after = replace(payment, parts=others, lost_msat=payment.lost_msat + part.amount_msat)
+    after = replace(after, awaits_chain=after.stranded_msat > 0)
+    if after.awaits_chain or not after.parts:
+        return after, (StorePayment(),)
+    return after, (
+        StorePaymentReceived(after.payment_hash, payment.preimage, after.amount_msat, keysend=False),
+    )
+
+
 def _pass_time(payment: PaymentIn, tick: Tick) -> Step:
     if payment.preimage is not None:
         return payment, ()
@@ -300,20 +335,30 @@ def _pass_time(payment: PaymentIn, tick: Tick) -> Step:
 
 def _settle(payment: PaymentIn, event: Settle) -> Step:
     assert sha256(event.preimage) == payment.payment_hash, "one value per payment hash"
-    if payment.preimage is not None:
+    if payment.preimage is not None and payment.status != Phase.CANCELLED.value:
         return payment, ()
-    if payment.phase is not Phase.HELD:
-        raise Refused(f"not held: the invoice is {payment.status}")
+    if payment.status != Phase.HELD.value:
+        raise Refused(
+            f"the invoice is {payment.status}, not held; only a hold invoice with accepted HTLCs can be settled",
+            error_code=ErrorCode.INVOICE_NOT_HELD,
+        )
     if _is_too_late(payment, event.height):
-        raise Refused("too late: what was held goes back before it expires")
+        raise Refused(
+            f"too late to settle: the HTLCs are failed back from height {payment.release_height}, and the height is "
+            f"{event.height}; to hold longer, create invoices with a larger min_final_cltv_expiry_delta",
+            error_code=ErrorCode.HOLD_EXPIRED,
+        )
     return _claim(payment, event.preimage, keysend=False)
 
 
 def _cancel(payment: PaymentIn, height: int) -> Step:
-    if payment.preimage is not None:
-        raise Refused("it is paid already")
-    if payment.phase is Phase.CANCELLED:
+    if payment.status == Phase.CANCELLED.value:
         return payment, ()
+    if payment.preimage is not None:
+        raise Refused(
+            "the invoice is paid already, or its on-chain claim is pending, so it cannot be cancelled",
+            error_code=ErrorCode.INVOICE_SETTLED,
+        )
     after, failed = _drop_set(payment, lambda part: _details(part.amount_msat, height))
     return replace(after, phase=Phase.CANCELLED), (StorePayment(), *failed)
 

@@ -14,6 +14,7 @@ from node.crypto import sphinx
 from node.crypto.failures import build_failure
 from node.crypto.hashes import sha256
 from node.errors import MalformedMessage
+from node.payment.custom_records import CustomRecords, decode_final
 from node.payment.htlc import HtlcKey
 from node.payment.terms import Fees
 from node.wire.bolt4 import (
@@ -86,6 +87,7 @@ class Opened(Struct, frozen=True):
     payload: HopPayload
     next_onion: bytes | None  # None: we are the payee
     shared_secret: bytes
+    custom_records: CustomRecords = ()
 
 
 class Forward(Struct, frozen=True, kw_only=True):
@@ -102,6 +104,7 @@ class Final(Struct, frozen=True):
 
     payload: HopPayload
     shared_secret: bytes
+    custom_records: CustomRecords = ()
 
 
 class Fail(Struct, frozen=True):
@@ -136,10 +139,13 @@ def peel(htlc: IncomingHtlc, node_secret: bytes) -> Opened | Fail | FailMalforme
             return FailMalformed(sha256(htlc.onion), bad.failure_code)  # bolt2.update_add_htlc.bad_onion
         return _fail(bad.shared_secret, InvalidOnionPayload(0, 0))
     try:
-        payload = decode_tlvs(HopPayload, peeled.payload)
+        if peeled.next_onion is None:
+            payload, records = decode_final(peeled.payload)
+        else:
+            payload, records = decode_tlvs(HopPayload, peeled.payload), ()
     except MalformedMessage:
         return _fail(peeled.shared_secret, InvalidOnionPayload(0, 0))
-    return Opened(payload, peeled.next_onion, peeled.shared_secret)
+    return Opened(payload, peeled.next_onion, peeled.shared_secret, records)
 
 
 def decide(htlc: IncomingHtlc, opened: Opened, height: int, lookup: Lookup) -> Decision:
@@ -202,7 +208,7 @@ def _decide_final(htlc: IncomingHtlc, opened: Opened, amount_msat: int, cltv_exp
         return _fail(opened.shared_secret, FinalIncorrectCltvExpiry(htlc.cltv_expiry))
     if htlc.amount_msat < amount_msat:  # bolt4.final.amount
         return _fail(opened.shared_secret, FinalIncorrectHtlcAmount(htlc.amount_msat))
-    return Final(opened.payload, opened.shared_secret)
+    return Final(opened.payload, opened.shared_secret, opened.custom_records)
 
 
 class _Offer(Struct, frozen=True):

@@ -90,7 +90,9 @@ async def test_a_day(cluster):
     assert ours == [name, alice.node_id[:16], "96", "%", "1.500"]
     assert "disabled" in await lnnode(cluster, "fees", name, "--disable")
     assert "disabled" not in await lnnode(cluster, "fees", name, "--enable")
-    assert "another one than" in await lnnode(cluster, "rebalance", name, name, "5", "--yes", status=2)
+    assert "is the same as out_channel" in await lnnode(
+        cluster, "rebalance", name, name, "5", "--yes", status=2
+    )
 
     await move_balance(cluster, place, name)
     assert "matches no channel" in await lnnode(cluster, "close", "ff", "--yes", status=2)

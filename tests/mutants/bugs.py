@@ -179,8 +179,8 @@ BUGS = (
     Bug(
         "paid invoices stay in memory",
         "backend/payments/receiving.py",
-        "            self._open.pop(row.payment_hash, None)\n        for effect in effects:",
-        "            pass\n        for effect in effects:",
+        "            self._open.pop(row.payment_hash, None)\n",
+        "            pass\n",
     ),
     Bug(
         "the parts of ended payments stay in the database",

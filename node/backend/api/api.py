@@ -16,7 +16,7 @@ from starlette.routing import Route
 
 from node.backend.api.commands import CALLS, LISTS, READS, TELLS, Commands
 from node.backend.api.listing import encoded
-from node.errors import Already, Missing, Refused
+from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.runtime import logs
 from node.runtime.http_body import read_body
 
@@ -82,12 +82,12 @@ class Api:
     async def _answer(self, request: Request) -> Response:
         name = request.path_params["name"]
         if (opened := await self.opened(request)) is None:
-            return _json({"error": "unauthorized"}, 401)
+            return _error("unauthorized", ErrorCode.UNAUTHORIZED, 401)
         if name not in self._signatures:
-            return _json({"error": f"no such call; there are: {', '.join(CALLS)}"}, 404)
+            return _error(f"no such call; there are: {', '.join(CALLS)}", ErrorCode.UNKNOWN_CALL, 404)
         if name not in opened.calls:
             opens = "only reads" if opened.calls is READS else f"opens only {', '.join(sorted(opened.calls))}"
-            return _json({"error": f"{name}: this password {opens}; ask with api_password"}, 403)
+            return _error(f"{name}: this password {opens}; use api_password", ErrorCode.FORBIDDEN, 403)
         try:
             arguments = await self._arguments(request, name)
             async with self._listing if name in LISTS else contextlib.nullcontext():
@@ -96,26 +96,28 @@ class Api:
                     return StreamingResponse(_lines(found), media_type="application/x-ndjson")
                 return _answer(await encoded(found), 200)
         except Refused as error:
-            return _json({"error": str(error)}, REFUSALS.get(type(error), 400))
+            return _error(str(error), error.error_code, REFUSALS.get(type(error), 400))
         except asyncio.CancelledError:  # the server ends, and waits for nobody who waits
-            return _json(
-                {"error": f"{name}: the node is stopping; what was begun goes on when it is back"}, 503
+            return _error(
+                f"{name}: the node is stopping; what the call started continues after the restart",
+                ErrorCode.STOPPING,
+                503,
             )
         except Exception:
             log.exception("api_error", call=name)  # the traceback is for the operator alone
-            return _json({"error": "internal error, see the log"}, 500)
+            return _error("internal error, see the log", ErrorCode.INTERNAL_ERROR, 500)
 
     async def _arguments(self, request: Request, name: str) -> dict[str, Any]:
         body = await read_body(request)
         try:
             arguments = msgspec.json.decode(body, type=dict[str, Any]) if body else {}
         except (msgspec.MsgspecError, RecursionError) as error:
-            raise Refused(f"the body is no JSON object: {error}") from error
+            raise Invalid(f"the body is not a JSON object: {error}") from error
         try:
             self._signatures[name].bind(**arguments)
         except TypeError as error:
             wanted = ", ".join(self._signatures[name].parameters) or "no arguments"
-            raise Refused(f"{name}: {error}; it takes: {wanted}") from error
+            raise Invalid(f"{name}: {error}; it takes: {wanted}") from error
         return _checked(self._signatures[name], arguments)
 
     async def opened(self, request: Request) -> Opened | None:
@@ -147,9 +149,9 @@ def _checked(signature: inspect.Signature, arguments: dict[str, Any]) -> dict[st
         try:
             checked[name] = msgspec.convert(value, signature.parameters[name].annotation, strict=True)
         except msgspec.ValidationError as error:
-            raise Refused(f"{name}: {error}") from error
+            raise Invalid(f"{name}: {error}") from error
         if isinstance(value, int | float) and not 0 <= value <= MAX_NUMBER:
-            raise Refused(f"{name}: 0 to {MAX_NUMBER}")
+            raise Invalid(f"{name}: {value} is out of range; use 0 to {MAX_NUMBER}")
     return checked
 
 
@@ -158,8 +160,8 @@ async def _lines(entries: AsyncIterator[object]) -> AsyncIterator[bytes]:
         yield msgspec.json.encode(entry) + b"\n"
 
 
-def _json(value: object, status: int) -> Response:
-    return _answer(msgspec.json.encode(value), status)
+def _error(message: str, code: ErrorCode, status: int) -> Response:
+    return _answer(msgspec.json.encode({"error": message, "code": code}), status)
 
 
 def _answer(body: bytes, status: int) -> Response:

@@ -15,6 +15,7 @@ from node.backend.store.tables import DayRow, EndedForwardRow
 from node.bitcoin.transaction import txid
 from node.channel.limits import receivable_msat, spendable_msat
 from node.channel.waiting import waits_for
+from node.errors import ErrorCode
 from node.gossip.graph import KnownChannel, KnownNode
 from node.gossip.raw import node_addresses
 from node.payment import send
@@ -126,7 +127,8 @@ def frontend(link: FrontendLink) -> View:
     }
 
 
-def received(row: Received) -> View:
+def received(row: Received, now_s: float = 0.0) -> View:
+    """`now_s`: a time at which the row was current, or before; without it, nothing counts as expired."""
     state, promise = row.state, row.state.promise
     return {
         "payment_hash": row.payment_hash.hex(),
@@ -148,6 +150,9 @@ def received(row: Received) -> View:
         "received_s": row.received_s,
         "preimage": state.preimage.hex() if state.preimage else None,  # once claimed, the payer has it too
         "expires_at_s": promise.expires_at_s if promise else None,
+        "expired": promise is not None and state.status == Phase.OPEN.value and promise.expires_at_s < now_s,
+        "lost_msat": state.lost_msat,
+        "custom_records": {str(number): value.hex() for number, value in row.custom_records},
     }
 
 
@@ -227,4 +232,17 @@ def payment(value: send.Payment, number: int) -> View:
         "pending_parts": len(value.parts),
         "preimage": value.preimage.hex() if value.preimage else None,
         "reason": value.last_reason if value.phase is send.Phase.FAILED else "",
+        **payment_failure(value),
+        "attempt_id": value.attempt_id,
+    }
+
+
+def payment_failure(value: send.Payment) -> View:
+    """Why a payment failed, for programs; all None unless it has."""
+    is_failed = value.phase is send.Phase.FAILED
+    onion = value.onion_failure if is_failed else None
+    return {
+        "failure_code": (value.failure_code or ErrorCode.PAYMENT_ERROR).value if is_failed else None,
+        "onion_failure": None if onion is None else onion.name,
+        "failed_hop": None if onion is None else onion.hop,
     }

@@ -8,7 +8,7 @@ from node.backend.books.totals import DAY_S
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 
 KEY = "allowance"
 SAT = 1_000  # msat
@@ -40,14 +40,17 @@ class Allowance:
         if msat > self._per_payment_msat:
             raise Refused(
                 f"this password pays {self._per_payment_msat // SAT} sat at once, fees included, and this may cost "
-                f"{msat / SAT:g}; a lower max_fee_msat may help"
+                f"{msat / SAT:g}; a lower max_fee_msat may help",
+                error_code=ErrorCode.ALLOWANCE_EXCEEDED,
             )
         day = int(self._now()) // DAY_S
         spent_msat = self._spent.msat if self._spent.day == day else 0
         if spent_msat + msat > self._per_day_msat:
             left_sat = (self._per_day_msat - spent_msat) // SAT
             raise Refused(
-                f"this password has {left_sat} sat left for today, and this may cost {msat / SAT:g}"
+                f"this password has {left_sat} sat left for today, and this may cost {msat / SAT:g}; "
+                "wait until 00:00 UTC, or raise allowance.per_day_sat",
+                error_code=ErrorCode.ALLOWANCE_EXCEEDED,
             )
         self._note(Spent(day, spent_msat + msat))
         return day

@@ -14,7 +14,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import ASKED, ASKED_OF_KEY, DELETE_ASKED, AskedRow, only
 from node.crypto.hashes import sha256
-from node.errors import Already, Refused
+from node.errors import Already, ErrorCode, Invalid, Refused
 from node.runtime.runtime import Runtime
 
 KEPT_S = 30 * 86_400  # nobody asks again after a month
@@ -41,7 +41,7 @@ class Once:
         if not key:
             return await work()
         if len(key) > MAX_KEY:
-            raise Refused(f"key: at most {MAX_KEY} characters")
+            raise Invalid(f"key: has {len(key)} characters; use at most {MAX_KEY}")
         call = f"{name} {sha256(msgspec.json.encode(asked))[:DIGEST_SIZE].hex()}"
         if key not in self._running:  # goes on when the caller has gone
             asking = asyncio.get_running_loop().create_task(self._ask(key, call, work))
@@ -63,7 +63,7 @@ class Once:
         try:
             answer = await work()
         except Refused as error:
-            answer = {"error": str(error), "done": isinstance(error, Already)}
+            answer = {"error": str(error), "done": isinstance(error, Already), "code": error.error_code}
         self._journal.write(ASKED.put, *AskedRow(key, begun_s, call, msgspec.json.encode(answer)))
         await self._journal.stored()
         return _said(answer)
@@ -72,8 +72,9 @@ class Once:
 def _repeated(known: AskedRow, call: str) -> Answer:
     _check_call(known.call, call)
     if not known.answer:
-        raise Refused(
-            "key: this was begun when the node stopped, and may have been done; look before you ask with another key"
+        raise Already(
+            "key: the node stopped during this request, and it may have been done; check before you retry with a new key",
+            error_code=ErrorCode.OUTCOME_UNKNOWN,
         )
     return _said(msgspec.json.decode(known.answer, type=Answer))
 
@@ -81,12 +82,17 @@ def _repeated(known: AskedRow, call: str) -> Answer:
 def _check_call(known: str, call: str) -> None:
     (name, _, _), (wanted, _, _) = known.partition(" "), call.partition(" ")
     if name != wanted:
-        raise Refused(f"key: it was used for {name}; choose another for {wanted}")
+        raise Refused(
+            f"key: it was used for {name}; choose another for {wanted}", error_code=ErrorCode.KEY_REUSED
+        )
     if known != call:
-        raise Refused(f"key: it was used for another {name}; choose a new one")
+        raise Refused(
+            f"key: it was used for another {name}; choose a new one", error_code=ErrorCode.KEY_REUSED
+        )
 
 
 def _said(answer: Answer) -> Answer:
     if error := answer.get("error"):
-        raise (Already if answer["done"] else Refused)(error)
+        code = ErrorCode(answer["code"]) if "code" in answer else None  # release 0.2.0 stored none
+        raise (Already if answer["done"] else Refused)(error, error_code=code)
     return answer

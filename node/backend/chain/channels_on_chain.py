@@ -60,6 +60,10 @@ class ChainHandler(Protocol):
         """The last block, and when it was made; None after a step back."""
         ...
 
+    def caught_up(self) -> None:
+        """Everything that the blocks up to the tip hold for us has been reported."""
+        ...
+
     def public_spent(self, short_channel_id: int, height: int | None) -> None: ...
 
 
@@ -181,6 +185,7 @@ class ChannelsOnChain:
             case Trail():  # with the rows of what it led to, or after them
                 if self._is_told:
                     self._journal.write(META.put, trail.KEY, trail.encode(news))
+                self._handler.caught_up()
             case NewTip(height, _, time_s):
                 await self._tip(height, time_s)
             case Confirmed((kind, channel_id), height, tx_index, tx) if kind == FUNDING:

@@ -41,12 +41,15 @@ class Payee(Protocol):
     """Takes HTLCs whose onion ends here."""
 
     def part_arrived(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None: ...
+    def part_removed(self, record: Record, key: HtlcKey) -> None: ...
+    def follow_claims(self, record: Record) -> None: ...
 
 
 class Payer(Protocol):
     """Owns HTLCs that are parts of our own payments."""
 
     def part_fulfilled(self, key: HtlcKey, preimage: bytes) -> bool: ...
+    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes) -> None: ...
     def part_failed(
         self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped
     ) -> bool: ...
@@ -153,8 +156,18 @@ class Htlcs:
                 self._channels.apply_all([record], ev.Fulfill(tie.upstream.htlc_id, tie.preimage))
 
     def reach(self, height: int) -> None:
-        """A new height: what hangs downstream must not have our channel upstream closed as well."""
+        """A new height; its block has not been read yet."""
         self.height = height
+
+    def caught_up(self) -> None:
+        """Every block up to `height` has been read for closes and preimages."""
+        self._fail_stuck_forwards()
+        for record in list(self._channels.closing.values()):
+            self.payee.follow_claims(record)
+
+    def _fail_stuck_forwards(self) -> None:
+        """What hangs downstream must not have our channel upstream closed as well."""
+        height = self.height
         self.replay_log.expire(height)
         for key, tie in self._ties:
             if height < tie.cltv_expiry_in - LAST_FAILURE_BLOCKS or tie.preimage is not None or tie.failed:
@@ -251,7 +264,9 @@ class Htlcs:
 
     def htlc_settled(self, record: Record, effect: fx.HtlcSettled) -> None:
         """Upstream is irrevocably done: the tie has served."""
-        self._ties.end(HtlcKey(record.channel.channel_id, False, effect.htlc_id))
+        key = HtlcKey(record.channel.channel_id, False, effect.htlc_id)
+        self._ties.end(key)
+        self.payee.part_removed(record, key)
 
     def is_claimable(self, key: HtlcKey) -> bool:
         """Whether a received HTLC is still there, in a channel whose peer can be asked for it."""
@@ -265,7 +280,7 @@ class Htlcs:
 
     def settle(self, effect: SettleHtlc) -> None:
         """Claim a received HTLC, connected or not."""
-        self._answer(effect.key, ev.Fulfill(effect.key.htlc_id, effect.preimage))
+        self._answer(effect.key, ev.Fulfill(effect.key.htlc_id, effect.preimage, effect.is_short_keysend))
 
     def fail(self, effect: FailHtlc) -> None:
         self._answer(effect.key, ev.Fail(effect.key.htlc_id, effect.reason))
@@ -298,6 +313,7 @@ class Htlcs:
         tie = self._ties.get(key)
         if tie is None:
             if not self.payer.part_fulfilled(key, effect.preimage):
+                self.payer.closed_part_fulfilled(key, effect.preimage)
                 self._lose(record, effect)
                 self._end_abuse(record, effect)
             return

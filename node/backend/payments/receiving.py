@@ -1,29 +1,37 @@
 """Payments to us: invoices, the HTLCs that pay them, and keysend."""
 
-from functools import partial
+from itertools import islice
 from typing import Protocol, assert_never
 
 import msgspec
 
 from node.backend.books.books import Books
+from node.backend.channels.channels import Record
 from node.backend.channels.htlcs import Htlcs
+from node.backend.payments.invoice_rows import InvoiceRows
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import INVOICE_OF_HASH, INVOICES, OPEN_INVOICES, InvoiceRow, only
-from node.channel.deadlines import MIN_FINAL_BLOCKS
+from node.backend.store.tables import OPEN_INVOICES, InvoiceRow
+from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_FINAL_BLOCKS
+from node.channel.model import ENDED
+from node.channel.received_on_chain import outcomes
 from node.crypto.hashes import sha256
-from node.errors import Already, Missing, Refused
+from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.payment import invoice as bolt11
 from node.payment import receive, relay
-from node.payment.htlc import FailHtlc, SettleHtlc, fail_htlc
+from node.payment.custom_records import CustomRecords
+from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.payment.invoice_fields import HintHop
+from node.payment.order import BLOCK_MARGIN
 from node.runtime import logs
 from node.runtime.runtime import Runtime
-from node.wire.bolt4 import IncorrectOrUnknownPaymentDetails
+from node.wire.bolt4 import IncorrectOrUnknownPaymentDetails, TemporaryNodeFailure
 from node.wire.features import Feature, Features
 from node.wire.ids import NodeId
 
 HELD_FINAL_BLOCKS = MIN_FINAL_BLOCKS + 144  # what is held can be so for a day
+MAX_FINAL_BLOCKS = MAX_EXPIRY_BLOCKS - BLOCK_MARGIN  # no payer's HTLC could meet more
+MAX_LOOKUPS = 100  # keysends checked in one turn of the store's thread, which commits too
 HELD_UNTIL_S = 1 << 62  # as an expiry: a held set outlives its invoice's
 MAX_OPEN_INVOICES = 1_000_000  # kept in memory while they can be paid
 KEPT_FORWARD = "a forward that was settled here"
@@ -49,6 +57,7 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     keysend: bool = False
     made: int = 0  # numbers of the books
     paid: int = 0
+    custom_records: CustomRecords = ()  # of a keysend
 
     @property
     def is_paid(self) -> bool:
@@ -95,43 +104,60 @@ class Receiving:
         self._node_secret = node_secret
         self._network = network
         self._node_id = node_id
-        self._store: Store
+        self._rows: InvoiceRows
         self._open: dict[bytes, Received] = {}  # those that may still be paid
         self._waiting: dict[bytes, None] = {}  # sets of parts that are not complete
+        self._on_chain: dict[HtlcKey, bytes] = {}  # stranded parts of claimed payments, and their hashes
+        # keysends whose hash is being looked up; the channels' HTLC limits bound them
+        self._unchecked: dict[HtlcKey, tuple[relay.IncomingHtlc, relay.Final]] = {}
 
     def load(self, store: Store) -> None:
         """Take up what may still be paid or is held; paid ones need nothing: a claim was stored with its HTLCs."""
-        self._store = store
+        self._rows = InvoiceRows(self._runtime, self._journal, store)
         now_s = int(self._runtime.now())
         for stored in OPEN_INVOICES.read(store, now_s):
             row = msgspec.msgpack.decode(stored.data, type=Received)
-            self._open[row.payment_hash] = row
-            if payment_waits(row.state):
-                self._waiting[row.payment_hash] = None
+            self._keep(row)
 
     # invoices
 
     async def invoice(
-        self, amount_msat: int | None, about: str | bytes, expiry_s: int, sale: Sale
+        self,
+        amount_msat: int | None,
+        about: str | bytes,
+        expiry_s: int,
+        sale: Sale,
+        final_blocks: int | None = None,
     ) -> Received:
         """A new invoice, durable; `about`: its description, or the hash of one that is elsewhere.
 
-        Raises Refused for what an invoice can't say.
+        `final_blocks`: its min_final_cltv_expiry_delta. Raises Refused for what an invoice can't say.
         """
         if not 0 < expiry_s <= MAX_EXPIRY_S:
-            raise Refused(f"expiry_s: 1 to {MAX_EXPIRY_S}")
+            raise Invalid(f"expiry_s: {expiry_s} is out of range; use 1 to {MAX_EXPIRY_S}")
+        if final_blocks is None:
+            final_blocks = HELD_FINAL_BLOCKS if sale.hold else MIN_FINAL_BLOCKS
+        if not MIN_FINAL_BLOCKS <= final_blocks <= MAX_FINAL_BLOCKS:
+            raise Invalid(
+                f"min_final_cltv_expiry_delta: {final_blocks} is out of range; "
+                f"use {MIN_FINAL_BLOCKS} to {MAX_FINAL_BLOCKS} blocks"
+            )
         if len(self._open) >= MAX_OPEN_INVOICES:
             self._forget_expired()
         if len(self._open) >= MAX_OPEN_INVOICES:
-            raise Refused("too many open invoices")
+            raise Refused(
+                f"{MAX_OPEN_INVOICES} invoices are open, which is the limit; cancel some, or wait until they expire",
+                error_code=ErrorCode.LIMIT_REACHED,
+            )
         if sale.payment_hash is None:
             sale = Sale.of(self._runtime.entropy(32), hold=sale.hold)
         elif await self.find(sale.payment_hash) is not None:
-            raise Already("preimage: there was an invoice with it, or a payment")
+            field = "payment_hash" if sale.preimage is None else "preimage"
+            raise Already(
+                f"{field}: an invoice or keysend with hash {sale.payment_hash.hex()} exists; use a new preimage"
+            )
         assert sale.payment_hash is not None
-        if sale.payment_hash in self._open:
-            raise Already("there is an invoice with this preimage")
-        made = self._made(amount_msat, about, expiry_s, sale.payment_hash, hold=sale.hold)
+        made = self._made(amount_msat, about, expiry_s, sale.payment_hash, final_blocks)
         text = bolt11.encode(made, self._node_secret)
         promise = receive.promise(made, sale.preimage, hold=sale.hold)
         state = receive.PaymentIn(payment_hash=made.payment_hash, promise=promise)
@@ -145,7 +171,12 @@ class Receiving:
         return row
 
     def _made(
-        self, amount_msat: int | None, about: str | bytes, expiry_s: int, payment_hash: bytes, *, hold: bool
+        self,
+        amount_msat: int | None,
+        about: str | bytes,
+        expiry_s: int,
+        payment_hash: bytes,
+        final_blocks: int,
     ) -> bolt11.Invoice:
         return bolt11.Invoice(
             network=self._network if self._network != "mainnet" else "bitcoin",
@@ -158,7 +189,7 @@ class Receiving:
             description_hash=about if isinstance(about, bytes) else None,
             expiry_s=expiry_s,
             # bolt11.fields.expiry
-            min_final_cltv_expiry_delta=HELD_FINAL_BLOCKS if hold else MIN_FINAL_BLOCKS,
+            min_final_cltv_expiry_delta=final_blocks,
             route_hints=self._hints.route_hints(),
             features=INVOICE_FEATURES,
         )
@@ -172,13 +203,14 @@ class Receiving:
         return await self._command(payment_hash, receive.Cancel(self._htlcs.late_height))
 
     async def _command(self, payment_hash: bytes, event: receive.Settle | receive.Cancel) -> Received:
-        row = self._open.get(payment_hash)
+        row = await self.find(payment_hash)
         if row is None:
-            await self._journal.stored()  # what was just decided is found too
-            row = await self.find(payment_hash)
-        if row is None:
-            raise Missing("no such invoice")
-        row = self._advance(self._stranded(row), event)
+            raise Missing(f"no such invoice: none has the payment hash {payment_hash.hex()}")
+        try:
+            row = self._advance(self._stranded(row), event)
+        except Refused:
+            await self._journal.stored()  # the refusal reports a state too
+            raise
         await self._journal.stored()
         return row
 
@@ -191,16 +223,15 @@ class Receiving:
         now_s = self._runtime.now()
         for payment_hash, row in list(self._open.items()):
             promise = row.state.promise
-            if promise is not None and promise.expires_at_s < now_s and payment_hash not in self._waiting:
+            if promise is not None and promise.expires_at_s < now_s and not row.state.parts:
                 del self._open[payment_hash]
 
     async def find(self, payment_hash: bytes) -> Received | None:
-        """What became of an invoice, or of a keysend."""
+        """What became of an invoice, or of a keysend, at the moment when this returns; it may not be durable yet."""
+        stored = {} if payment_hash in self._open else await self._rows.read((payment_hash,))
         if (row := self._open.get(payment_hash)) is not None:
             return row
-        query = partial(INVOICE_OF_HASH.read, self._store, payment_hash)
-        stored = only(await self._runtime.run_blocking("store", query))
-        return None if stored is None else msgspec.msgpack.decode(stored.data, type=Received)
+        return msgspec.msgpack.decode(stored[payment_hash].data, type=Received) if stored else None
 
     # HTLCs
 
@@ -208,12 +239,46 @@ class Receiving:
         payment_hash = htlc.payment_hash
         if self._htlcs.payer.is_astray(payment_hash, htlc.key.channel_id):
             # BOLT 4 lets a peer choose among its channels with us: we would pay fees for nothing
-            failure = IncorrectOrUnknownPaymentDetails(htlc.amount_msat, self._htlcs.height)
-            self._htlcs.fail(fail_htlc(htlc.key, final.shared_secret, failure))
-            return
-        row = self._open.get(payment_hash)
+            self._reject(htlc, final)
+        elif (
+            final.payload.keysend_preimage is None
+            or payment_hash in self._open
+            or self._htlcs.payer.pays_us(payment_hash)
+        ):
+            self._receive(htlc, final)
+        else:
+            if not self._unchecked:
+                self._runtime.spawn(self._check_keysends(), "keysends")
+            self._unchecked[htlc.key] = htlc, final
+
+    async def _check_keysends(self) -> None:
+        """A hash is paid once. Payers and forwarding nodes know old preimages, and a keysend must not pass for that payment."""
+        while batch := list(islice(self._unchecked.values(), MAX_LOOKUPS)):
+            try:
+                used = set(await self._rows.read({htlc.payment_hash for htlc, _ in batch}))
+            except Refused as error:
+                log.warning("keysends_not_checked", count=len(batch), error=str(error))
+                used = None
+            for htlc, final in batch:
+                if self._htlcs.resting:
+                    pass  # it arrives again after the restart
+                elif used is None or not self._htlcs.is_claimable(htlc.key):
+                    self._htlcs.fail(fail_htlc(htlc.key, final.shared_secret, TemporaryNodeFailure()))
+                elif htlc.payment_hash in used:
+                    self._reject(htlc, final)
+                elif self._receive(htlc, final).is_paid:
+                    used.add(htlc.payment_hash)
+                del self._unchecked[htlc.key]
+
+    def _reject(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None:
+        failure = IncorrectOrUnknownPaymentDetails(htlc.amount_msat, self._htlcs.height)
+        self._htlcs.fail(fail_htlc(htlc.key, final.shared_secret, failure))
+
+    def _receive(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Received:
+        row = self._open.get(htlc.payment_hash)
         if row is None:
-            row = Received(payment_hash, receive.PaymentIn(payment_hash=payment_hash), self._runtime.now())
+            blank = receive.PaymentIn(payment_hash=htlc.payment_hash)
+            row = Received(htlc.payment_hash, blank, self._runtime.now(), custom_records=final.custom_records)
         event = receive.PartArrived(
             htlc=htlc,
             payload=final.payload,
@@ -221,7 +286,29 @@ class Receiving:
             height=self._htlcs.late_height,
             now_s=self._runtime.now(),
         )
-        self._advance(self._stranded(row), event)
+        return self._advance(self._stranded(row), event)
+
+    def part_removed(self, record: Record, key: HtlcKey) -> None:
+        """A received HTLC is gone for good: with its channel, or off-chain because the close that was seen never confirmed."""
+        if key not in self._on_chain:
+            return
+        if record.channel.phase in ENDED:
+            self.follow_claims(record)
+        else:
+            self._resolve(key, is_claimed=True)
+
+    def follow_claims(self, record: Record) -> None:
+        """Record what the chain has decided about the stranded parts in a force-closed channel."""
+        channel = record.channel
+        keys = (HtlcKey(channel.channel_id, False, htlc_id) for htlc_id in channel.received)
+        if waiting := [key for key in keys if key in self._on_chain]:
+            decided = outcomes(channel, record.keys, self._htlcs.height)
+            for key in waiting:
+                if key.htlc_id in decided:
+                    self._resolve(key, is_claimed=decided[key.htlc_id])
+
+    def _resolve(self, key: HtlcKey, *, is_claimed: bool) -> None:
+        self._advance(self._open[self._on_chain.pop(key)], receive.PartResolved(key, is_claimed))
 
     def _stranded(self, row: Received) -> Received:
         """The row as it is after the end of channels that held parts of it."""
@@ -239,14 +326,9 @@ class Receiving:
     def _advance(self, row: Received, event: receive.Event) -> Received:
         state, effects = receive.step(row.state, event)
         row = msgspec.structs.replace(row, state=state)
-        if payment_waits(state):
-            self._waiting[row.payment_hash] = None
-        else:
-            self._waiting.pop(row.payment_hash, None)
-        if state.promise is not None and state.status in OPEN_STATES:
-            self._open[row.payment_hash] = row
-        else:
-            self._open.pop(row.payment_hash, None)
+        if state.awaits_chain:
+            row = msgspec.structs.replace(row, received_msat=state.amount_msat)
+        self._keep(row)
         for effect in effects:
             match effect:
                 case receive.StorePayment():
@@ -264,7 +346,7 @@ class Receiving:
                         paid=self._books.numbers.draw(),
                     )
                     self._write(row)
-                    if row.is_paid and not is_ours:  # what comes back is no income
+                    if not is_ours:  # what comes back is no income
                         self._books.received(amount_msat)
                 case SettleHtlc():
                     self._htlcs.settle(effect)
@@ -274,8 +356,25 @@ class Receiving:
                     assert_never(effect)
         return row
 
+    def _keep(self, row: Received) -> None:
+        """In memory, for as long as it can change."""
+        state = row.state
+        if payment_waits(state):
+            self._waiting[row.payment_hash] = None
+        else:
+            self._waiting.pop(row.payment_hash, None)
+        if state.awaits_chain:
+            self._on_chain |= {part.key: row.payment_hash for part in state.parts if part.is_stranded}
+        if state.awaits_chain or (state.promise is not None and state.status in OPEN_STATES):
+            self._open[row.payment_hash] = row
+        else:
+            self._open.pop(row.payment_hash, None)
+
     def keep_forward(self, known: Received | None, htlc: relay.IncomingHtlc, preimage: bytes) -> None:
         """What was to go on, and is ours: somebody else has sold its preimage. `known`: what came with this hash before."""
+        self._books.received(htlc.amount_msat)
+        if known is not None and (known.state.promise is not None or known.keysend):
+            return  # it does not pay that invoice
         number, payment_hash = self._books.numbers.draw(), htlc.payment_hash
         if known is None:
             state = receive.PaymentIn(payment_hash=payment_hash, preimage=preimage)
@@ -286,22 +385,17 @@ class Receiving:
             received_s=self._runtime.now(),
             paid=number,
         )
-        if payment_hash in self._open:
-            self._open[payment_hash] = row
         self._write(row)
-        self._books.received(htlc.amount_msat)
 
     def _write(self, row: Received) -> None:
         promise = row.state.promise
         open_until_s = 0
-        if row.state.status == receive.Phase.HELD.value:
+        if row.state.status == receive.Phase.HELD.value or row.state.awaits_chain:
             open_until_s = HELD_UNTIL_S
         elif promise is not None and row.state.status == receive.Phase.OPEN.value:
             open_until_s = promise.expires_at_s
         data = msgspec.msgpack.encode(row)
-        # who paid an invoice knows its preimage, and may send more with it: the invoice's record stays
-        write = INVOICES.add if row.keysend else INVOICES.put
-        self._journal.write(write, *InvoiceRow(row.payment_hash, open_until_s, data, row.made, row.paid))
+        self._rows.write(InvoiceRow(row.payment_hash, open_until_s, data, row.made, row.paid))
         self._books.events.tell("invoice", row)
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from node.backend.store.store import SCHEMA_VERSION
 from node.backend.store.tables import Parameters
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 
 
 class Run(Protocol):
@@ -38,6 +38,36 @@ def _date_invoices(run: Run) -> None:
                 paid = max(paid + 1, int(received_s * 1_000_000))
             of_row = (made, paid if received_s else 0, payment_hash)
             run("UPDATE invoices SET made = ?, paid = ? WHERE payment_hash = ?", of_row)
+
+
+_PAYMENTS_AFTER = (
+    "SELECT payment_hash, data FROM payments WHERE payment_hash > ? ORDER BY payment_hash LIMIT 10000"
+)
+# The wording of releases up to 0.2.0, which had no codes; the first that is part of a reason counts.
+_FAILURE_WORDS = {
+    "timed out": ErrorCode.TIMEOUT,
+    "IncorrectOrUnknown": ErrorCode.INCORRECT_PAYMENT_DETAILS,
+    "our channels can send": ErrorCode.INSUFFICIENT_BALANCE,
+    "no usable channel": ErrorCode.INSUFFICIENT_BALANCE,
+    "no route": ErrorCode.NO_ROUTE,
+    "payee: ": ErrorCode.PAYEE_REJECTED,
+}
+
+
+def _code_payments(run: Run) -> None:
+    """A failure code for each payment that has failed, or may yet for the reason that it holds."""
+    after: object = b""
+    while rows := run(_PAYMENTS_AFTER, (after,)):
+        for payment_hash, data in rows:
+            assert isinstance(data, bytes)
+            payment = msgspec.msgpack.decode(data)
+            if payment.get("phase") == "settled" or not (reason := payment.get("last_reason")):
+                continue
+            codes = (code for words, code in _FAILURE_WORDS.items() if words in reason)
+            other = ErrorCode.ROUTE_FAILED if payment.get("route") else ErrorCode.PAYMENT_ERROR
+            coded = msgspec.msgpack.encode(payment | {"failure_code": next(codes, other)})
+            run("UPDATE payments SET data = ? WHERE payment_hash = ?", (coded, payment_hash))
+        after = rows[-1][0]
 
 
 _OF_A_FORWARD = (
@@ -90,6 +120,7 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "CREATE INDEX invoices_paid ON invoices (paid) WHERE paid > 0",
     ),
     3: (  # release 0.2.0
+        _code_payments,
         (
             "CREATE TABLE seen_onions (expiry_height INTEGER NOT NULL, number INTEGER NOT NULL, tag INTEGER NOT NULL, "
             "carrier INTEGER NOT NULL, PRIMARY KEY (expiry_height, number)) WITHOUT ROWID"

@@ -92,7 +92,7 @@ def test_a_payment_to_ourselves_moves_balance_from_one_channel_to_another():
         assert (day["sent"], day["received"], day["rebalanced"]) == (0, 0, 2)
 
         asked = await line["alice"].invoice(amount_msat=1_000 * SAT, description="as others do it")
-        with pytest.raises(Refused, match="an invoice of our own"):
+        with pytest.raises(Refused, match="the node's own invoice"):
             await line["alice"].pay(bolt11=asked["bolt11"])
         assert (await line["alice"].pay(bolt11=asked["bolt11"], **ends))["status"] == "settled"
         (day,) = await line["alice"].days()

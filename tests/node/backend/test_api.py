@@ -117,13 +117,13 @@ async def test_a_wrong_password_is_answered_late_and_holds_up_nobody(api) -> Non
 @pytest.mark.usefixtures("guessing")
 @pytest.mark.parametrize("password", [None, "", "wrong", "pass word "])
 async def test_nothing_works_without_the_password(api, password: str | None) -> None:
-    assert await api("getinfo", password=password) == (401, {"error": "unauthorized"})
+    assert await api("getinfo", password=password) == (401, {"error": "unauthorized", "code": "unauthorized"})
 
 
 async def test_the_password_for_reading_opens_what_changes_nothing(api) -> None:
     assert (await api("getinfo", password="eyes only"))[0] == 200
     status, answer = await api("keysend", {"node_id": "ab", "amount_msat": 5}, password="eyes only")
-    assert (status, answer["error"]) == (403, "keysend: this password only reads; ask with api_password")
+    assert (status, answer["error"]) == (403, "keysend: this password only reads; use api_password")
 
 
 @pytest.mark.usefixtures("guessing")
@@ -143,7 +143,7 @@ async def test_the_password_of_a_tor_host_opens_what_it_needs_alone(api) -> None
     assert await api("onion_address", told, password="tor alone") == (200, {**told, "announced": True})
     status, answer = await api("getinfo", password="tor alone")
     assert status == 403
-    assert answer["error"] == "getinfo: this password opens only onion_address; ask with api_password"
+    assert answer["error"] == "getinfo: this password opens only onion_address; use api_password"
     assert READS.isdisjoint(TELLS)
 
 
@@ -196,9 +196,9 @@ async def test_an_unknown_call_names_those_that_there_are(api) -> None:
         ({"node_id": "ab", "amount_msat": 1, "amout": 2}, "unexpected keyword argument 'amout'"),
         ({"node_id": "ab", "amount_msat": "1"}, "amount_msat: Expected `int`, got `str`"),
         ({"node_id": 5, "amount_msat": 1}, "node_id: Expected `str`, got `int`"),
-        ([1], "the body is no JSON object"),
-        (b"{", "the body is no JSON object"),
-        (b'{"a":' + b"[" * 60_000, "the body is no JSON object"),
+        ([1], "the body is not a JSON object"),
+        (b"{", "the body is not a JSON object"),
+        (b'{"a":' + b"[" * 60_000, "the body is not a JSON object"),
     ],
 )
 async def test_a_wrong_argument_is_named(api, body: object, says: str) -> None:
@@ -231,8 +231,11 @@ async def test_no_more_is_read_of_a_request_than_it_may_have(ending) -> None:
 
 
 async def test_a_refusal_is_a_sentence_and_a_fault_of_ours_tells_nothing(api) -> None:
-    assert await api("disconnect", {"node_id": "ab"}) == (400, {"error": "this peer is not connected"})
-    assert await api("graph") == (500, {"error": "internal error, see the log"})
+    assert await api("disconnect", {"node_id": "ab"}) == (
+        400,
+        {"error": "this peer is not connected", "code": "refused"},
+    )
+    assert await api("graph") == (500, {"error": "internal error, see the log", "code": "internal_error"})
 
 
 @pytest.mark.parametrize("name", CALLS)

@@ -35,7 +35,7 @@ async def test_an_operator_pays_more_for_a_claim(bench) -> None:
     alice = bench.peers[0]
     record = bench.record(alice)
     channel_id = record.channel.channel_id.hex()
-    with pytest.raises(Refused, match="not closed by force"):
+    with pytest.raises(Refused, match="not force-closed"):
         await bench.backend.commands.bump(channel_id=channel_id, feerate_per_kw=10_000)
     await send(bench, published(alice.channel, alice.half.keys))
     bench.chain.mine(1)

@@ -177,7 +177,7 @@ async def test_nothing_to_settle(stage):
         await ask(stage.bench, "settle", preimage=PREIMAGE.hex())
     with pytest.raises(Refused, match="no such invoice"):
         await ask(stage.bench, "settle", preimage=(b"\6" * 32).hex())
-    with pytest.raises(Refused, match="there was an invoice"):
+    with pytest.raises(Refused, match="payment_hash: an invoice or keysend with hash"):
         await ask(stage.bench, "invoice", amount_msat=1, hold=True, payment_hash=HASH.hex())
     for wrong in ({"hold": False}, {"hold": True, "preimage": PREIMAGE.hex()}):
         with pytest.raises(Refused, match="payment_hash"):

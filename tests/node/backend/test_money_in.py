@@ -55,7 +55,7 @@ async def test_expired_invoices_make_room_for_new_ones(bench, monkeypatch):
     monkeypatch.setattr(receiving, "MAX_OPEN_INVOICES", 2)
     await invoice(bench, expiry_s=10)
     await invoice(bench, expiry_s=10)
-    with pytest.raises(Refused, match="too many"):
+    with pytest.raises(Refused, match="invoices are open, which is the limit"):
         await invoice(bench)
     bench.runtime.time_s += 11
     await invoice(bench)

@@ -75,7 +75,8 @@ async def test_settling_says_what_is_certain(shop):
     assert (seen["state"], seen["held_msat"], seen["stranded_msat"]) == ("held", 4_000_000, MOST_MSAT)
 
     told = await shop.ask("settle", preimage=PREIMAGE.hex())
-    assert (told["state"], told["received_msat"], told["stranded_msat"]) == ("settled", 4_000_000, MOST_MSAT)
+    assert (told["state"], told["received_msat"], told["stranded_msat"]) == ("stranded", 4_000_000, MOST_MSAT)
+    assert not told["paid"], "not before the chain has decided the rest"
     (kept,) = shop.channel(shop.alice).received.values()
     assert kept.resolution.preimage == PREIMAGE, "a claim on the chain finds it there"
 

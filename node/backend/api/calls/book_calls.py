@@ -19,7 +19,7 @@ from node.backend.store.tables import (
     NOT_FORWARDED_IN_ORDER,
     EndedForwardRow,
 )
-from node.errors import Refused
+from node.errors import Invalid
 
 MAX_LISTED = 10_000  # entries in one answer: some three megabytes
 SETTLED = "settled"
@@ -38,13 +38,15 @@ class BookCalls(Calls):
     ) -> list[View]:
         """List invoices in order of creation; with `state: settled`, in order of settlement."""
         page, receiving = given.page(after, before, count, MAX_LISTED), self._node.receiving
+        shown = partial(views.received, now_s=self._node.runtime.now())
         if state in OPEN_STATES:
             open_ones = [row for row in receiving.unsettled() if row.state.status == state]
-            return await listed(map(views.received, given.paged(open_ones, page, lambda row: row.made)))
+            await self._node.journal.stored()  # a payment is not reported as held before that is durable
+            return await listed(map(shown, given.paged(open_ones, page, lambda row: row.made)))
         if state not in (None, SETTLED):
-            raise Refused(f"state: {', '.join(OPEN_STATES)} or {SETTLED}")
+            raise Invalid(f"state: {state!r:.40} is unknown; use {', '.join(OPEN_STATES)} or {SETTLED}")
         rows = await self._read(partial((INVOICES_AS_PAID if state else INVOICES_AS_MADE).read, page=page))
-        return await listed(views.received(msgpack.decode(row.data, type=Received)) for row in rows)
+        return await listed(shown(msgpack.decode(row.data, type=Received)) for row in rows)
 
     async def payments(
         self, *, after: int | None = None, before: int | None = None, count: int = MAX_LISTED

@@ -1,15 +1,16 @@
 """What all calls have in common."""
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import TypeVar
 
-from node.backend.api import given
+from node.backend.api import given, views
 from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.channels.channels import Record
 from node.backend.store.tables import Rows
-from node.errors import Refused
+from node.errors import Already, ErrorCode, Refused
 from node.payment.order import WayIn
 from node.payment.send import Payment
 from node.wire.ids import ChannelId
@@ -26,7 +27,10 @@ class Calls:
     def _record(self, channel_id: str, name: str = "channel_id") -> Record:
         record = self._node.channels.by_id.get(ChannelId(given.hexed(channel_id, name)))
         if record is None:
-            raise Refused(f"{name}: no such channel")
+            raise Refused(
+                f"{name}: no such channel: {channel_id}; `channels` lists their ids",
+                error_code=ErrorCode.CHANNEL_NOT_FOUND,
+            )
         return record
 
     def _first(self, out_channel: str | None) -> tuple[int, ...]:
@@ -37,8 +41,21 @@ class Calls:
         record = self._record(in_channel, "in_channel")
         last = self._node.announcer.way_in(record)
         if last is None:
-            raise Refused("in_channel: its peer has not told its fees yet")
+            raise Refused(
+                "in_channel: the peer has sent no channel_update for it yet, so its fees are unknown; retry later",
+                error_code=ErrorCode.CHANNEL_UNAVAILABLE,
+            )
         return WayIn(record.channel.channel_id, last)
+
+    @asynccontextmanager
+    async def _paying(self, payment_hash: bytes | None) -> AsyncIterator[None]:
+        """Callers take a refusal for a failed payment. If the hash is paid or in flight, that is reported instead."""
+        try:
+            yield
+        except Refused as error:
+            if payment_hash is not None and not isinstance(error, Already):
+                await self._node.sending.check_unpaid(payment_hash)
+            raise
 
     async def _run(self, payment: Payment, *, hash_is_given: bool = False) -> View:
         """Pay, and tell how that ended."""
@@ -53,6 +70,7 @@ class Calls:
             "parts": ended.sent_parts,
             "duration_ms": 1_000 * (self._node.runtime.monotonic() - started_s),
             "reason": result.reason,
+            **views.payment_failure(ended),
         }
 
     async def _read(self, query: Callable[[Rows], T]) -> T:

@@ -2,16 +2,21 @@
 
 from functools import partial
 
+from msgspec.structs import replace
+
 from node.backend.api import given, views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.listing import listed
 from node.backend.api.views import View
-from node.errors import Missing, Refused
+from node.crypto.hashes import sha256
+from node.errors import Invalid, Missing, Refused
 from node.gossip.raw import node_features
 from node.gossip.topology import needs_unknown
 from node.payment import order
+from node.payment.invoice import Invoice
 
 MAX_EXTRA_EXPIRY_DELTA = 144  # BOLT 7, recommendations for routing: hides how far away the payee is
+MAX_ATTEMPT_ID = 64  # characters, stored with the payment
 
 
 class PaymentCalls(Calls):
@@ -25,15 +30,19 @@ class PaymentCalls(Calls):
         hold: bool = False,
         payment_hash: str | None = None,
         description_hash: str | None = None,
+        min_final_cltv_expiry_delta: int | None = None,
     ) -> View:
         """Create a BOLT 11 invoice. A null `amount_msat` lets the payer choose the amount.
 
         With `hold`, it is a hold invoice: its HTLCs stay accepted until `settle` or `cancel`, and
-        `payment_hash` may be that of a preimage which this node does not know.
+        `payment_hash` may be that of a preimage which this node does not know. `min_final_cltv_expiry_delta`
+        decides how long they can stay: they are failed back at `release_height`, shortly before they expire.
         """
         sale = given.sale(preimage, payment_hash, hold=hold)
         about = description if description_hash is None else given.hexed(description_hash, "description_hash")
-        row = await self._node.receiving.invoice(amount_msat, about, expiry_s, sale)
+        row = await self._node.receiving.invoice(
+            amount_msat, about, expiry_s, sale, min_final_cltv_expiry_delta
+        )
         made: View = {"payment_hash": row.payment_hash.hex(), "bolt11": row.bolt11, "number": row.made}
         known = row.state.promise.preimage if row.state.promise else None
         if hold and known is not None:
@@ -59,27 +68,30 @@ class PaymentCalls(Calls):
         out_channel: str | None = None,
         in_channel: str | None = None,
         key: str = "",
+        attempt_id: str = "",
     ) -> View:
         """Pay an invoice, split into at most `max_parts` MPP parts. An invoice is never paid twice.
 
         `key` is an idempotency key. `out_channel` fixes the first hop. Paying one of this node's own invoices
-        requires `in_channel`, the last hop.
+        requires `in_channel`, the last hop. `attempt_id` is returned by `payment` and in events, to tell this
+        attempt from earlier ones for the same invoice.
         """
-        ends = out_channel, in_channel
-        work = partial(self._pay, bolt11, amount_msat, max_fee_msat, max_parts, timeout_s, ends)
-        return await self._node.once.run(key, "pay", (bolt11, amount_msat), work)
+        invoice, ends = given.invoice(bolt11), (out_channel, in_channel)
+        work = partial(self._pay, invoice, amount_msat, max_fee_msat, max_parts, timeout_s, ends, attempt_id)
+        async with self._paying(invoice.payment_hash):
+            return await self._node.once.run(key, "pay", (bolt11, amount_msat), work)
 
     async def _pay(
         self,
-        bolt11: str,
+        invoice: Invoice,
         amount_msat: int | None,
         max_fee_msat: int | None,
         max_parts: int,
         timeout_s: float,
         ends: tuple[str | None, str | None],
+        attempt_id: str,
     ) -> View:
         node, now_s = self._node, self._node.runtime.now()
-        invoice = given.invoice(bolt11)
         asked_msat = amount_msat or invoice.amount_msat or 0
         payment = order.pay_invoice(
             invoice,
@@ -94,7 +106,7 @@ class PaymentCalls(Calls):
             first_channels=self._first(ends[0]),
             last=None if ends[1] is None else self._way_in(ends[1]),
         )
-        return await self._run(payment)
+        return await self._run(replace(payment, attempt_id=_attempt_id(attempt_id)))
 
     async def keysend(
         self,
@@ -105,14 +117,16 @@ class PaymentCalls(Calls):
         timeout_s: float = 60.0,
         preimage: str | None = None,
         key: str = "",
+        attempt_id: str = "",
     ) -> View:
         """Pay a node without an invoice (keysend).
 
-        `key` is an idempotency key. A `preimage` that was already paid is not paid again.
+        `key` is an idempotency key. A `preimage` that was already paid is not paid again. `attempt_id` is as for `pay`.
         """
         secret = None if preimage is None else given.hexed(preimage, "preimage")
-        work = partial(self._keysend, node_id, amount_msat, max_fee_msat, timeout_s, secret)
-        return await self._node.once.run(key, "keysend", (node_id, amount_msat, preimage), work)
+        work = partial(self._keysend, node_id, amount_msat, max_fee_msat, timeout_s, secret, attempt_id)
+        async with self._paying(None if secret is None else sha256(secret)):
+            return await self._node.once.run(key, "keysend", (node_id, amount_msat, preimage), work)
 
     async def _keysend(
         self,
@@ -121,13 +135,14 @@ class PaymentCalls(Calls):
         max_fee_msat: int | None,
         timeout_s: float,
         preimage: bytes | None,
+        attempt_id: str,
     ) -> View:
         node, destination = self._node, given.node_id(node_id)
         known = node.graph.nodes.get(destination)
         # bolt7.node_announcement.pay
         if known is not None and known.announcement and needs_unknown(node_features(known.announcement)):
             raise Refused(
-                "node_id: this node asks for features that we don't know; an invoice may do without"
+                f"node_id: {node_id} requires features that this node lacks; ask it for an invoice instead"
             )
         payment = order.pay_keysend(
             destination,
@@ -139,14 +154,17 @@ class PaymentCalls(Calls):
             now_s=(now_s := node.runtime.now()),
             deadline_s=now_s + timeout_s,
         )
+        payment = replace(payment, attempt_id=_attempt_id(attempt_id))
         return await self._run(payment, hash_is_given=preimage is not None)
 
     async def received(self, *, payment_hash: str) -> View:
         """Look up an invoice or a received keysend payment."""
+        now_s = self._node.runtime.now()
         row = await self._node.receiving.find(given.hexed(payment_hash, "payment_hash"))
         if row is None:
-            raise Missing("no such payment")
-        return views.received(row)
+            raise Missing(f"payment_hash: no such payment or invoice: {payment_hash}")
+        await self._node.journal.stored()  # a crash must not take back what was reported
+        return views.received(row, now_s)
 
     async def decode(self, *, bolt11: str) -> View:
         """Decode a BOLT 11 invoice."""
@@ -170,3 +188,9 @@ class PaymentCalls(Calls):
             "channels": await listed(map(views.known_channel, tuple(graph.channels.values()))),
             "nodes": await listed(map(views.known_node, tuple(graph.nodes.values()))),
         }
+
+
+def _attempt_id(text: str) -> str:
+    if len(text) > MAX_ATTEMPT_ID:
+        raise Invalid(f"attempt_id: has {len(text)} characters; use at most {MAX_ATTEMPT_ID}")
+    return text

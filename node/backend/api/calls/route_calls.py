@@ -10,13 +10,13 @@ from node.backend.api import given, views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
 from node.channel.limits import MAX_CLTV_EXPIRY, receivable_msat, spendable_msat
-from node.errors import Missing, Refused
+from node.errors import ErrorCode, Invalid, Missing, Refused
 from node.gossip.search import MAX_HOPS
 from node.payment import order
 from node.payment.invoice import MAX_AMOUNT_MSAT
 from node.payment.order import BLOCK_MARGIN, KEYSEND_EXPIRY_DELTA
 from node.payment.route import Hop, Route, fee_msat
-from node.payment.send import FindRoutes
+from node.payment.send import FindRoutes, Payment
 
 
 class GivenHop(Struct, frozen=True, forbid_unknown_fields=True):
@@ -53,17 +53,24 @@ class RouteCalls(Calls):
         node, now_s = self._node, self._node.runtime.now()
         leaving, coming = self._record(out_channel, "out_channel"), self._record(in_channel, "in_channel")
         if leaving is coming:
-            raise Refused("in_channel: another one than out_channel")
+            raise Invalid("in_channel: is the same as out_channel; name two different channels")
         for name, record in (("out_channel", leaving), ("in_channel", coming)):
             if not record.channel.is_usable:
-                raise Refused(f"{name}: its peer is away, or it is no longer open")
+                raise Refused(
+                    f"{name}: the channel is {record.channel.phase.value} and its peer {record.channel.link.value}; "
+                    "use an open channel with a connected peer",
+                    error_code=ErrorCode.CHANNEL_UNAVAILABLE,
+                )
         room_msat = {
             "out_channel: can send": spendable_msat(leaving.channel, node.channels.policy),
             "in_channel: can receive": receivable_msat(coming.channel),
         }
         for what, most_msat in room_msat.items():
             if amount_msat > most_msat:
-                raise Refused(f"{what} {most_msat} msat now")
+                raise Refused(
+                    f"{what} {most_msat} msat now, and amount_msat is {amount_msat}; lower the amount",
+                    error_code=ErrorCode.INSUFFICIENT_BALANCE,
+                )
         payment = order.rebalance(
             leaving.channel.alias,
             self._way_in(in_channel),
@@ -75,7 +82,7 @@ class RouteCalls(Calls):
             deadline_s=now_s + timeout_s,
         )
         result = await self._run(payment)
-        if result["reason"].startswith("payee"):  # that is us
+        if result["failure_code"] == ErrorCode.INCORRECT_PAYMENT_DETAILS:  # the payee is us
             result["reason"] = "the peer brought it by another of its channels with us, so it went back"
         return result
 
@@ -96,23 +103,22 @@ class RouteCalls(Calls):
         """
         node, destination = self._node, given.node_id(node_id)
         if (destination == node.node_id) != (in_channel is not None):
-            raise Refused("in_channel: for a payment to ourselves, and for no other")
+            raise Invalid("in_channel: is required for a route to this node, and allowed for no other")
         last = () if in_channel is None else ((self._way_in(in_channel).hop,),)
-        found = node.pathfinding.find(
-            FindRoutes(
-                destination=destination,
-                amount_msat=amount_msat,
-                max_fee_msat=given.fee_limit(amount_msat) if max_fee_msat is None else max_fee_msat,
-                max_parts=max_parts,
-                final_expiry_delta=final_expiry_delta + BLOCK_MARGIN,
-                route_hints=last,
-                excluded_channels=(),
-                excluded_nodes=(),
-                first_channels=self._first(out_channel),
-            )
+        request = FindRoutes(
+            destination=destination,
+            amount_msat=amount_msat,
+            max_fee_msat=given.fee_limit(amount_msat) if max_fee_msat is None else max_fee_msat,
+            max_parts=max_parts,
+            final_expiry_delta=final_expiry_delta + BLOCK_MARGIN,
+            route_hints=last,
+            excluded_channels=(),
+            excluded_nodes=(),
+            first_channels=self._first(out_channel),
         )
+        found = node.pathfinding.find(request)
         if isinstance(found, str):
-            raise Refused(found)
+            raise Refused(found, error_code=node.pathfinding.failure_code(request))
         return [self._route(route) for route in found]
 
     async def buildroute(
@@ -125,9 +131,9 @@ class RouteCalls(Calls):
     ) -> View:
         """Build a route through these nodes, the last being the payee, without sending a payment."""
         if not 0 < len(node_ids) <= MAX_HOPS:
-            raise Refused(f"node_ids: 1 to {MAX_HOPS}")
+            raise Invalid(f"node_ids: {len(node_ids)} entries given; use 1 to {MAX_HOPS}")
         if not 0 < amount_msat <= MAX_AMOUNT_MSAT:
-            raise Refused(f"amount_msat: 1 to {MAX_AMOUNT_MSAT}")
+            raise Invalid(f"amount_msat: {amount_msat} is out of range; use 1 to {MAX_AMOUNT_MSAT}")
         found = self._node.pathfinding.along(
             [given.node_id(each) for each in node_ids],
             amount_msat,
@@ -135,7 +141,7 @@ class RouteCalls(Calls):
             self._first(out_channel),
         )
         if isinstance(found, str):
-            raise Missing(found)
+            raise Missing(found, error_code=ErrorCode.NO_ROUTE)
         return self._route(found)
 
     async def sendtoroute(
@@ -148,22 +154,38 @@ class RouteCalls(Calls):
         timeout_s: float = 60.0,
     ) -> View:
         """Make one payment attempt over this route. With `total_msat`, it is one MPP part of that total."""
+        wanted = given.hexed(payment_hash, "payment_hash")
+        async with self._paying(wanted):
+            return await self._run(self._along(wanted, hops, payment_secret, total_msat, timeout_s))
+
+    def _along(
+        self,
+        payment_hash: bytes,
+        hops: list[GivenHop],
+        payment_secret: str | None,
+        total_msat: int | None,
+        timeout_s: float,
+    ) -> Payment:
         node, now_s = self._node, self._node.runtime.now()
         route = _given_route(hops, node.chain.height)
         if node.announcer.channel_of(route[0].short_channel_id) is None:
-            raise Refused("hops: the first is no channel of ours")
+            raise Refused(
+                f"hops: the first hop, {hops[0].short_channel_id}, is not a channel of this node; see `channels`",
+                error_code=ErrorCode.CHANNEL_NOT_FOUND,
+            )
         if total_msat is not None and total_msat < route[-1].amount_msat:
-            raise Refused("total_msat: is less than this route brings")
-        payment = order.along(
+            raise Invalid(
+                f"total_msat: {total_msat} is less than the route delivers; use at least {route[-1].amount_msat}"
+            )
+        return order.along(
             route,
             source=node.node_id,
-            payment_hash=given.hexed(payment_hash, "payment_hash"),
+            payment_hash=payment_hash,
             payment_secret=None if payment_secret is None else given.hexed(payment_secret, "payment_secret"),
             whole_msat=total_msat or 0,
             now_s=now_s,
             deadline_s=now_s + timeout_s,
         )
-        return await self._run(payment)
 
     def _route(self, route: Route) -> View:
         height = self._node.chain.height
@@ -195,7 +217,7 @@ class RouteCalls(Calls):
 def _given_route(hops: list[GivenHop], height: int) -> Route:
     """Raises Refused for what is no route."""
     if not 0 < len(hops) <= MAX_HOPS:
-        raise Refused(f"hops: 1 to {MAX_HOPS}")
+        raise Invalid(f"hops: {len(hops)} entries given; use 1 to {MAX_HOPS}")
     route = tuple(
         Hop(
             given.node_id(hop.node_id),
@@ -210,5 +232,8 @@ def _given_route(hops: list[GivenHop], height: int) -> Route:
         for one, next_ in pairwise(route)
     )
     if not falls or route[-1].expiry_delta < 0:
-        raise Refused("hops: amounts and expiries never rise from one to the next, and none is past")
+        raise Invalid(
+            "hops: amount_msat and cltv_expiry must not rise from one hop to the next, and no cltv_expiry "
+            f"may be below the height {height}; get a route from `routes` or `buildroute`"
+        )
     return route
