@@ -22,6 +22,18 @@ from node.wire import bolt1
 from node.wire.ids import ChannelId
 
 MAX_ERROR_SIZE = 256  # of what we say, and of what we remember that a peer said
+# LND sends these as `error` and keeps the channel, which works again on a new connection. Where it has closed after all,
+# the chain tells us. Not among them: "unable to resume channel, recovery required", its request that we close.
+TRANSIENT_ERRORS = frozenset(
+    {
+        b"internal error",  # a failed write, a shutdown under way, too much fee exposure
+        b"invalid revocation",  # also when it cannot store a valid one
+        b"invalid update",  # it drops what was not signed, and tries again
+        b"remote error",  # its answer to any error that it receives
+        b"link failed to shutdown",  # before 0.18: our shutdown met pending HTLCs
+        b"unexpected protocol message",  # in its RBF cooperative close
+    }
+)
 
 
 def fail(ch: Channel, keys: ChannelKeys, reason: str) -> tuple[Channel, Effects]:
@@ -103,11 +115,16 @@ def error_naming(channel_id: ChannelId, reason: str) -> bolt1.Error | bolt1.Warn
     return kind(channel_id, reason.encode()[:MAX_ERROR_SIZE])
 
 
+def is_transient(ch: Channel, message: bolt1.Error) -> bool:
+    """Whether the channel only has to wait for a new connection. Its HTLC deadlines hold meanwhile, as for any absent peer."""
+    return message.data in TRANSIENT_ERRORS and ch.phase not in OPENING and ch.phase not in ENDED
+
+
 def receive_error(ch: Channel, message: bolt1.Error, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    """BOLT 1, error: the channel fails for the peer, so it does for us."""
+    """BOLT 1, error: the channel fails for the peer, so it does for us, unless the error is transient."""
     text = message.data[:MAX_ERROR_SIZE].decode("ascii", "replace")
     reason = "the peer sent an error: " + "".join(c if c.isprintable() else "?" for c in text)
-    if ch.phase in ENDED or ch.phase is Phase.CLOSING:
+    if ch.phase in ENDED or ch.phase is Phase.CLOSING or is_transient(ch, message):
         return ch, ()
     if ch.phase in OPENING:
         return forget(ch, reason, tell=False)

@@ -17,12 +17,13 @@ from node.backend.link.session import Session
 from node.backend.peers.checkpoints import Checkpoints, refusal
 from node.backend.peers.dials import Dials
 from node.backend.peers.handlers import Depot, GossipHandler, Opener
+from node.backend.peers.link_resets import LinkResets
 from node.backend.peers.offers import ONE_OFFER, Offers
 from node.backend.peers.peer import Peer
 from node.backend.peers.placing import place
 from node.backend.store.journal import Journal
 from node.channel import events as ev
-from node.channel.failing import error_naming
+from node.channel.failing import TRANSIENT_ERRORS, error_naming, is_transient
 from node.channel.model import Link
 from node.channel.parameters import negotiated
 from node.errors import MalformedMessage, PeerFault
@@ -78,6 +79,7 @@ class Switchboard:
         self.links: dict[str, FrontendLink] = {}
         self._dials = Dials()
         self._offers = Offers(runtime)
+        self.link_resets = LinkResets()
         self._strangers: dict[NodeId, None] = {}  # connected peers without channels, oldest first
         self.dialling = dialling
         # peers whose session a frontend may hold, and for how long we believe it
@@ -287,6 +289,7 @@ class Switchboard:
     def sweep(self) -> None:
         """Now and then: who is not back by now will not be."""
         self._checkpoints.sweep()
+        self._reset_links()
         now_s = self._runtime.monotonic()
         for node_id, until_s in list(self._held_until_s.items()):
             if now_s >= until_s and not self._is_resting:
@@ -378,6 +381,17 @@ class Switchboard:
         else:
             records = self._channels.blamed(session.node_id, message.channel_id)
         self._channels.apply_all(records, ev.Received(message))
+        if message.data not in TRANSIENT_ERRORS:
+            return
+        if waiting := [record for record in records if is_transient(record.channel, message)]:
+            self._channels.apply_all(waiting, ev.Disconnected())  # the peer no longer listens for them
+            self.link_resets.plan(session, self._runtime.monotonic())
+            self._reset_links()
+
+    def _reset_links(self) -> None:
+        for session in self.link_resets.take_due(self._runtime.monotonic()):
+            if self.session_of(session.node_id) is session:
+                session.link.end_session(session, "reconnecting after the peer's transient error")
 
     def _private_update(self, session: Session, message: ChannelUpdate, raw: bytes) -> None:
         for record in self._channels.of_peer(session.node_id):

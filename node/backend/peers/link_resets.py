@@ -1,0 +1,53 @@
+"""Reconnections after a peer's transient error: LND uses the channel again only on a new connection.
+
+The first is immediate. While the errors go on, the pause doubles, so that the peer's other channels stay usable.
+"""
+
+from msgspec import Struct
+
+from node.backend.link.session import Session
+from node.wire.ids import NodeId
+
+FIRST_PAUSE_S, MAX_PAUSE_S = 5.0, 300.0
+FORGET_AFTER_S = 2 * MAX_PAUSE_S  # without another error the peer has recovered
+PERSISTENT_ERRORS = 4  # in a row: more than a restart of the peer explains
+
+
+class _Trouble(Struct):
+    """Mutable; one for each peer, and only peers with channels have one."""
+
+    count: int = 0  # of sessions with such an error
+    pause_s: float = 0.0  # after the next one
+    due_s: float = 0.0
+    session: Session | None = None  # to be ended when it is due
+
+
+class LinkResets:
+    """Mutable; kept by the switchboard."""
+
+    def __init__(self) -> None:
+        self._troubles: dict[NodeId, _Trouble] = {}
+
+    @property
+    def persistent(self) -> list[NodeId]:
+        """Peers whose errors go on, although we have reconnected several times."""
+        return [node_id for node_id, each in self._troubles.items() if each.count >= PERSISTENT_ERRORS]
+
+    def plan(self, session: Session, now_s: float) -> None:
+        """A channel waits for the end of this session."""
+        trouble = self._troubles.setdefault(session.node_id, _Trouble())
+        if trouble.session is not session:
+            trouble.count += 1
+            trouble.session, trouble.due_s = session, now_s + trouble.pause_s
+            trouble.pause_s = min(MAX_PAUSE_S, max(FIRST_PAUSE_S, 2 * trouble.pause_s))
+
+    def take_due(self, now_s: float) -> list[Session]:
+        """The sessions to end now; some may have ended by themselves."""
+        due = []
+        for node_id, trouble in list(self._troubles.items()):
+            if trouble.session is not None and now_s >= trouble.due_s:
+                due.append(trouble.session)
+                trouble.session = None
+            elif now_s >= trouble.due_s + FORGET_AFTER_S:
+                del self._troubles[node_id]
+        return due
