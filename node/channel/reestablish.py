@@ -58,7 +58,9 @@ def connected(ch: Channel, features: Negotiated, keys: ChannelKeys) -> tuple[Cha
         # some peers close for our numbers alone, others for the error that will follow theirs
         return replace(ch, link=Link.ONLINE), (Send(_nothing_known(ch, keys)),)
     if ch.phase in ENDED:
-        return _told_again(ch)
+        # A peer that does not know yet sends channel_reestablish, and gets the error for an answer. Core Lightning, once
+        # it knows, hangs up at every message about the channel, which takes our other channels with it offline.
+        return replace(ch, link=Link.ONLINE), ()  # bolt2.channel_reestablish.failed
     if ch.link is not Link.OFFLINE:
         ch, effects = disconnected(ch)
     else:
@@ -89,7 +91,7 @@ def _told_again(ch: Channel) -> tuple[Channel, Effects]:
     ch = replace(ch, link=Link.ONLINE)
     # peers exist that end the whole session for an error about a channel that they know to be spent
     is_known = not ch.failure or (ch.spent is not None and ch.spent.height > 0)
-    return ch, () if is_known else (Send(error(ch, ch.failure)),)  # bolt2.channel_reestablish.failed
+    return ch, () if is_known else (Send(error(ch, ch.failure)),)
 
 
 def _nothing_known(ch: Channel, keys: ChannelKeys) -> ChannelReestablish:

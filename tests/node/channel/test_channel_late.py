@@ -56,7 +56,8 @@ def test_a_wrong_preimage_after_the_end_tells_nothing():
 
 
 @pytest.mark.parametrize("height", [None, 0, HEIGHT + 9], ids=["unspent", "in the mempool", "in a block"])
-def test_the_error_is_repeated_until_a_block_has_told_the_peer(height):
+def test_the_error_is_repeated_only_to_a_peer_that_asks_for_the_channel(height):
+    """Core Lightning hangs up at an error about a channel that it has closed."""
     pair = Pair().ready(ANCHORS)
     alice, bob = pair.ends
     alice.do(ForceClose(7, "now"))
@@ -65,10 +66,9 @@ def test_the_error_is_repeated_until_a_block_has_told_the_peer(height):
     alice.do(Disconnected())
     sent = len(alice.sent(bolt1.Error))
     pair.reconnect()
-    assert len(alice.sent(bolt1.Error)) - sent == (0 if height else 1)
-    if height:  # a peer that asks for the channel all the same does not know
-        alice.do(Received(bob.sent(bolt2.ChannelReestablish)[-1]))
-        assert len(alice.sent(bolt1.Error)) - sent == 1
+    assert len(alice.sent(bolt1.Error)) - sent == 0
+    alice.do(Received(bob.sent(bolt2.ChannelReestablish)[-1]))
+    assert len(alice.sent(bolt1.Error)) - sent == 1
 
 
 def closed_with_htlcs(count):

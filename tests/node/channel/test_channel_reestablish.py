@@ -413,7 +413,8 @@ def test_a_failed_channel_repeats_its_error_to_a_peer_that_comes_back():  # bolt
     # bolt2.channel_reestablish.no_commitment
     assert pair.alice.channel.failure == "the peer has lost all data of this channel"
     pair.disconnect()
-    effects = pair.alice.do(Connected(pair.features))
+    pair.alice.do(Connected(pair.features))
+    effects = pair.alice.do(Received(pair.bob.sent(bolt2.ChannelReestablish)[-1]))
     assert [e.message.data for e in effects if isinstance(e, fx.Send)] == [
         pair.alice.channel.failure.encode()
     ]
