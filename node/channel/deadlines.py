@@ -36,6 +36,7 @@ STUCK_FAILURE_BLOCKS = 3
 
 # Between the expiries of a forward: the downstream channel is closed, and the preimage that this shows claimed upstream.
 MIN_DELTA_BLOCKS = CLOSE_FOR_FULFILLED_BLOCKS + REORGANISATION_BLOCKS + GRACE_BLOCKS + CLOSE_BLOCKS
-# Never offered nearer to its expiry: no payee takes one then, and a peer that is away for an hour would be closed on.
-MIN_OFFERED_BLOCKS = 12
+# Never offered nearer to its expiry, or a payer could have us force close on a peer that is away for an hour. Our claim
+# upstream rests on the delta alone. Core Lightning's invoices on test networks ask for 10, and a payer may be blocks behind.
+MIN_OFFERED_BLOCKS = 6
 MAX_EXPIRY_BLOCKS = 2_016  # BOLT 4, max_htlc_cltv: two weeks; funds that are stuck for longer help nobody

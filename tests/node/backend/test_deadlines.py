@@ -38,7 +38,7 @@ async def test_keysends_with_the_nearest_expiry_never_close_a_channel(bench):
     us, chain = bench.backend.node_id, bench.chain
     for number in range(120):
         preimage = sha256(b"%d" % number)
-        expiry = chain.chain.height + deadlines.MIN_FINAL_BLOCKS - number % 8
+        expiry = chain.chain.height + deadlines.MIN_KEYSEND_BLOCKS - number % 8
         payload = HopPayload(amt_to_forward=1, outgoing_cltv_value=expiry, keysend_preimage=preimage)
         packet = onion(us, sha256(preimage), (us, payload))
         alice.do(alice.half, ev.Add(99, 1, sha256(preimage), expiry, packet))
@@ -70,9 +70,19 @@ async def test_a_preimage_at_the_last_moment_closes_no_channel_upstream(bench, r
     assert road.alice.told(fx.HtlcFulfilled)
 
 
+@pytest.mark.parametrize("behind", [0, 3])
+async def test_a_final_cltv_of_ten_blocks_is_forwarded(bench, road, behind):
+    """What Core Lightning's invoices ask for on test networks, from a payer who may not have seen the last blocks."""
+    secret = b"soon".ljust(32)
+    await road.forward(secret, ahead=10 - behind)
+    road.bob.do(road.bob.half, ev.Fulfill(0, secret))
+    await bench.settle()
+    assert road.alice.told(fx.HtlcFulfilled)
+
+
 async def test_a_payer_cannot_have_a_sleeping_peer_closed_on_within_the_hour(bench, road):
     await road.forward(b"soon", ahead=deadlines.MIN_OFFERED_BLOCKS - 1)
-    assert not road.channel(road.bob).offered, "failed at once: no payee would take it"
+    assert not road.channel(road.bob).offered, "failed at once"
     assert len(road.alice.told(fx.HtlcFailed)) == 1
 
     await road.forward(b"later", ahead=deadlines.MIN_OFFERED_BLOCKS)
