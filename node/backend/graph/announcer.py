@@ -209,9 +209,18 @@ class Announcer:
         self.index(record)
         raw = encode(effect.message)
         self._keeper.change(ChannelAdded(raw, record.channel.funding_sat))
+        # LND drops a node with the block that closes its last channel; our own graph keeps both for a while
+        is_only = not any(map(self._is_open, self._updates))
         self._update(record)
-        self._announce_node()
+        self._announce_node(again=is_only)
+        session = self._channels.delivery.session_of(record.node_id)
+        if session is not None and self._node:  # the peer knows the channel, and need not wait for a flush
+            session.post(self._journal, decode_as(NodeAnnouncement, self._node))
         self._repeat_node_s = min(self._repeat_node_s, self._runtime.now() + REPEAT_NODE_AFTER_S)
+
+    def _is_open(self, channel_id: ChannelId) -> bool:
+        record = self._channels.by_id.get(channel_id)
+        return record is not None and record.channel.phase is Phase.NORMAL
 
     def ready(self, record: Record, session: Session | None) -> None:
         """The peer learns our terms now: it can be paid over this channel before (or without) any announcement."""

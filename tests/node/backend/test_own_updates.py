@@ -2,7 +2,7 @@
 
 import asyncio
 
-from backend_bench import Bench
+from backend_bench import Bench, ask
 from msgspec.structs import replace
 from road import Road
 
@@ -11,7 +11,7 @@ from node.crypto.hashes import hash256
 from node.crypto.keys import sign
 from node.gossip.raw import DISABLE, SIGNATURE_END
 from node.gossip.validation import is_signed_by
-from node.wire.bolt7 import ChannelUpdate, InboundFees, OwnChannelUpdate
+from node.wire.bolt7 import ChannelUpdate, InboundFees, NodeAnnouncement, OwnChannelUpdate
 from node.wire.codec import decode_as, encode
 
 
@@ -53,6 +53,26 @@ async def test_public_terms_are_newer_than_what_the_peer_was_told_within_the_sam
         htlc_maximum_msat=min(ours.funding_sat * 1_000, ours.remote.max_htlc_value_in_flight_msat),
     )
     assert is_signed_by(public(), bench.backend.node_id)
+    await bench.drop()
+
+
+async def test_a_channel_after_the_last_one_has_closed_brings_a_new_node_announcement(chain, tmp_path):
+    """LND forgets a node with its last channel, while our graph still has the old announcement."""
+    bench = await Bench(tmp_path / "node", chain).start()
+    peer = bench.peer("neighbour")
+    await bench.connect(peer, bench.frontend())
+    heard = []
+    for _ in range(2):
+        await bench.open_from(peer, announce=True)
+        record = bench.record(peer)
+        chain.mine(5)
+        await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
+        peer.do(peer.half, ev.Block(chain.chain.height))
+        await bench.settle()
+        heard.append([message for message in peer.heard if isinstance(message, NodeAnnouncement)][-1])
+        assert bench.backend.graph.nodes[bench.backend.node_id].announcement == encode(heard[-1])
+        await ask(bench, "forceclose", channel_id=record.channel.channel_id.hex())
+    assert heard[1].timestamp > heard[0].timestamp
     await bench.drop()
 
 
