@@ -124,6 +124,10 @@ class Bitcoind:
         port = endpoint.rpartition(":")[2]  # it may listen at any address, or at all of them
         return frozenset(each["type"] for each in found if each["address"].rpartition(":")[2] == port)
 
+    async def mempool_floor(self) -> int:
+        mempool = await self.rpc.call("getmempoolinfo")  # its mempoolminfee is never below minrelaytxfee
+        return -(-_sat(mempool["mempoolminfee"]) // WEIGHT_PER_VBYTE)
+
     async def fee_estimate(self, target: int) -> int | None:
         answer = await self.rpc.call("estimatesmartfee", target)
         feerate = answer.get("feerate")

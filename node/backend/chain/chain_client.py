@@ -122,6 +122,10 @@ class ChainClient(Protocol):
         """What is told at this ZMQ endpoint, by the names of bitcoind's options: pubhashblock, pubrawtx. Raises RpcError."""
         ...
 
+    async def mempool_floor(self) -> int:
+        """Sat per 1000 weight, rounded up, below which the mempool takes no transaction."""
+        ...
+
     async def fee_estimate(self, target: int) -> int | None:
         """Sat per 1000 weight to confirm within `target` blocks; None where nothing tells."""
         ...
