@@ -35,7 +35,7 @@ def examine(url: str, now_s: float) -> Iterator[Finding]:
         with closing(connect(url, NAME)) as db:
             ((server_s,),) = db.execute("SELECT extract(epoch FROM clock_timestamp())").fetchall()
             skew_s = abs(float(server_s) - now_s - (since_boot_s() - began_s))
-            settings = dict(db.execute(SETTINGS).fetchall())
+            settings: dict[str, str] = dict(db.execute(SETTINGS).fetchall())
             yield from _durability(db, settings)
             yield from _replication(db, settings["synchronous_standby_names"], len(hosts_of(url)))
     except Refused as error:

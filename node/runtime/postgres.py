@@ -176,9 +176,14 @@ def _connect_in_time(host: Host, name: str, is_abandoned: Callable[[], bool]) ->
     end_s = since_boot_s() + MAX_CONNECT_S
     while not futures.wait([made], POLL_S).done:
         if is_abandoned() or since_boot_s() > end_s:
-            made.add_done_callback(lambda late: late.exception() or late.result().close())
+            made.add_done_callback(_discard)
             raise Stalled(f"{_named(host)}: no connection within {MAX_CONNECT_S:g} s")
     return made.result()
+
+
+def _discard(late: futures.Future[Connection]) -> None:
+    if late.exception() is None:
+        late.result().close()
 
 
 def _connect(host: Host, name: str) -> Connection:
@@ -194,17 +199,28 @@ def _connect(host: Host, name: str) -> Connection:
         if not FULL.search(str(error)) and pq.PGconn.ping(conninfo.encode()) == pq.Ping.OK:
             raise TurnedAway(str(error)) from None
         raise
+    if _set_up_if_primary(db):
+        return db
+    # Only now, since the ping above takes a replica for a server that turns us away: the name may have more addresses.
+    db = Connection.connect(conninfo, autocommit=True, target_session_attrs="read-write")
+    if _set_up_if_primary(db):
+        return db
+    raise psycopg.OperationalError(f"{_named(host)}: is read-only, not a primary")
+
+
+def _set_up_if_primary(db: Connection) -> bool:
+    """Otherwise the connection is closed."""
     db.add_notice_handler(db.on_notice)
     db.silence_s = CONNECT_TIMEOUT_S
+    is_primary = False
     try:
         db.execute(SETTINGS.format(lock_ms=LOCK_TIMEOUT_MS).encode())
-        if db.execute("SHOW transaction_read_only").fetchone() != ("off",):
-            raise psycopg.OperationalError(f"{_named(host)}: is read-only, not a primary")
-    except psycopg.Error:
-        db.close()
-        raise
+        is_primary = db.execute("SHOW transaction_read_only").fetchone() == ("off",)
+    finally:
+        if not is_primary:
+            db.close()
     db.silence_s = MAX_SILENCE_S
-    return db
+    return is_primary
 
 
 def _named(host: Host) -> str:

@@ -245,6 +245,21 @@ async def test_the_database_stands_still_and_all_goes_on_when_it_moves(pair: Pai
         await pair.rejoin(leader)
 
 
+async def test_the_leader_ends_when_told_to_although_the_database_hangs(pair: Pair, server):
+    async with paying(pair) as traffic:
+        leader = pair.leader
+        child, began_s = pair.supervisor.children[leader], now_s()
+        ended = asyncio.get_running_loop().create_future()
+        child.on_exit.append(lambda _, status: ended.done() or ended.set_result(status))
+        with server.frozen():
+            os.kill(child.pid, signal.SIGTERM)
+            assert await asyncio.wait_for(ended, ENDS_S) == 0
+            print(f"it ended after {now_s() - began_s:.1f} s")
+        await pair.taken_over(now_s(), 20)
+        await traffic.settle(20)
+    await pair.rejoin(leader)
+
+
 async def test_a_second_leader_is_refused_and_told_what_to_do(pair: Pair):
     config = json.loads(
         json.dumps({"database": pair.url, "lease_s": LEASE_S, "data_dir": str(pair.directory / "two")})

@@ -11,6 +11,7 @@ from postgres_server import Server
 
 pytest.importorskip("psycopg")
 
+import psycopg
 from postgres_rig import (
     PATIENCE_S,
     configure,
@@ -22,6 +23,7 @@ from postgres_rig import (
 from test_lease import expire, put, stop_renewing, wait_until
 from test_postgres_connections import complaints
 
+from node.backend.store.lease import connect
 from node.backend.store.postgres_store import prepare
 from node.backend.store.store import COPY, Position
 from node.backend.store.watermark import Watermark
@@ -177,6 +179,18 @@ def test_nothing_is_read_from_a_server_that_is_behind(postgres):
         store._session.disconnect()
         with pytest.raises(Ended, match="went back"):
             store.meta("key")
+
+
+def test_the_primary_is_found_behind_a_replica_also_where_the_url_names_neither(
+    primary, replica, monkeypatch
+):
+    with pytest.raises(psycopg.OperationalError, match="read-only") as failure:
+        connect(replica.url("postgres"), "test")
+    assert not isinstance(failure.value, connections.TurnedAway), "it may be promoted"
+    monkeypatch.setenv("PGHOST", f"{replica.directory},{primary.directory}")
+    for url in (f"{replica.url('postgres')},{primary.directory}", "postgresql://lnnode@/postgres"):
+        with closing(connect(url, "test")) as db:
+            assert db.info.host == str(primary.directory)
 
 
 def test_the_doctor_flags_asynchronous_replication(primary, replica, url):
