@@ -228,7 +228,8 @@ class Backend:
         self._load()
         self.chain.fundings.load(self.store, is_older=self._restored)
         if self._restored:
-            self.store.commit([*self.channels.restored(), *self.checkpoints.restored()])
+            parts = (self.channels, self.checkpoints, self.sending, self.recovery.backups)
+            self.store.commit([statement for part in parts for statement in part.restored()])
         identity.remember(self.store, self.node_id)
         self._resume(tip.height, await self.chain.recall())
         self._watermark.note(self.node_id, self.store.position)
@@ -257,6 +258,7 @@ class Backend:
             self.checkpoints,
             self.announcer,
             self.recovery.depot,
+            self.recovery.backups,
             self._past,
         ):
             part.load(self.store)

@@ -12,6 +12,7 @@ from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_keeper import GraphKeeper
 from node.backend.peers.switchboard import Switchboard
 from node.channel import effects as fx
+from node.channel.model import Phase
 
 
 class ChannelNews:
@@ -56,6 +57,9 @@ class ChannelNews:
     def phase_changed(self, record: Record) -> None:
         self._events.tell("channel", record)
         self._announcer.phase_changed(record)
+        funding = record.channel.funding
+        if record.channel.phase is Phase.DATA_LOSS and funding is not None:
+            self._chain().publisher.forget((funding.txid, funding.output_index))  # it may be revoked
 
     def claimable(self) -> None:
         self._chain().sweeper.look()

@@ -14,6 +14,7 @@ from node.channel.model import ENDED, OPENING, Channel, Fulfilled, Link, Phase, 
 from node.channel.onchain import funding_spent_by
 from node.channel.opening import output_script
 from node.channel.parameters import Policy
+from node.channel.reestablish import outdated
 from node.crypto.derivation import ChannelKeys, per_commitment_point
 from node.crypto.hashes import sha256
 
@@ -41,7 +42,8 @@ def funding_unconfirmed(ch: Channel) -> tuple[Channel, Effects]:
     """Nothing backs the channel now: its opener may have sent the coins elsewhere (`Channel.is_backed`)."""
     if ch.funding is None or not ch.funding.height:
         return ch, ()
-    funding = replace(ch.funding, height=0, tx_index=0, first_height=ch.height)
+    first_height = ch.funding.earliest_height if ch.is_recovered else ch.height  # its rescan may not be over
+    funding = replace(ch.funding, height=0, tx_index=0, first_height=first_height)
     # the short channel id that was announced is void; the next one has to be signed anew
     return replace(ch, funding=funding, announcement_sent=False, remote_announcement=None), (Store(),)
 
@@ -54,7 +56,23 @@ def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) ->
     if ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN}:
         return ch, ()
     kind, number = classify(ch, event.tx, keys)
-    ch = replace(ch, spent=funding_spent_by(ch, kind, number, event))
+    after, effects = _spent(replace(ch, spent=funding_spent_by(ch, kind, number, event)), kind, event)
+    if (ch.unproven and ch.phase in ENDED) or not _is_of_our_future(ch, kind, number):
+        return after, effects
+    after, more = outdated(after)
+    return after, effects + more
+
+
+def _is_of_our_future(ch: Channel, kind: str, number: int) -> bool:
+    """Whether we signed the spend later than the database knows: nobody spends the funding output without us."""
+    if ch.local_commit is None:
+        return False
+    if kind in {"mutual", "unknown"}:  # no close is signed before a shutdown, or while there are HTLCs
+        return ch.closing is None or bool(ch.offered or ch.received)
+    return kind == "future" or (kind == "own_old" and number > ch.local_commit.number)
+
+
+def _spent(ch: Channel, kind: str, event: events.FundingSpent) -> tuple[Channel, Effects]:
     reason = f"the funding output was spent by a transaction of kind {kind}"
     if is_loss := bool(event.height) and kind in LOSSES:  # bolt5.general.unknown_spend
         reason += ": money of this channel may be lost"
@@ -167,6 +185,7 @@ def _is_never_funded(ch: Channel, policy: Policy) -> bool:
         and ch.spent is None
         and ch.funding is not None
         and not ch.funding.height
+        and ch.height >= ch.doubted_until  # after a start the rescan may still find it
         and ch.height >= ch.funding.first_height + policy.forget_after_blocks  # bolt2.channel_ready.forget
     )
 

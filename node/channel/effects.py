@@ -134,7 +134,9 @@ class ForceClosed(Struct, frozen=True):
 
 
 class DataLost(Struct, frozen=True):
-    """The peer proved that our state is old: so may be that of every channel whose peer has not shown it yet."""
+    """The peer or the chain proved that our state is old: so may be that of every channel whose peer has not shown it yet."""
+
+    was_known: bool = False  # that the database is an older copy
 
 
 class Closed(Struct, frozen=True):

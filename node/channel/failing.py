@@ -70,7 +70,7 @@ def forget(ch: Channel, reason: str, *, tell: bool = True, told: str = "") -> tu
 
 def force_close(ch: Channel, keys: ChannelKeys, reason: str, *, tell: bool = True) -> tuple[Channel, Effects]:
     """Publish our commitment; everything that claiming from the chain needs stays in the channel."""
-    if ch.is_pending:
+    if ch.is_pending and not ch.unproven:
         # There is nothing to close: an opener that lost our funding_signed, or that never meant it, publishes nothing.
         return forget(ch, reason, tell=tell)
     if ch.unproven:  # bolt5.failing.outdated

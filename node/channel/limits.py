@@ -25,7 +25,7 @@ def reserved_below_msat(ch: Channel) -> int:
     amounts of which the channel holds no more than it has slots, so that filling it takes as much money as is in it.
     """
     slots = min(ch.remote.max_accepted_htlcs, MAX_HTLCS)
-    return 0 if 2 * ch.remote_view.offered_count < slots else ch.funding_sat * SAT // slots
+    return 0 if not slots or 2 * ch.remote_view.offered_count < slots else ch.funding_sat * SAT // slots
 
 
 def spendable_msat(ch: Channel, policy: Policy) -> int:

@@ -162,6 +162,11 @@ class Funding(Struct, frozen=True):
     height: int = 0  # of its block; 0 while unconfirmed
     tx_index: int = 0
 
+    @property
+    def earliest_height(self) -> int:
+        """No block below holds it, or a spend of it."""
+        return min(self.first_height, self.height or self.first_height)
+
 
 class Opening(Struct, frozen=True):
     """What only the exchange before the funding needs."""
@@ -323,7 +328,12 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     @property
     def is_pending(self) -> bool:
         """Whether a peer opened it and no block has held its funding: it may never exist, and we have nothing in it."""
-        if self.is_opener or self.ready_sent or self.spent is not None or self.phase is Phase.FORGOTTEN:
+        if (
+            self.is_opener
+            or self.ready_sent
+            or self.spent is not None
+            or self.phase in {Phase.FORGOTTEN, Phase.DATA_LOSS}
+        ):
             return False
         return self.funding is None or not self.funding.height
 
@@ -331,6 +341,23 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     def is_doubted(self) -> bool:
         """Whether nothing that could be revoked may be published now."""
         return self.unproven or self.height < self.doubted_until
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether the peer has not confirmed this state since we started, however long ago that is."""
+        return self.unproven or self.doubted_until > 0
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the database is known to be old, and neither the peer nor its commitment has confirmed this state."""
+        kind = self.spent.kind if self.spent is not None and self.spent.height else ""
+        is_old = self.unproven or self.phase is Phase.DATA_LOSS or kind == "future"
+        return is_old and kind not in {"remote", "remote_next"}
+
+    @property
+    def is_recovered(self) -> bool:
+        """Whether it comes from a static channel backup: it has no commitments, balances, limits or alias."""
+        return self.local_commit is None and self.phase in {Phase.DATA_LOSS, Phase.CLOSED}
 
     @property
     def is_quiet(self) -> bool:
@@ -352,6 +379,8 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     def short_channel_id(self) -> int | None:
         """The real one, once the funding transaction is confirmed."""
         if self.funding is None or not self.funding.height:
+            return None
+        if not self.funding.tx_index and self.is_recovered:  # older backups don't have it
             return None
         return self.funding.height << 40 | self.funding.tx_index << 16 | self.funding.output_index
 

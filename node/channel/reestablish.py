@@ -27,6 +27,8 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
     if ch.phase in ENDED:
         return replace(ch, link=Link.OFFLINE), ()
     silent = replace(ch, link=Link.OFFLINE, announcement_sent=False, early_announcement=None)
+    if ch.unproven and any(htlc.state is State.ADD_SENT for htlc in ch.offered.values()):
+        return silent, ()  # it may have been signed after the copy was made: only the peer can tell
     after, dropped = forget_uncommitted(silent)
     if after.closing is not None:
         phase = Phase.SHUTTING_DOWN if after.phase is Phase.NEGOTIATING else after.phase
@@ -37,14 +39,33 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
 
 def restored(ch: Channel) -> tuple[Channel, Effects]:
     """Nothing of this channel is published before its peer has shown where it stands."""
+    if ch.phase is Phase.FORCE_CLOSED and ch.is_unconfirmed:
+        return _give_up_state(ch)  # the peer stayed away, and what we broadcast for that may be revoked
     if ch.phase in ENDED or ch.phase in OPENING or ch.phase is Phase.CLOSING:
         return ch, ()
-    return replace(ch, unproven=True), (Store(),)
+    after = replace(ch, unproven=True)
+    if ch.link is not Link.HELD:
+        return after, (Store(),)
+    after, dropped = disconnected(after)  # an adopted session has no channel_reestablish
+    return after, (Store(), *dropped)
+
+
+def outdated(ch: Channel) -> tuple[Channel, Effects]:
+    """The peer or the chain has proven that this channel went on beyond what the database has."""
+    after, effects = _give_up_state(ch)
+    return after, (*effects, DataLost(was_known=ch.unproven))
+
+
+def _give_up_state(ch: Channel) -> tuple[Channel, Effects]:
+    after = replace(ch, unproven=True)
+    if ch.phase is Phase.DATA_LOSS or (ch.spent is not None and ch.spent.height):
+        return after, (Store(),)
+    return lose_data(after, "our channel state is old: please close the channel")
 
 
 def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
     """The database may be an older copy that nothing tells from the newest, as after a snapshot of the whole machine."""
-    if ch.phase in ENDED or ch.phase in OPENING or ch.is_pending:
+    if ch.phase in ENDED or ch.phase in OPENING:
         return ch, ()
     if height < ch.doubted_until:  # many restarts must not add up, or an HTLC is lost meanwhile
         return replace(ch, height=height), ()
@@ -127,9 +148,7 @@ def receive_reestablish(
 ) -> tuple[Channel, Effects]:
     """Send again what the peer has not got, in the order it was sent, then what we have decided since."""
     if _proves_our_loss(ch, message, keys):
-        # bolt2.channel_reestablish.late
-        lost, told = lose_data(ch, "our channel state is old: please close the channel")
-        return lost, (*told, DataLost())
+        return outdated(ch)  # bolt2.channel_reestablish.late
     # bolt2.channel_reestablish.no_commitment
     if not message.next_commitment_number and ch.phase is not Phase.CLOSING:
         return force_close(ch, keys, "the peer has lost all data of this channel")
@@ -137,6 +156,9 @@ def receive_reestablish(
     resend_signature = _lacks_signature(ch, message)
     if ch.to_close:
         return force_close(replace(ch, unproven=False, doubted_until=0), keys, ch.to_close)
+    was_unproven = ch.unproven
+    # the peer confirms the copy, so what is unsigned in it was never signed
+    ch, dropped = disconnected(replace(ch, unproven=False)) if was_unproven else (ch, ())
     signatures = _signed_again(ch, keys) if resend_signature else []
     revocations: list[Message] = [revocation(ch, keys)] if resend_revocation else []
     # bolt2.channel_reestablish.order
@@ -148,7 +170,16 @@ def receive_reestablish(
         messages.append(shutdown_message(ch))  # bolt2.channel_reestablish.shutdown
     after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, unproven=False, doubted_until=0))
     effects: list[Effect] = [Send(sent) for sent in messages + decisions]
-    return after, (Store(), *effects) if decisions or ch.unproven else tuple(effects)
+    return after, (Store(), *effects, *dropped) if decisions or was_unproven else tuple(effects)
+
+
+def receive_late_reestablish(
+    ch: Channel, message: ChannelReestablish, keys: ChannelKeys
+) -> tuple[Channel, Effects]:
+    """The peer does not know yet that the channel has failed. Its proof that we are late counts all the same."""
+    if ch.phase is Phase.FORCE_CLOSED and not ch.unproven and _proves_our_loss(ch, message, keys):
+        return outdated(ch)
+    return ch, (Send(error(ch, ch.failure)),)
 
 
 def _proves_our_loss(ch: Channel, message: ChannelReestablish, keys: ChannelKeys) -> bool:

@@ -11,6 +11,7 @@ from operator import attrgetter
 
 from msgspec import DecodeError, Struct
 from msgspec.msgpack import Decoder, Encoder
+from msgspec.structs import replace
 
 from node.channel.model import ENDED, OPENING, Channel, Funding, Link, Phase
 from node.channel.opening import channel_id_of
@@ -27,6 +28,8 @@ MAX_BLOB_SIZE = 65_531  # BOLT 1, peer_storage
 MAX_IN_BLOB = 300  # a few more than fit: with tens of thousands of channels the others are not looked at
 LENGTH_SIZE = 4  # of what follows, before the padding
 POINT_SIZE = 33
+# Backups of releases before 0.3.0 don't say since when an unconfirmed funding was awaited. BOLT 2 gives it two weeks.
+MAX_UNCONFIRMED_BLOCKS = 2_016
 LOST = "all that we knew of this channel is lost: please close it"
 
 
@@ -45,6 +48,8 @@ class Remains(Struct, frozen=True, array_like=True):
     anchors: bool
     to_self_delay: int  # what we wait where a commitment of ours was published
     points: bytes  # the peer's: funding, revocation, payment, delayed payment, HTLC
+    first_height: int = 0  # neither the funding nor a close is in a block below; 0 if unknown
+    tx_index: int = 0  # of the funding in its block; 0 if unknown
 
     @property
     def channel_id(self) -> ChannelId:
@@ -53,7 +58,7 @@ class Remains(Struct, frozen=True, array_like=True):
 
 class StaticBackup(Struct, frozen=True, array_like=True):
     version: int
-    height: int  # of the chain: what is open here was not spent in a block below
+    height: int  # of the chain when it was made; a close that we had not found yet may be in any block below
     channels: tuple[Remains, ...]
 
 
@@ -87,13 +92,37 @@ def remains(ch: Channel, key_index: int, address: str) -> Remains | None:
         anchors=ch.type.anchors,
         to_self_delay=theirs.to_self_delay,
         points=b"".join(points),
+        first_height=ch.funding.earliest_height,
+        tx_index=ch.funding.tx_index,
     )
+
+
+def merged(known: Remains, now: Remains) -> Remains:
+    """`now`, with what only `known` has: an older database or an unfinished rescan must not make the backup worse."""
+    funded = now if now.funding_height else known
+    return replace(
+        now,
+        address=now.address or known.address,
+        funding_height=funded.funding_height,
+        tx_index=funded.tx_index,
+        closed_height=now.closed_height or known.closed_height,
+        first_height=min(filter(None, (now.first_height, known.first_height)), default=0),
+    )
+
+
+def rescan_height(kept: Remains, backup_height: int) -> int:
+    """The lowest block that can hold the close.
+
+    The rescan goes down from the tip, only if the funding output is spent, and ends at the close: a low bound is free.
+    """
+    known = filter(None, (kept.first_height, kept.funding_height))
+    return min(known, default=max(1, backup_height - MAX_UNCONFIRMED_BLOCKS))
 
 
 def lost_channel(
     kept: Remains, height: int, keys: ChannelKeys, local_node_id: NodeId, chain_hash: bytes
 ) -> Channel:
-    """The channel without its state: its peer is asked to close it. `height`: from where to look for a close."""
+    """The channel without its state: its peer is asked to close it. `height`: of the backup."""
     points = [kept.points[at : at + POINT_SIZE] for at in range(0, len(kept.points), POINT_SIZE)]
     secrets = (
         keys.funding_secret,
@@ -102,7 +131,6 @@ def lost_channel(
         keys.delayed_payment_base_secret,
         keys.htlc_base_secret,
     )
-    since = kept.closed_height or height
     return Channel(
         channel_id=kept.channel_id,
         local_node_id=local_node_id,
@@ -120,7 +148,13 @@ def lost_channel(
         minimum_depth=0,
         alias=0,
         shutdown_script=b"",
-        funding=Funding(kept.funding_txid, kept.output_index, first_height=since, height=kept.funding_height),
+        funding=Funding(
+            kept.funding_txid,
+            kept.output_index,
+            first_height=rescan_height(kept, height),
+            height=kept.funding_height,
+            tx_index=kept.tx_index,
+        ),
         failure=LOST,
         height=height,
     )

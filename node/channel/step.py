@@ -17,8 +17,8 @@ from node.channel import (
     opening,
     ready,
 )
-from node.channel.effects import Disconnect, Effects, HtlcReady, Reply, Send
-from node.channel.failing import error, fail, force_close, forget, publish_again, receive_error, warn
+from node.channel.effects import Disconnect, Effects, HtlcReady, Reply
+from node.channel.failing import fail, force_close, forget, publish_again, receive_error, warn
 from node.channel.model import (
     ENDED,
     OPENING,
@@ -36,6 +36,7 @@ from node.channel.reestablish import (
     connected,
     disconnected,
     held,
+    receive_late_reestablish,
     receive_reestablish,
     restored,
     started,
@@ -184,7 +185,7 @@ def _received(ch: Channel, message: Message, keys: ChannelKeys, policy: Policy) 
     if ch.link in {Link.OFFLINE, Link.HELD} or isinstance(message, bolt1.Warning):
         return ch, ()
     if ch.phase in ENDED:
-        return _received_late(ch, message)
+        return _received_late(ch, message, keys)
     if isinstance(message, bolt2.ChannelReady) and ch.link is Link.SYNCING:
         return ready.receive_ready(ch, message)  # LND's alias comes before its channel_reestablish
     if isinstance(message, bolt2.ChannelReestablish) is not (ch.link is Link.SYNCING):
@@ -205,13 +206,13 @@ def _received(ch: Channel, message: Message, keys: ChannelKeys, policy: Policy) 
             return _followed(_received_turn(ch, message, keys, policy), keys, policy)
 
 
-def _received_late(ch: Channel, message: Message) -> tuple[Channel, Effects]:
+def _received_late(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """What still counts once the channel has failed."""
     match message:
         case bolt2.UpdateFulfillHtlc():  # it crossed our failure, and is worth the HTLC that it was forwarded for
             return onchain.learn(ch, [message.payment_preimage])
-        case bolt2.ChannelReestablish() if ch.failure:  # the peer does not know yet
-            return ch, (Send(error(ch, ch.failure)),)
+        case bolt2.ChannelReestablish() if ch.failure:
+            return receive_late_reestablish(ch, message, keys)
         case _:
             return ch, ()
 

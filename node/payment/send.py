@@ -91,6 +91,9 @@ class Payment(Struct, frozen=True, kw_only=True):
     onion_failure: OnionFailure | None = None  # the last part's
     attempt_id: str = ""  # the caller's, to tell this attempt from others with the same hash
     closed_parts: tuple[ClosedPart, ...] = ()  # of earlier attempts too
+    is_in_doubt: bool = (
+        False  # an older database lacks parts that may have been sent: only a preimage ends it
+    )
 
     @property
     def missing_msat(self) -> int:
@@ -238,6 +241,8 @@ Step = tuple[Payment, Effects]
 
 def step(payment: Payment, event: Event) -> Step:
     """Advance by one event."""
+    if payment.is_in_doubt and not isinstance(event, PartFulfilled | ClosedPartFulfilled):
+        return payment, ()
     match event:
         case Start(now_s=now_s):
             return _go_on(replace(payment, searching=False), now_s)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.chain.chain_start import TELL_TRANSACTIONS, UNSEEN
-from node.channel.model import Phase
+from node.channel.model import ENDED, Phase
 
 LATE_BLOCKS = 12  # two hours: enough to pay more, little enough to wake somebody
 
@@ -16,17 +16,34 @@ def alarms(node: Node) -> Iterator[View]:
     yield from _closes(node)
     if not node.switchboard.links:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
-    if any(record.channel.phase is Phase.DATA_LOSS for record in node.channels.by_id.values()):
-        yield _alarm(
-            "data loss: a peer has proved that the database is stale",
-            "restore a newer database if one exists (docs/operate/backup-recovery.md); otherwise the peer "
-            "force-closes the channel",
-        )
+    yield from _stale(node)
     if failure := node.recovery.backups.failure:
         yield _alarm(
             f"the static channel backup cannot be written: {failure}",
             "fix `channel_backup.file` or `channel_backup.command`",
             urgent=False,
+        )
+
+
+def _stale(node: Node) -> Iterator[View]:
+    channels = [record.channel for record in node.channels.by_id.values()]
+    if any(ch.phase is Phase.DATA_LOSS or (ch.phase in ENDED and ch.is_stale) for ch in channels):
+        yield _alarm(
+            "data loss: a peer has proved that the database is stale",
+            "restore a newer database if one exists (docs/operate/backup-recovery.md); otherwise the peer "
+            "force-closes the channel",
+        )
+    if waiting := sum(ch.unproven and ch.phase not in ENDED for ch in channels):
+        yield _alarm(
+            f"the database is stale, and {waiting} channels are unconfirmed by their peers: they cannot be "
+            "force-closed by us, not even for an expiring HTLC",
+            "`lnnode connect` to their peers; a channel that has not changed since the copy goes on",
+        )
+    if node.recovery.backups.is_paused:
+        yield _alarm(
+            "`channel_backup.command` is paused: the database is stale, and the command's last copy may have "
+            "channels that this node lacks",
+            f"fetch that copy and run `lnnode recover CONFIG FILE`; if it is lost, name {node.recovery.backups.file}",
         )
 
 

@@ -38,7 +38,7 @@ def channel(record: Record, channels: Channels) -> View:
     return {
         "channel_id": ch.channel_id.hex(),
         "short_channel_id": short_channel_id(ch.short_channel_id),
-        "alias": short_channel_id(ch.alias),
+        "alias": None if ch.is_recovered else short_channel_id(ch.alias),
         "remote_alias": short_channel_id(ch.remote_alias),
         "node_id": record.node_id.hex(),
         "phase": ch.phase.value,
@@ -93,7 +93,7 @@ def close(record: Record, claims: list[View]) -> View:
         "node_id": record.node_id.hex(),
         "phase": ch.phase.value,
         "reason": ch.failure,
-        "commitment": spent.kind if spent else "local",
+        "commitment": spent.kind if spent else None if ch.is_stale else "local",
         "txid": spent.txid[::-1].hex() if spent else None,
         "depth": ch.height - spent.height + 1 if spent and spent.height else 0,
         "claims": claims,

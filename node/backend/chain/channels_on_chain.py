@@ -147,7 +147,9 @@ class ChannelsOnChain:
         for record in list(self._channels.by_id.values()):
             funding = record.channel.funding
             if funding is not None:
-                self._watch_funding(record, funding, funding.first_height if since is None else since)
+                # release 0.2.0 may have ended the rescan of a recovered channel above its close
+                is_new = since is None or (record.channel.is_recovered and funding.height)
+                self._watch_funding(record, funding, funding.earliest_height if is_new else since or 0)
             self.watch_outputs(record, since or 0)
 
     async def run(self) -> None:

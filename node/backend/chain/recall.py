@@ -24,7 +24,10 @@ async def undone(
         funding, spent = record.channel.funding, record.channel.spent
         if funding is None:
             continue
-        if funding.height > seen and not await blocks.hold(funding.height, funding.txid, funding.tx_index):
+        tx_index = (
+            None if record.channel.short_channel_id is None else funding.tx_index
+        )  # older backups lack it
+        if funding.height > seen and not await blocks.hold(funding.height, funding.txid, tx_index):
             yield record, ev.FundingUnconfirmed()
         if spent is None:
             continue

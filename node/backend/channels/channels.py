@@ -27,7 +27,7 @@ from node.backend.store.tables import (
 from node.bitcoin.transaction import txid
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import Channel, Link, Phase, decode, encode
+from node.channel.model import ENDED, Channel, Link, Phase, decode, encode
 from node.channel.parameters import Policy
 from node.channel.step import pending_ready, step
 from node.crypto.derivation import ChannelKeys, draw_key_index, keys_with
@@ -145,10 +145,11 @@ class Channels:
         self.gone: dict[NodeId, None] = {}  # peers that have left since the dialler looked
         # by force, or with the funding output spent: few, and often asked for
         self.closing: dict[ChannelId, Record] = {}
-        # Who keeps an account of the channels looks again when a phase has begun, at those that have begun or ended, or met
-        # something on the chain.
-        self.phases = 0
+        # for the static channel backup: those that have begun or ended, or met something on the chain
         self.moved: dict[ChannelId, None] = {}
+        self.on_data_loss: Callable[[], None] = (
+            _nothing  # a peer or the chain shows that the database is stale
+        )
         self._to_sign: dict[Record, None] = {}
         self._news: deque[Callable[[], None]] = deque()
         self._telling = False
@@ -178,7 +179,8 @@ class Channels:
 
         What has to be durable before the database counts as ours again.
         """
-        self.apply_all(self.by_id.values(), ev.Restored())
+        # a force close that the copy knows of ended its channel for good: that commitment was never revoked
+        self.apply_all([r for r in self.by_id.values() if r.channel.phase not in ENDED], ev.Restored())
         return [(CHANNELS.put, [record.statement()()[1] for record in self.by_id.values()])]
 
     def resume(
@@ -221,7 +223,6 @@ class Channels:
     def add(self, channel: Channel, keys: ChannelKeys, key_index: int, effects: fx.Effects) -> Record:
         """A channel that was just made by `open_outgoing` or `open_incoming`."""
         record = Record(channel, keys, key_index)
-        self.phases += 1
         self._enter(record)
         self._interpret(record, effects)
         return record
@@ -267,7 +268,6 @@ class Channels:
         if is_moved and after.channel_id in self.by_id:  # who has left stays away, whatever it still hears
             self._sort(record)
         if before.phase is not record.channel.phase:
-            self.phases += 1
             log.info("phase", channel=record.channel.channel_id.hex(), phase=record.channel.phase.value)
             self.tell(partial(self.delivery.phase_changed, record))
         self._interpret(record, effects)
@@ -390,9 +390,11 @@ class Channels:
             case fx.ForceClosed(reason):
                 log.error("force_closed", channel=channel_id.hex(), reason=reason)
                 self.tell(partial(around.closed, record, reason))
-            case fx.DataLost():
+            case fx.DataLost(was_known):
                 log.error("older_database", remedy="stop, and put the newest copy back if there is one")
-                self.tell(self._distrust)
+                if not was_known:
+                    self.tell(self.distrust)
+                    self.on_data_loss()
             case fx.Closed():
                 self._leave(record)
                 journal.store(record)
@@ -400,9 +402,10 @@ class Channels:
             case _:
                 assert_never(effect)
 
-    def _distrust(self) -> None:
-        """What holds of a copy that is known to be one, where the peer has not shown anything since our start."""
-        self.apply_all([r for r in self.by_id.values() if r.channel.is_doubted], ev.Restored())
+    def distrust(self) -> None:
+        """The database is stale: so is every channel whose peer has not confirmed it since our start, until it does."""
+        unconfirmed = (r for r in self.by_id.values() if r.channel.is_unconfirmed and not r.channel.unproven)
+        self.apply_all(unconfirmed, ev.Restored())
 
     def _enter(self, record: Record) -> None:
         channel_id = record.channel.channel_id

@@ -20,7 +20,7 @@ from node.backend.store.tables import FORWARDED_IN_ORDER, LAST, Page
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.deadlines import LAST_FAILURE_BLOCKS, STUCK_FAILURE_BLOCKS
-from node.channel.model import ENDED, SAT, UPDATING, Failed, Fulfilled, Htlc, Link, Malformed, Phase
+from node.channel.model import ENDED, SAT, UPDATING, Channel, Failed, Fulfilled, Htlc, Link, Malformed, Phase
 from node.payment import forward, relay
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc
 from node.runtime import logs
@@ -91,6 +91,8 @@ class Htlcs:
         self.replay_log = ReplayLog(journal)
         # for a peer that is expected back
         self._waiting: dict[HtlcKey, tuple[Record, fx.HtlcReady, relay.Opened]] = {}
+        # received before our start, until the peer has confirmed that they are still there
+        self._unconfirmed: dict[Record, list[tuple[fx.HtlcReady, relay.Opened | None]]] = {}
         self._taken: dict[Record, list[int]] = {}  # forwarded in the transaction that is being filled
         self.intercept: Intercept | None = None
         self._is_expected = is_expected
@@ -181,7 +183,7 @@ class Htlcs:
 
     def _has_ended(self, channel_id: ChannelId) -> bool:
         record = self._channels.by_id.get(channel_id)
-        return record is None or record.channel.phase in ENDED
+        return record is None or record.channel.phase in ENDED or record.channel.unproven
 
     def _is_open(self, channel_id: ChannelId) -> bool:
         """Whether a channel goes on; of one that ended, the chain decides."""
@@ -197,6 +199,9 @@ class Htlcs:
         htlc = _incoming(record, effect.htlc)
         if self._ties.downstream(htlc.key) is not None:
             return  # forwarded before: whatever asks again, it is not paid twice
+        if record.channel.unproven:  # not even an interceptor is asked: it may pay for the preimage
+            self._unconfirmed.setdefault(record, []).append((effect, seen))
+            return
         opened = seen or relay.peel(htlc, self._node_secret)
         if isinstance(opened, relay.FailMalformed):
             self._answer(
@@ -212,6 +217,9 @@ class Htlcs:
             self.fail(FailHtlc(htlc.key, opened.reason))
             return
         if self.intercept is not None and seen is None and self.intercept(record, effect, htlc, opened):
+            return
+        if record.channel.is_unconfirmed:  # in a machine snapshot it may have been failed back long ago
+            self._unconfirmed.setdefault(record, []).append((effect, seen))
             return
         decision = relay.decide(htlc, opened, self.height, self._lookup)
         match decision:
@@ -244,11 +252,22 @@ class Htlcs:
 
     def usable(self, record: Record) -> None:
         """A peer is back: what waited for it, or for another, is decided anew."""
+        self._decide_confirmed(record)
         self._decide_waiting()
 
     def sweep(self) -> None:
         """Now and then: a peer that did not come back is waited for no longer."""
+        for record in list(self._unconfirmed):
+            self._decide_confirmed(record)
         self._decide_waiting()
+
+    def _decide_confirmed(self, record: Record) -> None:
+        if record.channel.is_unconfirmed and record.channel.phase not in ENDED:
+            return
+        for effect, seen in self._unconfirmed.pop(record, ()):
+            htlc = record.channel.received.get(effect.htlc.id)
+            if htlc is not None and htlc.resolution is None:
+                self.htlc_ready(record, effect, seen)
 
     def _decide_waiting(self) -> None:
         waiting, self._waiting = self._waiting, {}
@@ -275,8 +294,14 @@ class Htlcs:
             record is not None
             and record.channel.phase not in ENDED
             and record.channel.spent is None
+            and not record.channel.unproven
             and key.htlc_id in record.channel.received
         )
+
+    def channel_of(self, key: HtlcKey) -> Channel | None:
+        """None once it is history."""
+        record = self._channels.by_id.get(key.channel_id)
+        return None if record is None else record.channel
 
     def settle(self, effect: SettleHtlc) -> None:
         """Claim a received HTLC, connected or not."""
@@ -361,6 +386,10 @@ class Htlcs:
     def htlc_failed(self, record: Record, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped) -> None:
         key = HtlcKey(record.channel.channel_id, True, effect.htlc_id)
         tie = self._ties.get(key)
+        if record.channel.is_stale and (tie is None or not self._is_open(tie.upstream.channel_id)):
+            # it may have been fulfilled after the copy was made: a payment stays pending
+            log.warning("htlc_outcome_unknown", channel=key.channel_id.hex(), htlc_id=key.htlc_id)
+            return
         if tie is None:
             self.payer.part_failed(key, effect)
             return

@@ -100,6 +100,8 @@ class Announcer:
     def index(self, record: Record) -> None:
         """Find the channel by its real id and by the alias that we gave the peer."""
         channel = record.channel
+        if channel.is_recovered:
+            return
         self.own_terms.renew(record)
         self._by_scid[channel.alias] = record  # bolt2.channel_ready.alias_known
         # BOLT 2, option_scid_alias: the real id must not be known to forward over
@@ -130,7 +132,9 @@ class Announcer:
         first = self._outgoing(named, discounts, self._quoted(named, short_channel_id))
         if len(peers := self._channels.by_peer.get(named.node_id, {})) == 1:
             return (first,)
-        others = (record for record in peers.values() if record is not named)
+        others = (
+            record for record in peers.values() if record is not named and not record.channel.is_recovered
+        )
         return (first, *(self._outgoing(record, discounts) for record in others))
 
     def _quoted(self, record: Record, short_channel_id: int) -> bytes:

@@ -13,7 +13,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import OPEN_INVOICES, InvoiceRow
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_FINAL_BLOCKS
-from node.channel.model import ENDED
+from node.channel.model import ENDED, Channel
 from node.channel.received_on_chain import outcomes
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Invalid, Missing, Refused
@@ -58,6 +58,7 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     made: int = 0  # numbers of the books
     paid: int = 0
     custom_records: CustomRecords = ()  # of a keysend
+    is_in_doubt: bool = False  # held in stale channels only: it may have been settled or cancelled since
 
     @property
     def is_paid(self) -> bool:
@@ -206,8 +207,15 @@ class Receiving:
         row = await self.find(payment_hash)
         if row is None:
             raise Missing(f"no such invoice: none has the payment hash {payment_hash.hex()}")
+        row = self._doubted(self._stranded(row))
+        if row.is_in_doubt:
+            raise Refused(
+                "the database is stale, and this invoice may have been settled or cancelled since; "
+                "retry once the peer has reconnected and confirmed the channel's state",
+                error_code=ErrorCode.OUTCOME_UNKNOWN,
+            )
         try:
-            row = self._advance(self._stranded(row), event)
+            row = self._advance(row, event)
         except Refused:
             await self._journal.stored()  # the refusal reports a state too
             raise
@@ -321,7 +329,25 @@ class Receiving:
         """Once a second: sets whose missing parts did not come in time, or that can be held no longer."""
         tick = receive.Tick(self._runtime.now(), self._htlcs.late_height)
         for payment_hash in list(self._waiting):
-            self._advance(self._stranded(self._open[payment_hash]), tick)
+            row = self._doubted(self._stranded(self._open[payment_hash]))
+            # after a start no failure can be sent before the peer is back, and then it may prove the database stale
+            if not row.is_in_doubt and not all(each and each.is_doubted for each in self._channels_of(row)):
+                self._advance(row, tick)
+
+    def _doubted(self, row: Received) -> Received:
+        """Stored, since the doubt outlives the channels."""
+        if row.state.status != receive.Phase.HELD.value:
+            return row
+        stale = [channel.is_stale for channel in self._channels_of(row) if channel is not None]
+        is_in_doubt = all(stale) if stale else row.is_in_doubt
+        if is_in_doubt != row.is_in_doubt:
+            row = msgspec.structs.replace(row, is_in_doubt=is_in_doubt)
+            self._keep(row)
+            self._write(row)
+        return row
+
+    def _channels_of(self, row: Received) -> list[Channel | None]:
+        return [self._htlcs.channel_of(part.key) for part in row.state.parts]
 
     def _advance(self, row: Received, event: receive.Event) -> Received:
         state, effects = receive.step(row.state, event)

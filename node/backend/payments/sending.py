@@ -12,7 +12,7 @@ from node.backend.books.books import Books
 from node.backend.channels.channels import Channels
 from node.backend.channels.htlcs import INTERNAL, Htlcs
 from node.backend.store.journal import Journal
-from node.backend.store.store import Store
+from node.backend.store.store import Statements, Store
 from node.backend.store.tables import (
     PARTS,
     PAYMENT_OF_HASH,
@@ -126,6 +126,17 @@ class Sending:
         for channel_id, htlc_id, payment_hash, part_id in PARTS.all.read(store):
             if outgoing := self._running.get(payment_hash):
                 self._parts[HtlcKey(channel_id, True, htlc_id)] = (outgoing, part_id)
+
+    def restored(self) -> Statements:
+        """After `load`, of an older copy: a payment that was still looking for a route may have found one since."""
+        searching = [
+            each
+            for each in self._running.values()
+            if each.payment.missing_msat and not each.payment.giving_up
+        ]
+        for outgoing in searching:
+            outgoing.payment = msgspec.structs.replace(outgoing.payment, is_in_doubt=True)
+        return [(PAYMENTS.put, [outgoing.statement()()[1] for outgoing in searching])]
 
     def resume(self) -> None:
         """After the channels have resumed: parts without an HTLC were never sent; then on with every payment."""

@@ -6,7 +6,6 @@ of ours is published: there is nothing that could be.
 
 import asyncio
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,14 +15,14 @@ from node.backend.channels.channels import Channels, Record
 from node.backend.link.session import Session
 from node.backend.peers.dialler import Dialler
 from node.backend.recovery.depot import Depot
-from node.backend.recovery.static_backups import StaticBackups
+from node.backend.recovery.static_backups import StaticBackups, read_backup
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store, StoreAway
 from node.backend.store.tables import CHANNEL_OF_ID
 from node.channel import effects as fx
 from node.channel.claims import claims
 from node.channel.model import Phase
-from node.channel.static_backup import Remains, StaticBackup, lost_channel, unpack
+from node.channel.static_backup import Remains, StaticBackup, lost_channel, rescan_height, unpack
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.config import BackendConfig
@@ -31,7 +30,6 @@ from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
 RETRY_S = 1.0  # where the database is away
-MAX_BACKUP_SIZE = 1 << 28  # a million channels
 
 log = logs.get("recovery")
 
@@ -52,6 +50,7 @@ class Recovery:
     ) -> None:
         """`chain` is there once the backend has started; `secret` seals the backup."""
         self._runtime = runtime
+        self._journal = journal
         self._store = store
         self._channels = channels
         self._dialler = dialler
@@ -70,7 +69,9 @@ class Recovery:
             config.channel_backup,
             config.directory,
             lambda: chain().height,
+            self._take_up,
         )
+        channels.on_data_loss = self.backups.pause
 
     def sweep(self) -> None:
         """Twice a second."""
@@ -78,28 +79,18 @@ class Recovery:
         self.backups.sweep()
 
     async def begin(self) -> None:
-        """At the start: the backup in its place is read before it is written, since the database may be lost, or old."""
-        path = self.backups.file
-        try:
-            found = (
-                await self._open(path) if await self._runtime.run_blocking("recovery", path.exists) else None
-            )
-        except (Refused, OSError) as error:
-            found = None
-            aside = path.with_name(f"{path.name}.unread")
-            log.error("static_backup_not_read", error=str(error), kept_as=str(aside))
-            await self._runtime.run_blocking("recovery", partial(_set_aside, path, aside))
-        if found is not None:
-            await self._take_up(found)
+        """At the start: the backup in its place is read before it is written."""
         self.backups.begin()
 
     async def from_file(self, path: Path) -> None:
         """Take up what it knows and the database does not. Raises Refused."""
         await self._take_up(await self._open(path))
+        await self._journal.stored()
+        self.backups.unpause()
 
     async def _open(self, path: Path) -> StaticBackup:
         try:
-            sealed = await self._runtime.run_blocking("recovery", partial(_read, path))
+            sealed = await self._runtime.run_blocking("recovery", partial(read_backup, path))
             return unpack(self._secret, sealed)
         except OSError as error:
             raise Refused(f"{path}: {error.strerror}") from error
@@ -124,19 +115,42 @@ class Recovery:
             return  # BOLT 1: once after init; each look at it costs the database something
         self._heard[session.node_id] = session.name
         self.backups.brought(session, backup.height, blob)
-        if any(each.channel_id not in self._channels.by_id for each in backup.channels):
-            self._runtime.spawn(self._take_up(backup), "recovery")
+        self.backups.taking_up += 1
+        self._runtime.spawn(self._take_up_brought(backup), "recovery")
 
-    async def _take_up(self, backup: StaticBackup) -> None:
-        """A channel that is over is still in the database; what is not there was lost with it."""
-        missing = [each for each in backup.channels if each.channel_id not in self._channels.by_id]
-        lost = await self._unknown(missing)
-        taken = [each for each in lost if each.channel_id not in self._channels.by_id]
-        for each in taken:
+    async def _take_up_brought(self, backup: StaticBackup) -> None:
+        try:
+            if await self._take_up(backup):
+                self.backups.pause()
+        finally:
+            self.backups.taking_up -= 1
+
+    async def _take_up(self, backup: StaticBackup) -> bool:
+        """Whether it has channels that were lost with the database; one that is over is still in there."""
+        by_id = self._channels.by_id
+        missing = [each for each in backup.channels if each.channel_id not in by_id]
+        lost = await self._unknown(missing) if missing else []
+        taken = [each for each in lost if each.channel_id not in by_id]
+        if taken:
+            self._channels.distrust()
+        again = [each for each in backup.channels if self._reaches_further(each, backup.height)]
+        for each in (*taken, *again):
             self._add(each, backup.height)
-        for node_id in {each.node_id for each in taken}:
+        self.backups.learn(backup.channels)
+        for node_id in dict.fromkeys(each.node_id for each in (*taken, *again)):
             # it may have said before where the channels stand, and heard that there are none
             self._channels.delivery.end_session(node_id, "channels were recovered")
+        return bool(taken)
+
+    def _reaches_further(self, kept: Remains, height: int) -> bool:
+        """Whether the channel was recovered from a backup whose rescan may have ended above the close."""
+        record = self._channels.by_id.get(kept.channel_id)
+        if record is None or not record.channel.is_recovered or record.channel.spent is not None:
+            return False
+        funding = record.channel.funding
+        return (
+            funding is not None and not funding.height and rescan_height(kept, height) < funding.first_height
+        )
 
     async def _unknown(self, channels: list[Remains]) -> list[Remains]:
         while True:
@@ -153,16 +167,6 @@ class Recovery:
         self._chain().search(record)
         if kept.address:
             self._dialler.know(kept.node_id, kept.address)
-
-
-def _read(path: Path) -> bytes:
-    with path.open("rb") as file:
-        return file.read(MAX_BACKUP_SIZE)
-
-
-def _set_aside(path: Path, aside: Path) -> None:
-    with suppress(OSError):  # then it can't be written either, which is said again and again
-        path.rename(aside)
 
 
 def _unknown(store: Store, channels: Iterable[Remains]) -> list[Remains]:

@@ -1,14 +1,16 @@
 """The backup that never gets old, wherever it goes: a file, a command of the operator's, the peers.
 
 It holds what `node.channel.static_backup` says of each channel. Written once what it tells of is durable, beside
-everything else: nothing waits for it, and what fails is tried again.
+everything else: nothing waits for it, and what fails is tried again. No copy is replaced by one that knows less: the file
+and what peers bring are read first. The command's copy can't be read, so the command waits while the database is suspect.
 """
 
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from itertools import count
 from operator import attrgetter
 from pathlib import Path
 
@@ -16,8 +18,11 @@ from node.backend.channels.channels import Channels, Record
 from node.backend.link.session import Session
 from node.backend.store.identity import write_durably
 from node.backend.store.journal import Journal
-from node.channel.static_backup import Remains, pack, pack_for_peer, remains
-from node.errors import Refused
+from node.backend.store.store import Statements, Store
+from node.backend.store.tables import META
+from node.channel.static_backup import Remains, StaticBackup, merged, pack, pack_for_peer, remains, unpack
+from node.crypto.hashes import sha256
+from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.backup_config import ChannelBackupConfig
 from node.runtime.in_turns import Rounds
@@ -27,6 +32,8 @@ from node.wire.features import Feature
 from node.wire.ids import ChannelId, NodeId
 
 FILE = "channels.backup"  # in the data_dir
+DELIVERED, PAUSED = "backup_delivered", "backup_paused"  # in the store, of the command
+MAX_BACKUP_SIZE = 1 << 28  # a million channels
 COMMAND_TIMEOUT_S = 60.0
 RETRY_S = 60.0
 ANSWER_S = 5.0  # a peer that keeps something for us brings it at once; else it gets it
@@ -60,8 +67,9 @@ class StaticBackups:
         config: ChannelBackupConfig,
         directory: Path,
         height: Callable[[], int],
+        take_up: Callable[[StaticBackup], Awaitable[object]],
     ) -> None:
-        """`height`: of the chain, once the backend has started."""
+        """`height`: of the chain, once the backend has started. `take_up`: recovers what the file alone knows."""
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
@@ -69,17 +77,20 @@ class StaticBackups:
         self._secret = secret
         self._command = config.command
         self.file = Path(config.file).expanduser() if config.file else directory / FILE
-        self._may_write = False
+        self._has_begun = False
+        self._take_up = take_up
+        self._in_file = b""  # digest of what we last read or wrote there
+        self._delivered = b""  # digest of the command, and the channels that it last took
+        self._is_paused = False
+        self.taking_up = 0  # copies that peers brought, and that are being compared with the database
         self._height = height
         self.failure = ""  # why the last one was not written everywhere
         self._known: dict[ChannelId, Remains] = {}
         self._is_new = False  # whether that differs from what the newest edition has
         self._remains: tuple[Remains, ...] = ()  # in that edition, by peer
-        self._remains_height = (
-            0  # when they were looked at: a close that is not among them is in no block below
-        )
+        self._remains_height = 0
+        self._next: tuple[Remains, ...] | None = None  # the edition that waits for its commit
         self._edition = 0
-        self._seen = -1  # of the channels' phases
         self._written = 0
         self._is_writing = False
         self._failed_s = 0.0
@@ -87,6 +98,7 @@ class StaticBackups:
         self._peers: dict[NodeId, _Kept] = {}
         self._rounds = Rounds[NodeId](MAX_LOOKED_AT)
         self._process: subprocess.Popen[bytes] | None = None
+        journal.before_commit(self._collect)
         journal.after_commit(self.look)
 
     @property
@@ -100,38 +112,85 @@ class StaticBackups:
         """What the file holds, or is about to: sealed, so that it can be kept anywhere."""
         return pack(self._secret, self._remains_height, self._remains)
 
-    # file and command
+    # what it holds
+
+    def load(self, store: Store) -> None:
+        self._delivered = store.meta(DELIVERED) or b""
+        self._is_paused = store.meta(PAUSED) is not None
 
     def begin(self) -> None:
-        """What was in the file's place before us has been read: it may have known more than the database."""
-        self._may_write = True
-        self.look()
+        """The file is read also where there is nothing to write: the database may be lost, or old."""
+        self._has_begun = True
+        self._journal.wake()
+        self._start()
 
-    def look(self) -> None:
-        """After every commit: whether a channel has come or gone."""
-        if self._seen == self._channels.phases or not self._may_write:
+    def learn(self, channels: Iterable[Remains]) -> None:
+        """What another copy says of our live channels stays in the backup."""
+        for each in channels:
+            channel_id = each.channel_id
+            if channel_id in self._channels.by_id:
+                known = self._known.get(channel_id)
+                self._known[channel_id] = now = each if known is None else merged(each, known)
+                if now != known:
+                    self._is_new = True
+                    self._journal.wake()
+
+    def _collect(self) -> None:
+        """Before every commit: a backup that is ahead of the database would make that look stale after a crash."""
+        if not self._has_begun or not (self._channels.moved or self._is_new):
             return
-        self._seen = self._channels.phases
         moved, self._channels.moved = self._channels.moved, {}
         self._look_at(moved)
         if self._is_new:
             # with no channels at the start nothing is written: a copy elsewhere may have some
-            self._remains = tuple(sorted(self._known.values(), key=attrgetter("node_id", "key_index")))
-            self._is_new, self._remains_height = False, self._height()
+            self._next = tuple(sorted(self._known.values(), key=attrgetter("node_id", "key_index")))
+            self._is_new = False
+
+    def look(self) -> None:
+        """After every commit: what was collected before it is durable, and is the next edition."""
+        if self._next is not None:
+            self._remains, self._next, self._remains_height = self._next, None, self._height()
             self._edition += 1
             self._start()
 
     def _look_at(self, channel_ids: Iterable[ChannelId]) -> None:
-        """Of fifty thousand channels few have changed since the last commit."""
+        """Of fifty thousand channels few have changed since the last commit. Only its end removes one."""
         for channel_id in channel_ids:
             record, known = self._channels.by_id.get(channel_id), self._known.pop(channel_id, None)
-            now = None if record is None else self._remains_of(record)
+            now = None if record is None else self._remains_of(record) or known
             if now is not None:
-                self._known[channel_id] = now
+                self._known[channel_id] = now = now if known is None else merged(known, now)
             self._is_new |= now != known
 
     def _remains_of(self, record: Record) -> Remains | None:
         return remains(record.channel, record.key_index, self._address_of(record.node_id))
+
+    # file and command
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the command is not run, because the copy that it would replace may have channels that we lack."""
+        return self._is_paused and bool(self._command)
+
+    def restored(self) -> Statements:
+        """Of an older copy of the database: without the file, the command's copy is the only one of later channels."""
+        if self.file.exists():
+            return []
+        self._is_paused = True
+        return [(META.put, [(PAUSED, b"")])]
+
+    def pause(self) -> None:
+        """The file did not show that the database is stale, so it may be as old."""
+        self._is_paused = True
+        self._journal.write(META.put, PAUSED, b"")
+
+    def unpause(self) -> None:
+        """The operator has given us the newest copy, and it is taken up."""
+        if self._is_paused:
+            self._is_paused = False
+            self._journal.write(META.delete, PAUSED)
+            self._delivered, self._written = b"", 0
+            self._start()
 
     def _start(self) -> None:
         if not self._is_writing:
@@ -141,28 +200,70 @@ class StaticBackups:
     async def _write(self) -> None:
         """The newest, until that is written; a slow command meets many changes at once."""
         try:
+            await self._read_first()
             while self._written != self._edition:
-                edition, now = self._edition, (self._remains_height, self._remains)
-                await self._runtime.run_blocking("static backup", partial(self._keep, *now))
-                self._written = edition
-                if self.failure:
-                    log.info("static_backup_written_again")
-                self.failure = ""
+                self._written = self._edition
+                keep = partial(self._keep, self._remains_height, self._remains)
+                if digest := await self._runtime.run_blocking("static backup", keep):
+                    self._delivered = digest
+                    self._journal.write(META.put, DELIVERED, digest)
+                await self._read_first()
+            if self.failure:
+                log.info("static_backup_written_again")
+            self.failure = ""
         except Refused as error:
+            self._written = 0
             self.failure, self._failed_s = str(error), self._runtime.monotonic()
             log.error("static_backup_failed", error=self.failure)
         finally:
             self._is_writing = False
 
-    def _keep(self, height: int, channels: tuple[Remains, ...]) -> None:
-        """In a thread of its own. Raises Refused."""
+    async def _read_first(self) -> None:
+        """A file that we did not write is taken up before it is replaced, whenever it was put there. Raises Refused."""
+        try:
+            sealed = await self._runtime.run_blocking("static backup", self._foreign)
+            if sealed is None:
+                return
+            try:
+                backup = unpack(self._secret, sealed)
+            except MalformedMessage as error:
+                await self._set_aside(str(error))
+                return
+        except OSError as error:
+            raise Refused(f"channel_backup.file: {self.file}: {error.strerror}") from error
+        await self._take_up(backup)
+        self._in_file = sha256(sealed)
+        await self._journal.stored()  # the edition that has its channels
+
+    def _foreign(self) -> bytes | None:
+        try:
+            sealed = read_backup(self.file)
+        except FileNotFoundError:
+            return None
+        return None if sha256(sealed) == self._in_file else sealed
+
+    async def _set_aside(self, why: str) -> None:
+        aside = await self._runtime.run_blocking("static backup", partial(_rename_unread, self.file))
+        log.error("static_backup_not_read", error=f"{self.file}: {why}", kept_as=str(aside))
+        records = self._channels.by_id.values()
+        if not records or any(record.channel.unproven for record in records):
+            self.pause()
+
+    def _keep(self, height: int, channels: tuple[Remains, ...]) -> bytes:
+        """In a thread of its own; the digest of what the command took, if it was run. Raises Refused."""
         data = pack(self._secret, height, channels)
         try:
             write_durably(self.file, data)
         except OSError as error:
             raise Refused(f"channel_backup.file: {self.file}: {error.strerror}") from error
-        if self._command:
-            self._run(data)
+        self._in_file = sha256(data)
+        if not self._command or self._is_paused:
+            return b""
+        digest = sha256(self._command.encode() + pack(self._secret, 0, channels))
+        if digest == self._delivered:
+            return b""  # a start from a machine snapshot would replace a newer copy with it
+        self._run(data)
+        return digest
 
     def _run(self, data: bytes) -> None:
         self._process = process = subprocess.Popen(  # noqa: S602 - the operator's own words, pipes included
@@ -201,6 +302,8 @@ class StaticBackups:
         sent = 0
         for node_id in self._rounds.next(self._channels.by_peer):
             self._look_at(self._channels.by_peer.get(node_id, ()))  # its address may be another one
+            if self._is_new:
+                self._journal.wake()
             session = self._channels.delivery.session_of(node_id)
             if sent < MAX_PEERS_AT_ONCE and session is not None and self._lacks(session, now_s):
                 blob = pack_for_peer(self._secret, self._remains_height, self._remains, node_id)
@@ -212,6 +315,8 @@ class StaticBackups:
 
     def _lacks(self, session: Session, now_s: float) -> bool:
         if now_s < session.since_s + ANSWER_S or not self._remains:
+            return False
+        if self.taking_up or self._is_new or self._next is not None:  # what it keeps may know more
             return False
         if not session.features.supports(Feature.OPTION_PROVIDE_STORAGE):
             return False
@@ -229,3 +334,15 @@ class StaticBackups:
         """The peer has shown what it keeps, made at this height: whether that is what it should."""
         if blob == pack_for_peer(self._secret, height, self._remains, session.node_id):
             self._has(session)
+
+
+def read_backup(path: Path) -> bytes:
+    """Raises OSError."""
+    with path.open("rb") as file:
+        return file.read(MAX_BACKUP_SIZE)
+
+
+def _rename_unread(path: Path) -> Path:
+    """To a name that no earlier one has."""
+    names = (path.with_name(f"{path.name}.unread{f'.{n}' if n else ''}") for n in count())
+    return path.rename(next(name for name in names if not name.exists()))

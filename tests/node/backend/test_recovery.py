@@ -1,13 +1,16 @@
 """The backup that never gets old: when and where it is written, what peers keep of it, and what is taken up from it."""
 
 import asyncio
+import shutil
 
 import pytest
-from backend_bench import Bench
+from backend_bench import Bench, FastStore
+from test_older_copy import update
 
 from node.backend.recovery.depot import FORGET_AFTER_BLOCKS, Depot
 from node.backend.recovery.static_backups import FILE
 from node.backend.store.identity import backup_secret
+from node.backend.store.store import StoreAway
 from node.channel.model import Phase
 from node.channel.static_backup import MAX_BLOB_SIZE, pack, unpack
 from node.errors import Refused
@@ -204,3 +207,91 @@ async def test_what_a_peer_left_is_forgotten_two_weeks_after_its_last_channel(pl
         depot.sweep()
         await bench.settle()
         assert bench.backend.store.rows(stored) == expected
+
+
+async def test_no_file_that_was_set_aside_replaces_another(place) -> None:
+    bench = place.bench
+    for content in (b"first", b"second"):
+        await bench.drop()
+        (bench.directory / FILE).write_bytes(content)
+        await bench.start()
+        await bench.settle()
+    assert {path.read_bytes() for path in bench.directory.glob("*.unread*")} == {b"first", b"second"}
+
+
+async def test_a_file_that_is_put_back_while_we_run_is_taken_up_before_it_is_replaced(place) -> None:
+    bench = place.bench
+    await bench.open_from(place.alice)
+    lost, kept = place.kept(), (bench.directory / FILE).read_bytes()
+    await place.lose()
+    await bench.start()
+    await bench.settle()
+    (bench.directory / FILE).write_bytes(kept)
+    bob = bench.peer("bob")
+    await bench.connect(bob, bench.frontend())
+    await bench.open_from(bob)
+    assert place.kept() == lost | {bob.channel.channel_id}
+
+
+@pytest.mark.parametrize("how", ["database copy", "machine snapshot"])
+async def test_a_stale_database_does_not_replace_the_commands_copy(place, tmp_path, how) -> None:
+    bench, old, elsewhere = place.bench, tmp_path / "old", tmp_path / "elsewhere"
+    await bench.open_from(place.alice)
+    await bench.drop()
+    shutil.copytree(bench.directory, old)
+    await bench.start()
+    await place.connect()
+    await update(bench, place.alice)
+    bob = bench.peer("bob")
+    await bench.connect(bob, bench.frontend("f2"))
+    await bench.open_from(bob)
+    newest = elsewhere.read_bytes()
+    await bench.drop()
+    shutil.rmtree(bench.directory)
+    shutil.copytree(old, bench.directory)
+    if how == "database copy":
+        for name in (FILE, "watermark"):
+            (bench.directory / name).unlink()
+
+    await bench.start(accept_older=how == "database copy")
+    await place.connect()
+    await bench.drop()
+    await bench.start()
+    carol = bench.peer("carol")
+    await bench.connect(carol, bench.frontend())
+    await bench.open_from(carol)
+    assert elsewhere.read_bytes() == newest
+    assert any("channel_backup.command" in each["text"] for each in await bench.backend.commands.alarms())
+
+    await ask(bench, source=str(elsewhere))
+    await bench.until(lambda: elsewhere.read_bytes() != newest)
+    assert len(unpack(place.secret, elsewhere.read_bytes()).channels) == 3
+
+
+class UnreadableStore(FastStore):
+    is_away = False
+
+    def rows(self, sql, parameters=()):
+        if self.is_away:
+            raise StoreAway("for the test")
+        return super().rows(sql, parameters)
+
+
+async def test_a_peers_copy_is_not_replaced_before_it_is_taken_up(place) -> None:
+    bench = place.bench
+    await bench.open_from(place.alice)
+    await place.pass_time()
+    (told,) = place.heard(PeerStorage)
+    await place.lose()
+    store = UnreadableStore(bench.directory / "db.sqlite")
+    await bench.start(store)
+    await place.connect()
+    place.alice.halves.clear()
+    await bench.open_from(place.alice, temporary_channel_id=bytes([7]) * 32, funding_sat=900_000)
+
+    store.is_away = True
+    await place.say(PeerStorageRetrieval(told.blob))
+    await place.pass_time()
+    assert place.heard(PeerStorage) == []
+    store.is_away = False
+    await bench.until(lambda: len(place.kept()) == 2)

@@ -7,6 +7,7 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.claims import claims
 from node.channel.commitments import published
+from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.model import Phase
 from node.channel.static_backup import (
     MAX_BLOB_SIZE,
@@ -163,3 +164,24 @@ def test_a_backup_of_this_release_can_always_be_read() -> None:
     """Known answer: what operators have in their drawers."""
     kept = Remains(1, b"\2" * 33, "a:1", b"\3" * 32, 1, 9, 5, 0, True, True, 144, b"\2" * 165)
     assert unpack(SECRET, bytes.fromhex(KEPT)) == StaticBackup(1, 7, (kept,))
+
+
+def test_a_pending_channel_is_not_forgotten_before_the_rescan_after_a_start() -> None:
+    """Its funding may have confirmed weeks ago, after the database was copied."""
+    pair = Pair().open()
+    pair.settle()
+    late = HEIGHT + pair.bob.policy.forget_after_blocks + 10
+    pair.bob.do(ev.Started(late))
+    pair.bob.do(ev.Block(late))
+    assert pair.bob.channel.is_pending
+    pair.bob.do(ev.Block(late + DOUBT_BLOCKS))
+    assert pair.bob.channel.phase is Phase.FORGOTTEN
+
+
+def test_a_channel_that_is_pending_in_an_older_copy_is_left_to_the_peer_to_close() -> None:
+    pair = Pair().open()
+    pair.settle()
+    pair.bob.do(ev.Restored())
+    pair.bob.do(ev.Received(Error(pair.bob.channel.channel_id, b"sync error")))
+    assert pair.bob.channel.phase is Phase.DATA_LOSS
+    assert remains(pair.bob.channel, 0, "") is not None

@@ -1,0 +1,323 @@
+"""Once anything shows that the database is stale, no channel broadcasts, pays out or reports what its peer has not confirmed."""
+
+import asyncio
+import shutil
+
+import pytest
+from test_intercepting import Listener
+
+from node.backend.payments.intercepting import RETURN_S
+from node.backend.recovery.static_backups import FILE
+from node.bitcoin.transaction import txid
+from node.channel import effects as fx
+from node.channel import events as ev
+from node.channel.commitments import published
+from node.channel.deadlines import DOUBT_BLOCKS
+from node.channel.model import Phase, State
+from node.crypto.hashes import sha256
+from node.errors import Refused
+
+SECRET = b"\x22" * 32
+HASH = sha256(SECRET).hex()
+
+embedded_only = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
+
+
+async def back_up(rig):
+    await rig.ask("backup", target=str(rig.bench.directory.with_name("copy")))
+
+
+async def restore(rig):
+    await rig.bench.drop()
+    for path in rig.bench.directory.glob("db.sqlite*"):
+        path.unlink()
+    shutil.copy(rig.bench.directory.with_name("copy"), rig.bench.directory / "db.sqlite")
+    await rig.bench.start(accept_older=True)
+    await rig.seen()
+
+
+async def snapshot(rig, *peers):
+    """Of the whole machine; life goes on with these peers."""
+    await rig.bench.drop()
+    shutil.copytree(rig.bench.directory, rig.bench.directory.with_name("snapshot"))
+    await rig.bench.start()
+    await rig.meet(*peers)
+
+
+async def roll_back(rig, meanwhile=lambda: None):
+    await rig.bench.drop()
+    shutil.rmtree(rig.bench.directory)
+    shutil.copytree(rig.bench.directory.with_name("snapshot"), rig.bench.directory)
+    meanwhile()
+    await rig.bench.start()
+    await rig.seen()
+
+
+def our_commitment(rig, peer):
+    return txid(published(rig.channel(peer), rig.bench.record(peer).keys))[::-1].hex()
+
+
+async def revoke_both(rig):
+    """A forward is in flight in the snapshot, and settled after it. Returns our revoked commitment with Bob."""
+    await rig.bench.open_from(rig.alice)
+    await rig.bench.open_from(rig.bob)
+    await rig.forward(SECRET, ahead=20)
+    revoked = our_commitment(rig, rig.bob)
+    await snapshot(rig, rig.alice, rig.bob)
+    rig.bob.do(rig.bob.half, ev.Fulfill(0, SECRET))
+    await rig.seen()
+    return revoked
+
+
+# broadcasts
+
+
+@pytest.mark.parametrize("where", ["block", "mempool"])
+async def test_a_newer_commitment_of_one_peer_stops_broadcasts_on_all_channels(rig, where):
+    revoked = await revoke_both(rig)
+    newer = rig.commitment_of(rig.alice)
+
+    def alice_closes():
+        rig.ledger.mine(25)
+        rig.ledger.mine_only(newer) if where == "block" else rig.ledger.rpc("sendrawtransaction", newer.hex())
+
+    await roll_back(rig, alice_closes)
+    await rig.bench.until(lambda: rig.channel(rig.alice).spent)
+    await rig.restart()
+    await rig.blocks(DOUBT_BLOCKS + 1, empty=True)
+    assert revoked not in rig.ledger.rpc("getrawmempool")
+    assert any("unconfirmed by their peers" in each["text"] for each in await rig.ask("alarms"))
+
+
+@embedded_only
+@pytest.mark.parametrize("evidence", ["channel_reestablish", "mutual close", "static channel backup"])
+async def test_evidence_counts_also_long_after_the_start(rig, evidence):
+    revoked = await revoke_both(rig)
+    newest = rig.bench.directory.with_name("newest")
+    if evidence == "mutual close":
+        await rig.ask("close", channel_id=rig.id_of(rig.alice))
+        close = rig.channel(rig.alice).closing.txs[-1]
+    elif evidence == "static channel backup":
+        await rig.bench.open_from(await rig.peer("carol"))
+        shutil.copy(rig.bench.directory / FILE, newest)
+    await roll_back(rig)
+    await rig.blocks(DOUBT_BLOCKS + 1, empty=True)
+
+    if evidence == "mutual close":
+        rig.ledger.mine_only(close)
+    elif evidence == "static channel backup":
+        await rig.ask("recover", source=str(newest))
+    else:
+        await rig.meet(rig.alice)
+    await rig.seen()
+    await rig.mine(25)
+    await rig.seen()
+    assert rig.channel(rig.bob).phase is Phase.NORMAL
+    assert revoked not in rig.ledger.rpc("getrawmempool")
+
+
+@embedded_only
+@pytest.mark.parametrize("witness", ["alice", "bob"])
+async def test_a_commitment_that_is_out_already_is_not_broadcast_again(rig, witness):
+    await revoke_both(rig)
+    await roll_back(rig, lambda: rig.ledger.mine(25))
+    await rig.blocks(DOUBT_BLOCKS, empty=True)
+    publisher = rig.bench.backend.chain.publisher
+    assert "commitment" in publisher.waiting.values(), "nothing has told the snapshot from the newest state"
+
+    await rig.meet(getattr(rig, witness))
+    assert rig.channel(rig.bob).phase is Phase.DATA_LOSS
+    assert rig.channel(rig.alice).unproven
+    await rig.restart()
+    assert "commitment" not in rig.bench.backend.chain.publisher.waiting.values()
+
+
+# payouts
+
+
+@embedded_only
+@pytest.mark.parametrize("how", ["restore", "snapshot"])
+async def test_a_forward_that_was_failed_back_is_not_paid_out(rig, how):
+    await rig.bench.open_from(rig.alice)
+    await rig.bench.open_from(rig.bob)
+    async with Listener(rig):
+        await rig.forward(SECRET)
+    await (back_up(rig) if how == "restore" else snapshot(rig, rig.alice, rig.bob))
+    async with Listener(rig) as gateway:
+        await rig.bench.until(lambda: gateway.heard)
+        await gateway.answer(gateway.heard[0], "fail")
+    assert rig.alice.told(fx.HtlcFailed)
+
+    await (restore(rig) if how == "restore" else roll_back(rig))
+    if how == "restore":
+        async with Listener(rig) as gateway:
+            await rig.seen()
+        assert not gateway.heard, "a gateway would pay for its preimage"
+    await rig.meet(rig.bob)
+    await end_interception(rig)
+    await rig.meet(rig.alice)
+    assert rig.channel(rig.alice).phase is Phase.DATA_LOSS
+    assert not rig.bob.receives
+
+
+async def end_interception(rig):
+    for _ in range(2):
+        rig.bench.backend.intercepting.sweep()
+        rig.bench.runtime.time_s += RETURN_S
+    await rig.seen()
+
+
+@embedded_only
+async def test_a_forward_goes_on_once_its_peer_confirms_the_copy(rig):
+    await rig.bench.open_from(rig.alice)
+    await rig.bench.open_from(rig.bob)
+    async with Listener(rig):
+        await rig.forward(SECRET)
+    await back_up(rig)
+    await restore(rig)
+    await rig.meet(rig.bob)
+    await end_interception(rig)
+    assert not rig.bob.receives
+    await rig.meet(rig.alice)
+    assert len(rig.bob.receives) == 1
+
+
+# reports
+
+
+async def hold(rig):
+    await rig.bench.open_from(rig.alice)
+    made = await rig.ask("invoice", amount_msat=300_000_000, hold=True, payment_hash=HASH)
+    await rig.pay_us(rig.alice, made["bolt11"])
+    await back_up(rig)
+
+
+@embedded_only
+@pytest.mark.parametrize("truth", ["cancel", "settle"])
+async def test_a_hold_invoice_of_a_stale_channel_is_neither_paid_nor_cancelled(rig, truth):
+    commands = {"cancel": {"payment_hash": HASH}, "settle": {"preimage": SECRET.hex()}}
+    await hold(rig)
+    await rig.ask(truth, **commands[truth])
+    await restore(rig)
+
+    async def assert_undecided():
+        rig.bench.backend.receiving.sweep()
+        for name, arguments in commands.items():
+            with pytest.raises(Refused, match="stale"):
+                await rig.ask(name, **arguments)
+        told = await rig.ask("received", payment_hash=HASH)
+        assert (told["state"], told["paid"], told["received_msat"], told["held_msat"]) == (
+            "held",
+            False,
+            0,
+            0,
+        )
+
+    await assert_undecided()
+    expiry = rig.channel(rig.alice).received[0].cltv_expiry
+    rig.ledger.mine_only(rig.commitment_of(rig.alice))
+    await rig.blocks(2)
+    await rig.mine(expiry + 100 - rig.height)
+    await rig.bench.until(lambda: not rig.bench.backend.channels.by_id)
+    await rig.restart()
+    await assert_undecided()
+
+
+@embedded_only
+async def test_a_hold_invoice_can_be_settled_once_its_peer_confirms_the_copy(rig):
+    await hold(rig)
+    await restore(rig)
+    rig.bench.backend.receiving.sweep()
+    await rig.meet(rig.alice)
+    told = await rig.ask("settle", preimage=SECRET.hex())
+    assert (told["paid"], told["received_msat"]) == (True, 300_000_000)
+    assert rig.alice.told(fx.HtlcFulfilled)
+
+
+def keysend(rig, secret):
+    order = {"node_id": rig.bob.node_id.hex(), "amount_msat": 20_000_000, "preimage": secret.hex()}
+    return asyncio.ensure_future(rig.bench.backend.commands.keysend(**order))
+
+
+async def test_a_payment_that_settled_after_the_copy_stays_pending(rig):
+    bob = rig.bob
+    await rig.bench.open_from(bob)
+    paying = keysend(rig, SECRET)
+    await rig.bench.until(lambda: bob.receives)
+    await back_up(rig)
+    expiry = rig.channel(bob).offered[0].cltv_expiry
+    bob.do(bob.half, ev.Fulfill(0, SECRET))
+    await rig.seen()
+    assert (await paying)["status"] == "settled"
+
+    await restore(rig)
+    rig.ledger.mine_only(rig.commitment_of(bob))
+    await rig.blocks(2)
+    await rig.mine(expiry + 100 - rig.height)
+    await rig.bench.until(lambda: not rig.bench.backend.channels.by_id)
+    await rig.restart()
+    rig.bench.runtime.time_s += 86_400
+    rig.bench.backend.sending.sweep()
+    assert (await rig.ask("payment", payment_hash=HASH))["status"] not in ("failed", "settled")
+
+
+@embedded_only
+@pytest.mark.parametrize("was_signed", [True, False])
+async def test_an_htlc_that_is_unsigned_in_the_copy_is_dropped_only_on_the_peers_word(rig, was_signed):
+    bob, backend = rig.bob, rig.bench.backend
+    await rig.bench.open_from(bob)
+    record, paying = rig.bench.record(bob), []
+    for number, secret in enumerate(
+        (b"\1" * 32, SECRET)
+    ):  # Bob hears nothing yet: the second can't be signed
+        paying.append(keysend(rig, secret))
+        while number not in record.channel.offered or not backend.journal.is_settled:  # noqa: ASYNC110 - `until` would let Bob hear
+            await asyncio.sleep(0)
+    assert record.channel.offered[1].state is State.ADD_SENT
+    backend.store.backup(rig.bench.directory.with_name("copy"))
+    if was_signed:
+        bob.answers[sha256(SECRET)] = lambda number: ev.Fulfill(number, SECRET)
+        await rig.seen()
+        assert (await paying[1])["status"] == "settled"
+    else:
+        bob.place[0].wire.frames.clear()
+
+    await restore(rig)
+    rig.bench.runtime.time_s += 86_400
+    rig.bench.backend.sending.sweep()
+    assert (await rig.ask("payment", payment_hash=HASH))["status"] != "failed"
+    await rig.meet(bob)
+    assert ((await rig.ask("payment", payment_hash=HASH))["status"] == "failed") is not was_signed
+    for each in paying:
+        each.cancel()
+
+
+@embedded_only
+async def test_a_payment_without_an_htlc_in_the_copy_is_neither_sent_again_nor_failed(rig):
+    await rig.bench.open_from(rig.bob)
+    rig.bench.backend.sending.resting = True  # as during a shutdown
+    paying = keysend(rig, SECRET)
+    await rig.seen()
+    await back_up(rig)
+    paying.cancel()
+
+    await restore(rig)
+    await rig.restart()
+    await rig.meet(rig.bob)
+    rig.bench.runtime.time_s += 86_400
+    rig.bench.backend.sending.sweep()
+    assert (await rig.ask("payment", payment_hash=HASH))["status"] == "running"
+    assert not rig.bob.receives
+
+
+@embedded_only
+async def test_a_hold_invoice_of_a_snapshot_does_not_time_out_before_the_peer_is_heard(rig):
+    await hold(rig)
+    await snapshot(rig, rig.alice)
+    expiry = rig.channel(rig.alice).received[0].cltv_expiry
+    await rig.ask("settle", preimage=SECRET.hex())
+    await roll_back(rig, lambda: rig.ledger.mine(expiry - rig.height))
+    rig.bench.backend.receiving.sweep()
+    await rig.meet(rig.alice)
+    rig.bench.backend.receiving.sweep()
+    assert (await rig.ask("received", payment_hash=HASH))["state"] == "held"
