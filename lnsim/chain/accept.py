@@ -1,10 +1,14 @@
-"""May this transaction enter the mempool? Core's checks, in Core's order."""
+"""May this transaction enter the mempool? Core's checks, in Core's order.
+
+Where Core 28 to 31 differ, the strictest of them decides: what enters here enters there.
+"""
 
 from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lnsim.chain.clusters import Member, check_cluster, improves_diagram
 from lnsim.chain.consensus import check_shape, fee_of, is_final, sequence_locks_hold
 from lnsim.chain.family import TRUC, check_family, check_truc
 from lnsim.chain.ledger import Ledger
@@ -17,6 +21,7 @@ from node.bitcoin.block import ChainTransaction
 
 MIN_RELAY_SAT_PER_KVB = 1_000
 INPUTS_MISSING = "bad-txns-inputs-missingorspent"
+NO_BETTER_DIAGRAM = "insufficient feerate: does not improve feerate diagram"
 
 
 class Candidate(Struct, frozen=True):
@@ -31,6 +36,10 @@ class Candidate(Struct, frozen=True):
     @property
     def vsize(self) -> int:
         return charged_vsize(self.tx.weight, self.sigops)
+
+    @property
+    def member(self) -> Member:
+        return Member(self.tx, self.fee_sat, self.vsize)
 
 
 class Gate:
@@ -49,11 +58,16 @@ class Gate:
         conflicts |= check_truc(self.mempool, tx, conflicts)
         evicted = check_replacement(self.mempool, tx, found.fee_sat, found.vsize, conflicts)
         check_family(self.mempool, tx, evicted)
+        check_cluster(self.mempool, [found.member], evicted)
+        if evicted and not improves_diagram(self.mempool, [found.member], evicted):
+            raise Rejected("replacement-failed", NO_BETTER_DIAGRAM, wants_fee=True)
         self.check_room(found.vsize)
         self.check_scripts(found)
         return replace(found, evicted=frozenset(evicted))
 
-    def prepare(self, tx: ChainTransaction, package: Sequence[ChainTransaction] = ()) -> Candidate:
+    def prepare(
+        self, tx: ChainTransaction, package: Sequence[ChainTransaction] = (), *, was_mined: bool = False
+    ) -> Candidate:
         """Everything that money and families do not decide; `package` are parents that come along."""
         ledger = self.ledger
         check_shape(tx)
@@ -70,7 +84,9 @@ class Gate:
             raise Rejected("non-BIP68-final")
         check_standard_inputs(tx, coins)
         found = Candidate(tx, fee_sat, coins, check_sigops(tx, coins))
-        if tx.version != TRUC:  # not even with a child that pays: that one might be replaced
+        if (
+            tx.version != TRUC and not was_mined
+        ):  # not even with a child that pays: that one might be replaced
             _check_fee("min relay fee not met", fee_sat, found.vsize, MIN_RELAY_SAT_PER_KVB)
         return found
 
@@ -118,6 +134,6 @@ class Gate:
 
 
 def _check_fee(reason: str, fee_sat: int, vsize: int, sat_per_kvb: int, *, wants_fee: bool = False) -> None:
-    needed = vsize * sat_per_kvb // 1000
+    needed = -(-vsize * sat_per_kvb // 1000)
     if fee_sat < needed:
         raise Rejected(reason, f"{fee_sat} < {needed}", wants_fee=wants_fee)

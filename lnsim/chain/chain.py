@@ -109,9 +109,9 @@ class Chain:
         self._tell(TransactionAdded(entry.tx, entry.sequence))
         return entry.tx.txid
 
-    def submit_package(self, raws: Sequence[bytes]) -> PackageResult:
+    def submit_package(self, raws: Sequence[bytes], max_sat_per_kvb: int = 0) -> PackageResult:
         """Take parents and their child together; raises Rejected when the package has no valid form."""
-        result = submit_package(self.gate, [decode(raw) for raw in raws])
+        result = submit_package(self.gate, [decode(raw) for raw in raws], max_sat_per_kvb)
         self._tell_removed(result.left)
         for entry in result.entered:
             self._tell(TransactionAdded(entry.tx, entry.sequence))
@@ -222,7 +222,7 @@ class Chain:
 
     def _readmit(self, tx: ChainTransaction) -> Entry | None:
         try:
-            found = self.gate.prepare(tx)
+            found = self.gate.prepare(tx, was_mined=True)
             if self.mempool.conflicts(tx):
                 return None
             self.gate.check_scripts(found)

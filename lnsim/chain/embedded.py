@@ -34,6 +34,7 @@ class EmbeddedNode:
         self.miner_script = self.wallets.create(wallet).keys.new_script(change=False)
         self.wallets.load_on_startup.add(wallet)
         self.chain.bootstrap(self.miner_script, blocks)
+        self.txindex = True  # Core's -txindex: other implementations need it, our node must not
         self._started_s = now()
 
     def close(self) -> None:
@@ -56,7 +57,11 @@ class EmbeddedNode:
         return self.chain.mine(self.miner_script, count)
 
     def session(self, wallet_name: str | None = None, zmq_addresses: tuple[str, ...] = ()) -> Session:
-        return Session(self.chain, self.wallets, self._started_s, zmq_addresses, wallet_name)
+        return Session(self.chain, self.wallets, self._started_s, zmq_addresses, wallet_name, self.txindex)
+
+    def exchange(self, wallet: str | None, body: bytes) -> tuple[int, bytes]:
+        """The HTTP status and body that answer a JSON-RPC request."""
+        return answer(body, self.session(wallet))
 
     def client(self, wallet: str | None = None) -> Bitcoind:
         """The production client without a network in between."""
@@ -99,4 +104,4 @@ class _LocalTransport:
         self, path: str, body: bytes, headers: dict[str, str], timeout_s: float
     ) -> tuple[int, bytes]:
         _, _, name = path.partition("/wallet/")
-        return answer(body, self._node.session(unquote(name) if path != "/" else None))
+        return self._node.exchange(unquote(name) if path != "/" else None, body)

@@ -72,4 +72,5 @@ class Rejected(Refused):
     def __init__(self, reason: str, detail: str = "", *, wants_fee: bool = False) -> None:
         super().__init__(f"{reason}, {detail}" if detail else reason)
         self.reason = reason
+        self.detail = detail
         self.wants_fee = wants_fee  # a package may still carry it

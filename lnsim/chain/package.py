@@ -5,7 +5,8 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.chain.accept import INPUTS_MISSING, Candidate, Gate
+from lnsim.chain.accept import INPUTS_MISSING, NO_BETTER_DIAGRAM, Candidate, Gate
+from lnsim.chain.clusters import check_cluster, improves_diagram
 from lnsim.chain.family import check_family, check_truc
 from lnsim.chain.mempool import Entry
 from lnsim.chain.model import Rejected
@@ -44,12 +45,12 @@ def check_package(txs: Sequence[ChainTransaction]) -> None:
         raise Rejected("conflict-in-package")
 
 
-def submit_package(gate: Gate, txs: Sequence[ChainTransaction]) -> PackageResult:
+def submit_package(gate: Gate, txs: Sequence[ChainTransaction], max_sat_per_kvb: int = 0) -> PackageResult:
     """Take each alone where that works, and the rest together at their common feerate; raises Rejected."""
-    check_package(txs)
     parents = {i.txid for i in txs[-1].inputs}
-    if any(tx.txid not in parents for tx in txs[:-1]):
+    if any(tx.txid not in parents for tx in txs[:-1]) or _parents_are_related(txs):
         raise Rejected("package-not-child-with-parents")
+    check_package(txs)
     _check_coins(gate, txs)
     entered: list[Entry] = []
     left: list[Entry] = []
@@ -57,7 +58,7 @@ def submit_package(gate: Gate, txs: Sequence[ChainTransaction]) -> PackageResult
     refused: dict[bytes, str] = {}
     for tx in txs:
         try:
-            entry, gone = gate.enter(gate.evaluate(tx))
+            entry, gone = gate.enter(_capped(gate.evaluate(tx), max_sat_per_kvb))
         except Rejected as why:
             if tx.wtxid in gate.mempool.wtxids or tx.txid in gate.mempool:
                 continue
@@ -71,7 +72,19 @@ def submit_package(gate: Gate, txs: Sequence[ChainTransaction]) -> PackageResult
     if hopeless:
         message = "transaction failed" if refused else "success"
         return PackageResult(message, tuple(entered), tuple(left), refused)
-    return _together(gate, waiting, entered, left)
+    return _together(gate, waiting, PackageResult("", tuple(entered), tuple(left), refused), max_sat_per_kvb)
+
+
+def _parents_are_related(txs: Sequence[ChainTransaction]) -> bool:
+    parents = {tx.txid for tx in txs[:-1]}
+    return any(i.txid in parents for tx in txs[:-1] for i in tx.inputs)
+
+
+def _capped(found: Candidate, max_sat_per_kvb: int) -> Candidate:
+    """The limit is on each transaction's own feerate, also on that of a child that pays for a large parent."""
+    if max_sat_per_kvb and found.fee_sat * 1000 > max_sat_per_kvb * found.vsize:
+        raise Rejected("max feerate exceeded")
+    return found
 
 
 def _check_coins(gate: Gate, txs: Sequence[ChainTransaction]) -> None:
@@ -82,29 +95,31 @@ def _check_coins(gate: Gate, txs: Sequence[ChainTransaction]) -> None:
 
 
 def _together(
-    gate: Gate, txs: list[ChainTransaction], entered: list[Entry], left: list[Entry]
+    gate: Gate, txs: list[ChainTransaction], alone: PackageResult, max_sat_per_kvb: int
 ) -> PackageResult:
+    """After a failure, each transaction that is not to blame keeps the reason for which it was refused alone."""
+    found: list[Candidate] = []
     try:
-        candidates = _evaluate_together(gate, txs)
+        for index, blamed in enumerate(txs):
+            found.append(_capped(gate.prepare(blamed, txs[:index]), max_sat_per_kvb))
+        fee_sat, vsize = sum(c.fee_sat for c in found), sum(c.vsize for c in found)
+        gate.check_min_fee(fee_sat, vsize)
+        gate.check_room(vsize)
+        try:
+            found[0] = replace(found[0], evicted=frozenset(_evicted(gate, found, fee_sat, vsize)))
+        except Rejected as why:
+            return replace(alone, message=str(why))
+        for candidate in found:
+            blamed = candidate.tx
+            gate.check_scripts(candidate)
     except Rejected as why:
-        refused = {tx.wtxid: str(why) for tx in txs}
-        return PackageResult("transaction failed", tuple(entered), tuple(left), refused)
-    for candidate in candidates:
+        return replace(alone, message="transaction failed", refused=alone.refused | {blamed.wtxid: str(why)})
+    entered, left = list(alone.entered), list(alone.left)
+    for candidate in found:
         entry, gone = gate.enter(candidate)
         entered.append(entry)
         left += gone
     return PackageResult("success", tuple(entered), tuple(left), {}, tuple(tx.wtxid for tx in txs))
-
-
-def _evaluate_together(gate: Gate, txs: list[ChainTransaction]) -> list[Candidate]:
-    found = [gate.prepare(tx, txs[:index]) for index, tx in enumerate(txs)]
-    fee_sat, vsize = sum(c.fee_sat for c in found), sum(c.vsize for c in found)
-    gate.check_min_fee(fee_sat, vsize)
-    evicted = _evicted(gate, found, fee_sat, vsize)
-    gate.check_room(vsize)
-    for candidate in found:
-        gate.check_scripts(candidate)
-    return [replace(found[0], evicted=frozenset(evicted)), *found[1:]]
 
 
 def _evicted(gate: Gate, found: list[Candidate], fee_sat: int, vsize: int) -> set[bytes]:
@@ -117,16 +132,19 @@ def _evicted(gate: Gate, found: list[Candidate], fee_sat: int, vsize: int) -> se
         conflicts |= own | check_truc(mempool, candidate.tx, own, [c.tx for c in found[:index]])
     evicted = mempool.with_descendants(conflicts)
     check_family(mempool, child, evicted, parents)
+    members = [candidate.member for candidate in found]
+    check_cluster(mempool, members, evicted)
     if not conflicts:
         return set()
     if len(found) != 2 or any(mempool.ancestors(candidate.tx) for candidate in found):
         raise Rejected("package RBF failed: package must be 1-parent-1-child")
     name = child.txid[::-1].hex()
-    check_pays_for(name, fee_sat, vsize, mempool.fees_and_vsize(evicted)[0])
+    try:
+        check_pays_for(name, fee_sat, vsize, mempool.fees_and_vsize(evicted)[0])
+    except Rejected as why:
+        raise Rejected("package RBF failed: insufficient anti-DoS fees", why.detail) from None
     if fee_sat * found[0].vsize <= found[0].fee_sat * vsize:
         raise Rejected("package RBF failed: package feerate is less than or equal to parent feerate")
-    for txid in conflicts:
-        entry = mempool.entries[txid]
-        if fee_sat * entry.vsize <= entry.fee_sat * vsize:
-            raise Rejected("package RBF failed: insufficient feerate: does not improve feerate diagram")
+    if not improves_diagram(mempool, members, evicted):
+        raise Rejected(f"package RBF failed: {NO_BETTER_DIAGRAM}")
     return evicted

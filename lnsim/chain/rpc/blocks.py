@@ -145,7 +145,7 @@ def getnetworkinfo(session: Session) -> Any:
 @method
 def getindexinfo(session: Session, index_name: str = "") -> Any:
     info = {"txindex": {"synced": True, "best_block_height": session.chain.height}}
-    return info if index_name in ("", "txindex") else {}
+    return info if session.txindex and index_name in ("", "txindex") else {}
 
 
 @method

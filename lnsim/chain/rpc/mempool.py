@@ -66,16 +66,19 @@ def testmempoolaccept(
 
 
 @method
-def submitpackage(session: Session, package: list[Any]) -> Any:
+def submitpackage(
+    session: Session, package: list[Any], maxfeerate: Decimal | str = DEFAULT_MAX_FEERATE
+) -> Any:
     if not 1 <= len(package) <= 25:
         raise RpcError(PARAMETER, "Array must contain between 1 and 25 transactions.")
     txs = [transaction_of(raw) for raw in package]
     try:
-        result = session.chain.submit_package([tx.raw for tx in txs])
+        result = session.chain.submit_package([tx.raw for tx in txs], sat_of(maxfeerate))
     except Rejected as why:
         if why.reason == "package-not-child-with-parents":
-            raise RpcError(VERIFY, "package topology disallowed. not child-with-parents") from None
-        return {"package_msg": why.reason, "tx-results": {}, "replaced-transactions": []}
+            text = "package topology disallowed. not child-with-parents or parents depend on each other."
+            raise RpcError(VERIFY, text) from None
+        result = PackageResult(why.reason, (), (), {tx.wtxid: "package-not-validated" for tx in txs})
     return {
         "package_msg": result.message,
         "tx-results": {show(tx.wtxid): _package_entry(session, tx, result) for tx in txs},
@@ -89,6 +92,9 @@ def getrawtransaction(
 ) -> Any:
     chain, wanted = session.chain, hash_of(txid, "parameter 1")
     if blockhash is None:
+        if not session.txindex and wanted not in chain.mempool:
+            text = "No such mempool transaction. Use -txindex or provide a block hash to enable blockchain transaction queries."
+            raise RpcError(NO_KEY, f"{text} Use gettransaction for wallet transactions.")
         found = chain.transaction(wanted)
     else:
         block = block_of(session, blockhash)
@@ -174,6 +180,12 @@ def setblockmintxfee(session: Session, feerate: Decimal | str) -> Any:
     session.chain.block_min_sat_per_kvb = sat_of(feerate)
 
 
+@method
+def setmempoolminfee(session: Session, feerate: Decimal | str) -> Any:
+    """Ours, not Core's, where a full mempool raises it: what a transaction must pay to enter, in BTC/kvB."""
+    session.chain.mempool.min_sat_per_kvb = sat_of(feerate)
+
+
 def _check_burn(tx: ChainTransaction, most_sat: int) -> None:
     if any(output.sat > most_sat for output in tx.outputs if output.script.startswith(b"\x6a")):
         raise RpcError(VERIFY, "Unspendable output exceeds maximum configured by user (maxburnamount)")
@@ -193,6 +205,8 @@ def _package_entry(session: Session, tx: ChainTransaction, result: PackageResult
     entry = mempool.entries.get(tx.txid)
     if entry is None:
         return shown | {"error": "package-not-validated"}
+    if entry.tx.wtxid != tx.wtxid:
+        return shown | {"other-wtxid": show(entry.tx.wtxid)}
     shown |= {"vsize": entry.vsize, "fees": {"base": amount(entry.fee_sat)}}
     if tx.wtxid in result.shared:
         fee_sat, vsize = mempool.fees_and_vsize(mempool.wtxids[wtxid] for wtxid in result.shared)

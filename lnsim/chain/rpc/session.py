@@ -16,6 +16,7 @@ class Session(Struct, frozen=True):
     started_s: float
     zmq_addresses: tuple[str, ...] = ()
     wallet_name: str | None = None
+    txindex: bool = True
 
     @property
     def wallet(self) -> Wallet:

@@ -67,6 +67,12 @@ def unloadwallet(
 
 
 @method
+def restart(session: Session) -> Any:
+    """Ours, not Core's: the wallets as after a restart of bitcoind."""
+    session.wallets.restart()
+
+
+@method
 def listwallets(session: Session) -> Any:
     return list(session.wallets.loaded)
 

@@ -30,6 +30,7 @@ from node.errors import MalformedMessage, Refused
 VERSION = 2
 MIN_INPUT_WEIGHT = 165  # with an empty script and an empty witness
 MIN_WALLET_SAT_PER_KVB = 1_000  # -mintxfee
+UNSPENDABLE = Coin(0, b"\x6a", None)  # stands in for a coin that is not found
 SIGHASHES = {
     "DEFAULT": wally.WALLY_SIGHASH_ALL,
     "ALL": wally.WALLY_SIGHASH_ALL,
@@ -271,9 +272,7 @@ def _sign_errors(session: Session, raw: bytes, known: dict[Outpoint, Coin]) -> l
     """The inputs that the engine would not take as they are."""
     tx, chain = parse_transaction(raw), session.chain
     coins = [known.get(i.outpoint) or chain.gate.coin(i.outpoint) for i in tx.inputs]
-    found = [coin for coin in coins if coin]
-    checkable = len(found) == len(coins)
-    refused = chain.ledger.engine.refused_inputs(raw, found) if checkable else range(len(coins))
+    refused = chain.ledger.engine.refused_inputs(raw, [coin or UNSPENDABLE for coin in coins])
     errors = []
     for index, (i, coin) in enumerate(zip(tx.inputs, coins, strict=True)):
         if index not in refused:
@@ -282,8 +281,6 @@ def _sign_errors(session: Session, raw: bytes, known: dict[Outpoint, Coin]) -> l
             reason = "Input not found or already spent"
         elif not i.witness and not i.script_sig:
             reason = "Unable to sign input, invalid stack size (possibly missing key)"
-        elif not checkable:
-            reason = "Another input was not found, so this one cannot be checked"
         else:
             reason = "Witness program hash mismatch, or a signature that does not hold"
         place = {"txid": show(i.txid), "vout": i.vout, "scriptSig": i.script_sig.hex()}

@@ -47,7 +47,7 @@ def test_a_package_replaces_an_earlier_package(bench):
     bench.chain.submit_package([old.raw, bench.child(old, 1000, version=3).raw])
     new = bench.simple(0, coin, version=3)
     poor = bench.child(new, 1100, version=3)
-    assert bench.chain.submit_package([new.raw, poor.raw]).message == "transaction failed"
+    assert bench.chain.submit_package([new.raw, poor.raw]).message.startswith("package RBF failed")
     rich = bench.child(new, 3000, version=3)
     result = bench.chain.submit_package([new.raw, rich.raw])
     assert result.message == "success"
@@ -96,7 +96,7 @@ def test_the_form_of_a_package(bench, order, reason):
     parent = bench.simple(1000)
     txs = [parent, bench.child(parent, 1000)]
     with pytest.raises(Rejected, match=reason):
-        bench.chain.submit_package([txs[n].raw for n in order])
+        bench.chain.test_package([txs[n].raw for n in order])
 
 
 def test_strangers_are_no_package(bench):
