@@ -1,6 +1,7 @@
 """One embedded chain serves all tests of a module: mining it takes longer than most of them."""
 
 import pytest
+from core_node import CoreNode
 from databases import PostgresPlace, SqlitePlace
 from ledgers import CoreLedger, EmbeddedLedger
 
@@ -8,9 +9,21 @@ from lnsim.chain.embedded import EmbeddedNode
 from lnsim.foreign.programs import find
 
 
+def started_core(directory):
+    """No package registry has bitcoind, so its absence is a skip in CI too."""
+    if (program := find("bitcoind")) is None:
+        pytest.skip("needs Bitcoin Core: put bitcoind in PATH, or set BITCOIND")
+    return CoreLedger(program, directory / "core")
+
+
 @pytest.fixture(scope="module")
-def chain():
-    node = EmbeddedNode(lambda: 1_760_000_000.0, blocks=130)
+def chain(request, tmp_path_factory):
+    """The embedded one; Bitcoin Core too for tests marked with `core_node.ON_BOTH_CHAINS`."""
+    if getattr(request, "param", "embedded") == "core":
+        node = CoreNode(started_core(tmp_path_factory.mktemp("chain")))
+    else:
+        node = EmbeddedNode(lambda: 1_760_000_000.0, blocks=130)
+        node.txindex = False
     yield node
     node.close()
 
@@ -32,10 +45,7 @@ def embedded_ledger():
 
 @pytest.fixture
 def core_ledger(tmp_path):
-    """No package registry has bitcoind, so its absence is a skip in CI too."""
-    if (program := find("bitcoind")) is None:
-        pytest.skip("needs Bitcoin Core: put bitcoind in PATH, or set BITCOIND")
-    made = CoreLedger(program, tmp_path / "core")
+    made = started_core(tmp_path)
     yield made
     made.end()
 
@@ -43,6 +53,25 @@ def core_ledger(tmp_path):
 @pytest.fixture(params=["embedded", "core"])
 def ledger(request):
     return request.getfixturevalue(f"{request.param}_ledger")
+
+
+@pytest.fixture(scope="module", params=["embedded", "core"])
+def module_ledger(request, tmp_path_factory):
+    made = (
+        EmbeddedLedger() if request.param == "embedded" else started_core(tmp_path_factory.mktemp("ledger"))
+    )
+    yield made
+    made.end()
+
+
+@pytest.fixture
+def shared_ledger(module_ledger):
+    """One ledger of each kind for all tests of a module; each finds the mempool empty."""
+    if waiting := module_ledger.rpc("getrawmempool", True):
+        parents_first = sorted(waiting, key=lambda txid: waiting[txid]["ancestorcount"])
+        module_ledger.rpc("generateblock", module_ledger.rpc("getnewaddress"), parents_first)
+    module_ledger.moved()
+    return module_ledger
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from typing import Any
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.chain.rpc import answer
 from node.backend.chain.bitcoind import Bitcoind
 from node.backend.chain.bitcoind_rpc import BitcoindRpc
 
@@ -58,7 +57,7 @@ class CoreDouble:
         if error is not None:
             code, message = error
             return {"result": None, "error": {"code": code, "message": message}, "id": request["id"]}
-        _, done = answer(json.dumps(request).encode(), self._node.session(""))
+        _, done = self._node.exchange("", json.dumps(request).encode())
         self.after(method)
         reply = json.loads(done)
         if method in self.changes and reply.get("error") is None:

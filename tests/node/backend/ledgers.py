@@ -14,12 +14,16 @@ import time
 from ports import HOST, free_port
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.chain.rpc import answer
 from node.backend.chain.bitcoind import Bitcoind
 from node.backend.chain.bitcoind_rpc import BitcoindRpc
+from node.bitcoin.block import parse_transaction, serialize_transaction
+from node.bitcoin.transaction import Input, Output
 
 BLOCKS = 110
 START_S = 120.0
+MEMPOOL_EXPIRY_S = 336 * 3_600
+PAY_TO_ANCHOR, ANCHOR_SAT = bytes.fromhex("51024e73"), 240  # the output that takes most memory for its size
+FILLERS, FILLER_OUTPUTS, FILLER_SAT = 24, 7_000, 20_000_000  # more than the smallest mempool holds
 
 
 def sat(btc) -> int:
@@ -112,9 +116,12 @@ class Ledger:
 
 
 class EmbeddedLedger(Ledger):
+    version = None
+
     def __init__(self):
         super().__init__()
         self.node = EmbeddedNode(lambda: 1_760_000_000.0, blocks=BLOCKS)
+        self.node.txindex = False
         self.hints, self.end = self.node.hints, self.node.close
         self.create_wallet(self.wallet)
         self.moved()
@@ -127,8 +134,18 @@ class EmbeddedLedger(Ledger):
             wallet_broadcast="-walletbroadcast=0" not in options,
         )
 
+    def evict(self, txid):
+        """It leaves the mempool with its descendants, and without a conflict."""
+        mempool = self.node.chain.mempool
+        for each in mempool.with_descendants([bytes.fromhex(txid)[::-1]]):
+            mempool.remove(each)
+
+    def fill_mempool(self, sat_per_vbyte):
+        """Raises its minimum fee to about this; 0 ends that."""
+        self.node.chain.mempool.min_sat_per_kvb = 1_000 * sat_per_vbyte
+
     def exchange(self, wallet, body):
-        return answer(body, self.node.session(wallet))
+        return self.node.exchange(wallet, body)
 
 
 class CoreLedger(Ledger):
@@ -145,9 +162,11 @@ class CoreLedger(Ledger):
             *(program, "-regtest", f"-datadir={directory}", "-connect=0", "-dnsseed=0", "-listen=0"),
             *(f"-rpcbind={HOST}", f"-rpcallowip={HOST}", f"-rpcport={self._port}", "-rpcuser=u"),
             *("-rpcpassword=p", "-fallbackfee=0.0001", "-keypool=20", "-unsafesqlitesync"),
-            *("-acceptnonstdtxn=0", "-printtoconsole=0", *options),
+            *("-acceptnonstdtxn=0", "-printtoconsole=0", "-maxmempool=5", *options),
         ]
+        self._filler_coins = []
         self._start()
+        self.version = self.rpc("getnetworkinfo")["version"] // 10_000
         for name in (self.miner, self.wallet):
             self.create_wallet(name)
         self.mine(BLOCKS)
@@ -167,15 +186,58 @@ class CoreLedger(Ledger):
             return False
 
     def restart(self, *options):
+        self.rpc("savemempool")  # it would not, had it been started with -persistmempool=0
         self.end()
         self._start(*options)
 
+    def evict(self, txid):
+        """Core has no call for it: all transactions expire, and the others are sent again."""
+        gone = {txid, *self.rpc("getmempooldescendants", txid)}
+        entries = self.rpc("getrawmempool", True)
+        parents_first = sorted(entries.keys() - gone, key=lambda name: entries[name]["ancestorcount"])
+        kept = [self.rpc("getrawtransaction", name) for name in parents_first]
+        trigger = self.rpc("getrawtransaction", txid)  # any package makes it look for expired ones
+        self.rpc("setmocktime", int(time.time()) + MEMPOOL_EXPIRY_S + 60)
+        self.rpc("submitpackage", [trigger])
+        self.rpc("setmocktime", 0)
+        for raw in kept:
+            self.rpc("sendrawtransaction", raw)
+        self.rpc("syncwithvalidationinterfacequeue")
+
+    def fund_fillers(self):
+        """Takes a block."""
+        outputs = [Output(FILLER_SAT, PAY_TO_ANCHOR)] * FILLERS
+        options = {"changePosition": FILLERS, "minconf": 1}
+        funded = self.rpc(
+            "fundrawtransaction", serialize_transaction(2, [], outputs, 0).hex(), options, False
+        )
+        raw = bytes.fromhex(self.rpc("signrawtransactionwithwallet", funded["hex"])["hex"])
+        self.mine_only(raw)
+        self._filler_coins = [Input(parse_transaction(raw).txid, vout) for vout in range(FILLERS)]
+
+    def fill_mempool(self, sat_per_vbyte):
+        if not sat_per_vbyte:
+            self.restart("-persistmempool=0")
+            return
+        if not self._filler_coins:
+            self.fund_fillers()
+        outputs = [Output(ANCHOR_SAT, PAY_TO_ANCHOR)] * FILLER_OUTPUTS
+        for coin in self._filler_coins:
+            vsize = len(serialize_transaction(2, [coin], [*outputs, outputs[0]], 0))
+            rest = Output(FILLER_SAT - FILLER_OUTPUTS * ANCHOR_SAT - vsize * sat_per_vbyte, PAY_TO_ANCHOR)
+            try:
+                self.rpc("sendrawtransaction", serialize_transaction(2, [coin], [*outputs, rest], 0).hex())
+            except ChainError as error:
+                if "mempool" not in error.message:  # full, or its minimum fee not met
+                    raise
+                return
+        raise AssertionError("the mempool takes them all")
+
     def exchange(self, wallet, body):
         line = http.client.HTTPConnection(HOST, self._port, timeout=START_S)
+        path = "/" if wallet is None else f"/wallet/{wallet}"
         try:
-            line.request(
-                "POST", f"/wallet/{wallet}", body, {"Authorization": b"Basic " + base64.b64encode(b"u:p")}
-            )
+            line.request("POST", path, body, {"Authorization": b"Basic " + base64.b64encode(b"u:p")})
             reply = line.getresponse()
             return reply.status, reply.read()
         finally:
