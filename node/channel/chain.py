@@ -8,7 +8,7 @@ from node.bitcoin import transaction
 from node.bitcoin.scripts import p2wsh, to_local
 from node.channel import commitments, deadlines, events, onchain, views
 from node.channel.closing import disagreement, hurry
-from node.channel.effects import Closed, Effects, ForceClosed, Publish, Send, Store
+from node.channel.effects import Closed, DataLost, Effects, ForceClosed, Publish, Send, Store
 from node.channel.failing import end_by_force, error, force_close, forget, publish_again
 from node.channel.model import ENDED, OPENING, Channel, Fulfilled, Link, Phase, State
 from node.channel.onchain import funding_spent_by
@@ -57,6 +57,9 @@ def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) ->
         return ch, ()
     kind, number = classify(ch, event.tx, keys)
     after, effects = _spent(replace(ch, spent=funding_spent_by(ch, kind, number, event)), kind, event)
+    if kind == "local" and ch.phase not in ENDED and ch.spent is None:
+        # The database does not know that we broadcast it. It is stale, although this channel's state is the last.
+        return replace(after, doubted_until=0), (*effects, DataLost(was_known=ch.unproven))
     if (ch.unproven and ch.phase in ENDED) or not _is_of_our_future(ch, kind, number):
         return after, effects
     after, more = outdated(after)

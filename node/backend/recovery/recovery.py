@@ -153,6 +153,7 @@ class Recovery:
         )
 
     async def _unknown(self, channels: list[Remains]) -> list[Remains]:
+        await self._journal.stored()  # the row of a channel that was just forgotten is gone
         while True:
             try:
                 return await self._runtime.run_blocking("store", partial(_unknown, self._store, channels))

@@ -117,6 +117,17 @@ async def test_evidence_counts_also_long_after_the_start(rig, evidence):
 
 
 @embedded_only
+async def test_our_own_force_close_that_the_database_lacks_shows_it_stale(rig):
+    for peer in (rig.alice, rig.bob):
+        await rig.bench.open_from(peer)
+    await snapshot(rig, rig.alice)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await roll_back(rig, rig.ledger.mine)
+    assert rig.channel(rig.bob).is_stale
+    assert not rig.channel(rig.alice).is_stale
+
+
+@embedded_only
 @pytest.mark.parametrize("witness", ["alice", "bob"])
 async def test_a_commitment_that_is_out_already_is_not_broadcast_again(rig, witness):
     await revoke_both(rig)
