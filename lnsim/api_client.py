@@ -15,7 +15,11 @@ CALL_TIMEOUT_S = 120.0  # above any timeout that a call takes as its argument
 
 
 class CallFailed(Exception):  # noqa: N818 - the answer, not a fault of ours
-    """The other side answered with an error, or not at all."""
+    """The other side answered with an error, or not at all. `error_code`: the node's `ErrorCode`, if it sent one."""
+
+    def __init__(self, *args: object, error_code: str = "") -> None:
+        super().__init__(*args)
+        self.error_code = error_code
 
 
 class Unreachable(CallFailed):
@@ -42,7 +46,8 @@ class NodeApi:
         if status == STOPPING:
             raise Unreachable(_words(answer, status))
         if status >= 400:
-            raise CallFailed(_words(answer, status))
+            code = answer.get("code", "") if isinstance(answer, dict) else ""
+            raise CallFailed(_words(answer, status), error_code=code)
         return answer
 
 

@@ -1,7 +1,7 @@
 """Requests and answers as JSON lines: a process of ours takes them on stdin, the one that started it sends them.
 
 In: `{"id": 1, "target": "", "call": NAME, "arguments": {...}}`. Out: `{"id": 1, "result": ...}` or
-`{"id": 1, "error": "..."}`.
+`{"id": 1, "error": "...", "code": "..."}`.
 """
 
 import asyncio
@@ -66,7 +66,7 @@ class Server:
         try:
             result = await self._answer(request.target, request.call, request.arguments)
         except CallFailed as error:
-            _write({"id": request.id, "error": str(error)})
+            _write({"id": request.id, "error": str(error), "code": error.error_code})
         else:
             _write({"id": request.id, "result": result})
 
@@ -118,7 +118,7 @@ class Remote:
         if future is None or future.done():
             return
         if "error" in answer:
-            future.set_exception(CallFailed(answer["error"]))
+            future.set_exception(CallFailed(answer["error"], error_code=answer.get("code", "")))
         else:
             future.set_result(answer["result"])
 

@@ -14,6 +14,11 @@ class ErrorCode(StrEnum):
         member._value_, member.description = value, description
         return member
 
+    @classmethod
+    def parse(cls, value: object) -> "ErrorCode | None":
+        """None where another release has sent no code, or one that this release lacks."""
+        return next((code for code in cls if code == value), None)
+
     # API errors: any call
     REFUSED = "refused", "The call was refused for a reason that has no code of its own. Read the message."
     INVALID_ARGUMENT = "invalid_argument", "An argument is missing, malformed or out of range."

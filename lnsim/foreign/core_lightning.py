@@ -27,7 +27,6 @@ MAX_ANSWER_BYTES = 1 << 24  # a graph in one JSON text
 TYPES = {"static_remotekey": [12], "anchors": [12, 22]}  # as feature bits
 STATUS = {"complete": "settled", "failed": "failed"}
 NORMAL = "CHANNELD_NORMAL"
-KEYSENDS = 20  # each has an even chance
 
 Json = dict[str, Any]
 
@@ -133,16 +132,7 @@ class CoreLightning(Driver):
         return await self._paid("pay", bolt11=bolt11, retry_for=PAYMENT_S, maxfee=MAX_FEE_MSAT)
 
     async def keysend(self, node_id: str, amount_msat: int) -> Payment:
-        """It gives 22 blocks, fewer than we take, and more where it pretends a longer route: by chance, so once more."""
-        refusal = ""
-        for _ in range(KEYSENDS):
-            try:
-                return await self._paid(
-                    "xkeysend", destination=node_id, amount_msat=amount_msat, retry_for=PAYMENT_S
-                )
-            except PaymentFailed as failed:
-                refusal = failed.reason
-        raise PaymentFailed(refusal, [])
+        return await self._paid("xkeysend", destination=node_id, amount_msat=amount_msat, retry_for=PAYMENT_S)
 
     async def _paid(self, method: str, **params: object) -> Payment:
         try:

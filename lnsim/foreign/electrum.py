@@ -15,6 +15,7 @@ from lnsim.foreign.driver import BitcoindAt, Driver, KnownEdge, Payment, Payment
 from lnsim.foreign.electrum_server import ElectrumServer
 from lnsim.foreign.gossip_feed import NodeAt, feed
 from lnsim.foreign.proxy import Proxy
+from node.errors import ErrorCode
 
 SAT = 1_000
 USER = "lnsim"
@@ -156,7 +157,9 @@ class Electrum(Driver):
         """Returns once the closing transaction is out."""
         points = {channel.channel_id: channel.funding for channel in await self.channels()}
         if channel_id not in points:
-            raise CallFailed(f"{self.name}: no such channel: {channel_id}")
+            raise CallFailed(
+                f"{self.name}: no such channel: {channel_id}", error_code=ErrorCode.CHANNEL_NOT_FOUND
+            )
         await self._call("close_channel", channel_point=points[channel_id], force=force)
 
     async def invoice(self, amount_msat: int | None, description: str = "") -> str:

@@ -132,7 +132,9 @@ class Ldk(ChainWallet, Speaking):
         if answer.done():
             return  # whoever asked has given up waiting
         if "error" in message:
-            answer.set_exception(LdkFailed(f"{self.name}: {message['error']}"))
+            answer.set_exception(
+                LdkFailed(f"{self.name}: {message['error']}", error_code=message.get("code", ""))
+            )
         else:
             answer.set_result(message["result"])
 

@@ -9,7 +9,7 @@ from typing import Any
 from lnsim.api_client import CallFailed, Unreachable
 from lnsim.cluster.cluster import wait_until
 from lnsim.foreign.driver import Driver, Holding, Payment, PaymentFailed, PeerChannel, Sent
-from node.errors import MalformedMessage
+from node.errors import ErrorCode, MalformedMessage
 from node.payment import invoice as bolt11s
 from node.runtime.addresses import join_address, split_address
 
@@ -104,7 +104,9 @@ class NeighbourNode:
         for channel in await self._driver.channels():
             if _channel_id(channel.funding) == channel_id:
                 return channel.channel_id
-        raise CallFailed(f"{self.name}: no such channel: {channel_id}")
+        raise CallFailed(
+            f"{self.name}: no such channel: {channel_id}", error_code=ErrorCode.CHANNEL_NOT_FOUND
+        )
 
     async def channels(self) -> list[View]:
         return [_view(channel, self._driver.within_msat) for channel in await self._driver.channels()]

@@ -37,7 +37,7 @@ class RayWorker:
         return os.getpid()
 
     async def call(self, target: str, name: str, arguments: bytes) -> tuple[bool, Any]:
-        """(True, the answer), or (False, the words of who refused); arguments and answer are plain data as JSON."""
+        """(True, the answer), or (False, a refusal's message and code); arguments and answer are plain data as JSON."""
         assert self._worker is not None
         own = msgspec.json.decode(arguments)
         if target == WORKER and name == "start_node":
@@ -45,7 +45,7 @@ class RayWorker:
         try:
             return True, msgspec.json.encode(await self._worker.call(target, name, own))
         except CallFailed as error:
-            return False, str(error)
+            return False, (str(error), str(error.error_code))
 
     async def usage(self) -> tuple[float, float]:
         """CPU seconds so far, and MB of memory."""

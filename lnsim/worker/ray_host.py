@@ -50,7 +50,7 @@ class RayHandle:
             self.pid = None
             raise CallFailed(f"{self.name}: {_words(error)}") from error
         if not done:
-            raise CallFailed(answer)
+            raise CallFailed(answer[0], error_code=answer[1])
         return msgspec.json.decode(answer)
 
     async def look(self) -> None:

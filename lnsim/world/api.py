@@ -89,7 +89,9 @@ async def _answer(
     try:
         found = await _outcome(backend, name, arguments)
     except (Refused, TypeError) as error:
-        _settle(answer, CallFailed(str(error)))
+        _settle(
+            answer, CallFailed(str(error), error_code=error.error_code if isinstance(error, Refused) else "")
+        )
     except Exception:
         _settle(answer, CallFailed("internal error, see the log"))
         raise  # to the loop's handler, which is told of tasks that failed unseen

@@ -17,6 +17,7 @@ from node.channel.closing_model import Closing
 from node.channel.effects import Effects, Publish, Send, Store
 from node.channel.feerates import CLOSE_ROOM
 from node.channel.model import Channel, Phase
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault
@@ -138,7 +139,7 @@ def capped_sat(ch: Channel, fee_sat: int, dust_sat: int) -> int:
     weight = closing_weight(
         (ours.script, theirs.script) if theirs.balance_sat >= dust_sat else (ours.script,)
     )
-    relay_sat = -(-weight // 4)  # 1 sat/vB
+    relay_sat = MIN_FEERATE_PER_KW * weight // 1000  # 1 sat/vB, as peers compute it
     return min(fee_sat, max(relay_sat, limit_per_kw * (weight - SIGNATURE_SLACK_WEIGHT) // 1000))
 
 

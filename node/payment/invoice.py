@@ -7,7 +7,7 @@ from msgspec.structs import asdict
 
 from node.crypto import keys
 from node.crypto.hashes import sha256
-from node.errors import MalformedMessage, Refused
+from node.errors import Invalid, MalformedMessage
 from node.payment.invoice_fields import Fallback, Fields, HintHop, decode_fields, encode_fields, integer
 
 __all__ = ["NETWORKS", "Fallback", "HintHop", "Invoice", "decode", "encode"]
@@ -70,7 +70,9 @@ def encode(invoice: Invoice, node_secret: bytes) -> str:
     assert signature is not None
     text = bech32_encode(prefix, [*signed, *signature])  # bolt11.text.write
     if len(text) > MAX_INVOICE_LENGTH:
-        raise Refused(f"an invoice of {len(text)} characters, the most is {MAX_INVOICE_LENGTH}")
+        raise Invalid(
+            f"the invoice would have {len(text)} characters, and the limit is {MAX_INVOICE_LENGTH}; shorten its description"
+        )
     return text
 
 
@@ -96,7 +98,9 @@ def _encode_amount(amount_msat: int | None) -> str:
     if amount_msat is None:
         return ""
     if not 0 < amount_msat <= MAX_AMOUNT_MSAT:
-        raise Refused(f"amount_msat: above zero, and at most {MAX_AMOUNT_MSAT}")
+        raise Invalid(
+            f"amount_msat: {amount_msat} is out of range; use 1 to {MAX_AMOUNT_MSAT}, or null for any amount"
+        )
     return next(
         f"{amount_msat * 10 // unit}{multiplier}"
         for multiplier, unit in _TENTHS_OF_MSAT.items()

@@ -7,7 +7,7 @@ from bech32 import convertbits
 from msgspec import Struct
 
 from node.crypto import keys
-from node.errors import MalformedMessage, Refused
+from node.errors import Invalid, MalformedMessage
 from node.wire.features import Feature, Features
 
 PAYMENT_HASH = 1
@@ -232,7 +232,9 @@ def _hint_hop_bytes(hop: HintHop) -> bytes:
 
 def _tagged(tag: int, data: list[int]) -> list[int]:
     if len(data) > MAX_FIELD_SIZE:
-        raise Refused("a field of an invoice holds at most 639 bytes")
+        raise Invalid(
+            "description: a field of an invoice holds at most 639 bytes; shorten it, or use description_hash"
+        )
     return [tag, len(data) >> 5, len(data) & 31, *data]
 
 

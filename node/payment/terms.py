@@ -12,7 +12,7 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_DELTA_BLOCKS
-from node.errors import Refused
+from node.errors import Invalid
 
 HONOURED_FOR_S = 600.0  # BOLT 7, HTLC fees: a reasonable time; Core Lightning gives ten minutes too
 MAX_FORMER = 16  # terms of one channel: who changes them more often than that has the oldest forgotten
@@ -152,7 +152,9 @@ def check(setting: Setting) -> None:
     for name, value in setting.given.items():
         least, most = bounds.get(name, (0, value))
         if not least <= value <= most:
-            raise Refused(f"{name}: {least} to {most}")
+            raise Invalid(f"{name}: {least} to {most} is allowed, not {value}")
     least_msat, most_msat = setting.htlc_minimum_msat, setting.htlc_maximum_msat
     if most_msat is not None and most_msat < max(1, least_msat or 0):
-        raise Refused("htlc_maximum_msat: is below the least")
+        raise Invalid(
+            f"htlc_maximum_msat: {most_msat} is below the minimum HTLC; use at least {max(1, least_msat or 0)}"
+        )

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.runtime.addresses import split_address
 from node.runtime.config import BackendConfig
 
@@ -51,8 +51,10 @@ def call(api: Api, name: str, *, answer_s: float = ANSWER_S, **arguments: object
     headers = {}
     if api.password:
         headers["Authorization"] = "Basic " + base64.b64encode(f":{api.password}".encode()).decode()
+    is_sent = False
     try:
         connection.connect()
+        is_sent = True
         connection.request("POST", f"/{name}", json.dumps(arguments), headers)
         answer = json.loads(connection.getresponse().read())
     except (ConnectionRefusedError, FileNotFoundError) as error:
@@ -60,11 +62,18 @@ def call(api: Api, name: str, *, answer_s: float = ANSWER_S, **arguments: object
             f"no backend answers at {api.address} ({error}); name its API with --api or --config"
         ) from error
     except (OSError, ValueError, http.client.HTTPException) as error:
-        raise Refused(f"{api.address}: {error or type(error).__name__}; {_hint(api)}") from error
+        problem = f"{api.address}: {error or type(error).__name__}"
+        if not is_sent:
+            raise Refused(f"{problem}; {_hint(api)}") from error
+        hint = "" if isinstance(error, TimeoutError) else f". If no call works: {_hint(api)}"
+        raise Refused(
+            f"{problem}; `{name}` got no answer and may still take effect, so check before you repeat it{hint}",
+            error_code=ErrorCode.OUTCOME_UNKNOWN,
+        ) from error
     finally:
         connection.close()
     if isinstance(answer, dict) and "error" in answer:
-        raise Refused(str(answer["error"]))
+        raise Refused(str(answer["error"]), error_code=ErrorCode.parse(answer.get("code")))
     return answer
 
 

@@ -5,8 +5,9 @@ import asyncio
 import pytest
 
 from lndapi.errors import Code, Failed
-from lndapi.handlers.payments import send_payment
-from lndapi.messages.payments import PaymentStatus, SendPaymentRequest
+from lndapi.handlers import payments
+from lndapi.handlers.payments import send_payment, track_payment
+from lndapi.messages.payments import PaymentStatus, SendPaymentRequest, TrackPaymentRequest
 from lndapi.news import News
 from lndapi.node import Node
 from node.crypto.hashes import sha256
@@ -23,17 +24,18 @@ class Backend:
 
     def __init__(self):
         self.events, self.answer = asyncio.Queue(), asyncio.get_running_loop().create_future()
-        self.asked, self.status = asyncio.Event(), "running"
+        self.asked, self.status, self.attempt_id = asyncio.Event(), "running", ""
 
-    def tell(self, status):
+    def tell(self, status, **changes):
         self.status = status
-        self.events.put_nowait({"kind": "payment", **self.view()})
+        self.events.put_nowait({"kind": "payment", **self.view(), **changes})
 
     def view(self):
         amounts = {"amount_msat": 5_000, "fee_msat": 0, "begun_s": 1.0, "number": 1}
         preimage = PREIMAGE.hex() if self.status == "settled" else None
         return {
-            **amounts, "payment_hash": HASH, "status": self.status, "destination": "02", "preimage": preimage, "reason": "no route",
+            **amounts, "payment_hash": HASH, "status": self.status, "destination": "02", "preimage": preimage, "failure_code": "no_route",
+            "attempt_id": self.attempt_id,
         }  # fmt: skip
 
     async def lines(self, name, **_):
@@ -42,9 +44,10 @@ class Backend:
             yield await self.events.get()
             self.events.task_done()
 
-    async def __call__(self, name, **_):
+    async def __call__(self, name, **arguments):
         if name == "payment":
             return self.view()
+        self.attempt_id = arguments["attempt_id"]
         self.asked.set()
         return await self.answer
 
@@ -85,3 +88,23 @@ async def test_a_backend_that_goes_away_has_not_failed_it(backend):
     with pytest.raises(Failed) as failed:
         await paid(backend)
     assert failed.value.code is Code.UNAVAILABLE
+
+
+async def test_a_request_that_waits_in_a_queue_is_not_answered_with_an_older_failure(backend, monkeypatch):
+    monkeypatch.setattr(payments, "START_S", 0.05)
+    paying = asyncio.create_task(paid(backend))
+    await backend.asked.wait()
+    for status in ("running", "failed"):
+        backend.tell(status, attempt_id="another")
+    backend.answer.set_exception(Failed(Code.DEADLINE_EXCEEDED, "not yet"))
+    with pytest.raises(Failed) as failed:
+        await paying
+    assert failed.value.code is Code.UNAVAILABLE
+
+
+async def test_tracking_ignores_the_late_event_of_an_earlier_attempt(backend):
+    updates = track_payment(Node(backend, News(backend)), TrackPaymentRequest(payment_hash=sha256(PREIMAGE)))
+    assert (await anext(updates)).status is PaymentStatus.IN_FLIGHT
+    backend.tell("failed", number=0)
+    backend.tell("settled", number=2)
+    assert [each.status async for each in updates] == [PaymentStatus.SUCCEEDED]

@@ -345,7 +345,9 @@ const commands = {
     return { payment_hash: hex(hash), payment_id: hex(hash) };
   },
   claim({ payment_hash, preimage }) {
-    if (!held.has(payment_hash)) throw new Error(`claim: ${payment_hash} is not held`);
+    if (!held.has(payment_hash)) {
+      throw Object.assign(new Error(`claim: ${payment_hash} is not held`), { code: "invoice_not_held" });
+    }
     const known = preimage ? unhex(preimage) : held.get(payment_hash);
     if (!known) throw new Error(`claim: no preimage of ${payment_hash}`);
     manager.claim_funds(known);
@@ -404,7 +406,7 @@ async function run({ id, do: name, ...args }) {
     if (!commands[name]) throw new Error(`no command ${name}`);
     say({ id, result: await commands[name](args) });
   } catch (why) {
-    say({ id, error: why?.message ?? String(why) });
+    say({ id, error: why?.message ?? String(why), code: why?.code });
   }
 }
 

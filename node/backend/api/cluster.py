@@ -4,7 +4,7 @@ from node.backend.api import views
 from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.link.links import FrontendLink
-from node.errors import Refused
+from node.errors import ErrorCode, Invalid, Refused
 from node.link import frames
 from node.link.messages import DRAINS, Drain
 
@@ -35,9 +35,11 @@ def drain(node: Node, frontend: str, over_s: float | None) -> View:
     link = node.switchboard.links.get(frontend)
     if link is None:
         known = ", ".join(sorted(node.switchboard.links)) or "none"
-        raise Refused(f'there is no frontend "{frontend}"; connected are: {known}')
+        raise Refused(
+            f'there is no frontend "{frontend}"; connected are: {known}', error_code=ErrorCode.NOT_FOUND
+        )
     if over_s is not None and over_s > MAX_DRAIN_S:
-        raise Refused(f"over_s: at most {MAX_DRAIN_S:g}")
+        raise Invalid(f"over_s: at most {MAX_DRAIN_S:g} is allowed, not {over_s:g}")
     if DRAINS not in link.capabilities:
         raise Refused(f"{frontend} runs {link.version}, which can't be drained; stop it instead")
     link.drained = over_s is not None

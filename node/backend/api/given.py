@@ -1,5 +1,6 @@
-"""Arguments of API calls as users write them, made into values. Each raises Refused with the field's name."""
+"""Arguments of API calls as users write them, made into values. Each raises Invalid with the field's name."""
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
@@ -8,7 +9,7 @@ from node.backend.store.tables import LAST, Page
 from node.channel.claim_fees import MAX_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.keys import is_valid_point
-from node.errors import MalformedMessage, Refused
+from node.errors import Invalid, MalformedMessage, Refused
 from node.payment import invoice as bolt11
 from node.runtime.addresses import split_address
 from node.wire.features import ChannelType
@@ -25,15 +26,16 @@ def hexed(text: str, name: str, size: int = 32) -> bytes:
         data = bytes.fromhex(text)
     except ValueError:
         data = b""
-    if len(data) != size:
-        raise Refused(f"{name}: {2 * size} hex digits are needed")
+    if len(data) != size:  # the text is not repeated: it may be a preimage
+        found = f"{2 * len(data)}" if data else f"{len(text)} characters that are not whole bytes in hex"
+        raise Invalid(f"{name}: {2 * size} hex digits are needed; got {found}")
     return data
 
 
 def node_id(text: str) -> NodeId:
     point = hexed(text, "node_id", 33)
     if not is_valid_point(point):
-        raise Refused("node_id: no point of the curve")
+        raise Invalid(f"node_id: {point.hex()} is not a valid compressed public key; check it for typos")
     return NodeId(point)
 
 
@@ -41,15 +43,22 @@ def short_channel_id(text: str, name: str) -> int:
     """BxTxO."""
     parts = text.split("x")
     if len(parts) != 3 or not all(part.isascii() and part.isdigit() and len(part) <= 8 for part in parts):
-        raise Refused(f"{name}: BLOCKxTXxOUTPUT is needed")
+        raise Invalid(
+            f"{name}: {text!r:.40} is not a short channel id; write BLOCKxTXxOUTPUT, as in 800000x12x0"
+        )
     block, tx, output = map(int, parts)
     if block >= 1 << 24 or tx >= 1 << 24 or output >= 1 << 16:
-        raise Refused(f"{name}: there is no such block, or none of its transactions is so")
+        raise Invalid(
+            f"{name}: {text} is out of range; BLOCK and TX are below {1 << 24}, OUTPUT is below {1 << 16}"
+        )
     return block << 40 | tx << 16 | output
 
 
 def address(text: str) -> str:
-    split_address(text)
+    try:
+        split_address(text)
+    except Refused as error:
+        raise Invalid(str(error)) from error
     return text
 
 
@@ -57,15 +66,15 @@ def invoice(text: str) -> bolt11.Invoice:
     try:
         return bolt11.decode(text)
     except MalformedMessage as error:
-        raise Refused(f"bolt11: {error}") from error
+        raise Invalid(f"bolt11: {error}") from error
 
 
 def sale(preimage: str | None, payment_hash: str | None, *, hold: bool) -> Sale:
     if payment_hash is None:
         return Sale(hold=hold) if preimage is None else Sale.of(hexed(preimage, "preimage"), hold=hold)
     if preimage is not None or not hold:
-        raise Refused(
-            "payment_hash: instead of a preimage, and with hold alone: `settle` then brings the preimage"
+        raise Invalid(
+            "payment_hash: requires hold and excludes preimage; pass the preimage to `settle` later"
         )
     return Sale(hexed(payment_hash, "payment_hash"), None, hold)
 
@@ -74,14 +83,14 @@ def channel_type(text: str | None, *, scid_alias: bool) -> ChannelType | None:
     if text is None and not scid_alias:
         return None
     if text not in (None, "anchors", "static_remotekey"):
-        raise Refused("channel_type: anchors or static_remotekey")
+        raise Invalid(f"channel_type: {text!r:.40} is unknown; use anchors or static_remotekey")
     return ChannelType(anchors=text != "static_remotekey", scid_alias=scid_alias)
 
 
 def feerate(per_kw: int) -> int:
     if not MIN_FEERATE_PER_KW <= per_kw <= MAX_FEERATE_PER_KW:
-        raise Refused(
-            f"feerate_per_kw: {MIN_FEERATE_PER_KW} to {MAX_FEERATE_PER_KW}; 250 are one sat a virtual byte"
+        raise Invalid(
+            f"feerate_per_kw: {MIN_FEERATE_PER_KW} to {MAX_FEERATE_PER_KW} is allowed, not {per_kw}; 1 sat/vB is 250 sat/kw"
         )
     return per_kw
 
@@ -91,16 +100,18 @@ def coins(names: Sequence[str]) -> tuple[tuple[bytes, int], ...]:
     for name in names:
         txid, _, output = name.partition(":")
         if not (output.isascii() and output.isdigit() and len(output) < 6):
-            raise Refused("coins: TXID:OUTPUT is needed, as `coins` lists them")
+            raise Invalid(
+                f"coins: {name!r:.80} is not an outpoint; write TXID:OUTPUT, as `coins` lists UTXOs"
+            )
         found.append((hexed(txid, "coins")[::-1], int(output)))
-    if len(set(found)) < len(found):
-        raise Refused("coins: one is named twice")
+    if twice := [f"{txid[::-1].hex()}:{output}" for (txid, output), n in Counter(found).items() if n > 1]:
+        raise Invalid(f"coins: {twice[0]} is named twice; name each UTXO once")
     return tuple(found)
 
 
 def page(after: int | None, before: int | None, count: int, most: int) -> Page:
     if not 0 < count <= most:
-        raise Refused(f"count: 1 to {most}")
+        raise Invalid(f"count: {count} is out of range; use 1 to {most}, and page with after or before")
     return Page(after, LAST if before is None else before, count)
 
 

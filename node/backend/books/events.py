@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from node.backend.books.numbers import Numbers
 from node.backend.store.journal import Journal
-from node.errors import Refused
+from node.errors import ErrorCode, Invalid, Refused
 
 KINDS = ("forward", "payment", "invoice", "channel", "peer", "block", "note")
 MAX_READERS = 32  # of them the operator's tools are a handful; each costs every event a copy
@@ -88,7 +88,10 @@ class Events:
     def read(self, kinds: Collection[str]) -> Reader:
         """Hear of these, or of all. Raises Refused."""
         if unknown := set(kinds) - set(KINDS):
-            raise Refused(f"kinds: no {', '.join(sorted(unknown))}; there are {', '.join(KINDS)}")
+            raise Invalid(f"kinds: no {', '.join(sorted(unknown))}; there are {', '.join(KINDS)}")
         if len(self._readers) >= MAX_READERS:
-            raise Refused(f"{MAX_READERS} read events already; end one of them")
+            raise Refused(
+                f"{MAX_READERS} event streams are open, which is the limit; close one",
+                error_code=ErrorCode.LIMIT_REACHED,
+            )
         return Reader(self._readers, frozenset(kinds or KINDS))

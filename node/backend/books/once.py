@@ -93,6 +93,6 @@ def _check_call(known: str, call: str) -> None:
 
 def _said(answer: Answer) -> Answer:
     if error := answer.get("error"):
-        code = ErrorCode(answer["code"]) if "code" in answer else None  # release 0.2.0 stored none
+        code = ErrorCode.parse(answer.get("code"))  # release 0.2.0 stored none
         raise (Already if answer["done"] else Refused)(error, error_code=code)
     return answer

@@ -19,7 +19,7 @@ from node.backend.store.tables import META
 from node.channel import effects as fx
 from node.channel.deadlines import LAST_CLAIM_BLOCKS
 from node.crypto.hashes import sha256
-from node.errors import Already, Missing, Refused
+from node.errors import Already, Invalid, Missing
 from node.payment import relay
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.runtime import logs
@@ -154,8 +154,8 @@ class Intercepting:
         self, key: HtlcKey, amount_msat: int | None = None, short_channel_id: int | None = None
     ) -> None:
         """Forward it, or refuse to, as always; with less than the payer asked for, or over another channel. Raises Refused."""
-        if (amount_msat or 0) > self._get(key).htlc.amount_msat:
-            raise Refused("amount_msat: is more than it brings")
+        if (amount_msat or 0) > (most_msat := self._get(key).htlc.amount_msat):
+            raise Invalid(f"amount_msat: {amount_msat} exceeds the incoming HTLC; use at most {most_msat}")
         held = self._pop(key)
         payload = held.opened.payload
         changed = replace(
@@ -175,7 +175,7 @@ class Intercepting:
         async with self._settling:  # parts of one payment add up
             payment_hash = self._get(key).htlc.payment_hash
             if sha256(preimage) != payment_hash:
-                raise Refused("preimage: is that of another payment")
+                raise Invalid(f"preimage: does not match the HTLC's payment hash {payment_hash.hex()}")
             await self._journal.stored()
             known = await self._receiving.find(payment_hash)
             held = self._pop(key)
@@ -187,7 +187,9 @@ class Intercepting:
     def _get(self, key: HtlcKey) -> Held:
         held = self._held.get(key)
         if held is None or not held.is_open:
-            raise Missing("no such forward waits for an answer; it may have gone back")
+            raise Missing(
+                f"htlc_id: no such forward is intercepted: HTLC {key.htlc_id} may have been failed back"
+            )
         return held
 
     def _pop(self, key: HtlcKey) -> Held:
@@ -198,4 +200,6 @@ class Intercepting:
     def check_listener(self) -> None:
         """Raises Already where there is one."""
         if self.has_listener:
-            raise Already("somebody decides about forwards already")
+            raise Already(
+                "an HTLC interceptor is connected already; the limit is one, so close that stream first"
+            )

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from node.backend.store.tables import META_OF_KEY, Parameters, only
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 
 SCHEMA_VERSION = 4
 COPY = "copy"  # this database was made by `backup`
@@ -95,6 +95,8 @@ class Position(NamedTuple):
 
 class StoreAway(Refused):
     """The database does not answer, or our lease has to be renewed first; nothing says that it stays so."""
+
+    error_code = ErrorCode.DATABASE_UNAVAILABLE
 
 
 class Store(ABC):

@@ -33,7 +33,7 @@ async def test_a_running_backend_makes_the_copy_itself(chain, tmp_path, config):
     said = await asyncio.to_thread(take, config, tmp_path / "copy")
     with pytest.raises(Refused, match="exists"):
         await asyncio.to_thread(take, config, tmp_path / "copy")
-    with pytest.raises(Refused, match="whole path"):
+    with pytest.raises(Refused, match="absolute path"):
         await asyncio.to_thread(take, config, Path("copy"))
     await server.stop()
     await bench.drop()

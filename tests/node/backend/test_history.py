@@ -178,7 +178,7 @@ async def test_readers_are_few_and_ask_for_what_there_is(monkeypatch):
         told.read(["weather"])
     news = told.read([]).news()
     await anext(news)
-    with pytest.raises(Refused, match="1 read events already"):
+    with pytest.raises(Refused, match="1 event streams are open"):
         told.read([])
     await news.aclose()
     told.read([])

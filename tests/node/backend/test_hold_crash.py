@@ -8,7 +8,7 @@ from crash_world import Fuse, World, copy
 from test_crash_boundaries import BLOCKS, at_every_commit, open_channel
 
 from node.crypto.hashes import sha256
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 
 pytestmark = pytest.mark.exploration
 
@@ -56,7 +56,7 @@ async def _decide(commands) -> None:
     try:
         await commands.settle(preimage=PREIMAGES[0].hex())
     except Refused as error:
-        if "not held" not in str(error):
+        if error.error_code is not ErrorCode.INVOICE_NOT_HELD:
             raise
 
 

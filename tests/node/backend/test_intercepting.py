@@ -88,7 +88,7 @@ async def test_whoever_has_the_preimage_keeps_what_a_forward_brings(road):
             "out_expiry": road.height + 50,
             "release_height": road.height + 50 + DELTA - LAST_CLAIM_BLOCKS,
         }
-        with pytest.raises(Refused, match="of another payment"):
+        with pytest.raises(Refused, match="preimage: does not match"):
             await gateway.answer(first, "settle", preimage="00" * 32)
         for told in (first, second):
             await gateway.answer(told, "settle", preimage=SECRET.hex())
@@ -122,7 +122,7 @@ async def test_a_channel_made_just_in_time_takes_it_for_a_fee(road):
         road.bob.answers[sha256(SECRET)] = lambda number: ev.Fulfill(number, SECRET)
         await to_nowhere(road)
         out_channel = road.channel(road.bob).channel_id.hex()
-        with pytest.raises(Refused, match="more than it brings"):
+        with pytest.raises(Refused, match="exceeds the incoming HTLC"):
             await provider.answer(provider.heard[0], "resume", amount_msat=2 * AMOUNT_MSAT)
         await provider.answer(
             provider.heard[0], "resume", amount_msat=AMOUNT_MSAT - 1_000_000, out_channel=out_channel

@@ -147,7 +147,7 @@ async def ask(bench: Bench, **arguments) -> list:
 
 
 async def test_a_file_that_is_none_is_refused_with_its_name(place, tmp_path) -> None:
-    with pytest.raises(Refused, match="whole path"):
+    with pytest.raises(Refused, match="absolute path"):
         await ask(place.bench, source="x")
     with pytest.raises(Refused, match="nowhere: No such file"):
         await ask(place.bench, source=str(tmp_path / "nowhere"))

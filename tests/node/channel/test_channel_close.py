@@ -690,3 +690,23 @@ def test_an_unsigned_htlc_is_dropped_by_a_forced_close():
     pair.add(pair.alice)
     pair.alice.do(ForceClose(7, "now"))
     assert pair.alice.told(fx.HtlcDropped) == [fx.HtlcDropped(0)]
+
+
+@BOTH
+@pytest.mark.parametrize(
+    ("push_msat", "limit_per_kw"), [(0, 2_500), (300_000_000, 2_500), (300_000_000, 253)]
+)
+def test_a_close_keeps_to_the_operators_cap_by_its_real_size(features, push_msat, limit_per_kw):
+    pair = Pair(features=features).ready(ANCHORS, push_msat=push_msat)
+    pair.bob.policy = msgspec.structs.replace(
+        pair.bob.policy, close_feerate_per_kw=50_000, min_feerate_per_kw=253
+    )
+    pair.alice.do(Shutdown(5, b"", Feerates(50_000, 5_000, 100_000).capped(limit_per_kw)))
+    pair.settle()
+    script, own_sat = pair.alice.channel.closing.local_script, pair.alice.channel.local_msat // 1_000
+    paid = [(own_sat - assert_valid(pair, tx)[script], tx) for tx in closes(pair.alice)]
+    fee_sat, tx = max(paid)
+    parsed = transaction.parse(tx)
+    bare = msgspec.structs.replace(parsed, inputs=(msgspec.structs.replace(parsed.inputs[0], witness=()),))
+    vbytes = -(-(3 * len(bare.serialize()) + len(tx)) // 4)
+    assert vbytes <= fee_sat <= max(vbytes * limit_per_kw // 250, vbytes + 2)

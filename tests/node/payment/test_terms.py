@@ -64,8 +64,8 @@ def test_a_shorter_delta_counts_at_once_and_none_is_too_short_for_us():
         (Setting(ppm=1 << 32), "ppm: 0 to 4294967295"),
         (Setting(cltv_delta=MIN_DELTA_BLOCKS - 1), f"cltv_delta: {MIN_DELTA_BLOCKS} to 2016"),
         (Setting(inbound_discount_ppm=1 << 31), "inbound_discount_ppm: 0 to 2147483647"),
-        (Setting(htlc_minimum_msat=5, htlc_maximum_msat=4), "htlc_maximum_msat: is below the least"),
-        (Setting(htlc_maximum_msat=0), "htlc_maximum_msat: is below the least"),
+        (Setting(htlc_minimum_msat=5, htlc_maximum_msat=4), "htlc_maximum_msat: 4 is below .* at least 5"),
+        (Setting(htlc_maximum_msat=0), "htlc_maximum_msat: 0 is below .* at least 1"),
     ],
 )
 def test_what_can_t_be_announced_is_refused_by_name(setting, says):

@@ -7,7 +7,7 @@ from node.backend.api import cluster, views
 from node.backend.api.alarms import alarms
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
-from node.errors import Refused
+from node.errors import Invalid, Refused
 
 MAX_NOTE = 200
 
@@ -71,7 +71,7 @@ class ClusterCalls(Calls):
     async def backup(self, *, target: str) -> View:
         """Copy the SQLite database while the node runs. `target` is a new file on the backend's host."""
         if not Path(target).is_absolute():
-            raise Refused("target: name the file by its whole path")
+            raise Invalid(f"target: {target!r:.80} is relative; give an absolute path on the backend's host")
         node = self._node
         started_s, before = node.runtime.monotonic(), node.store.position
         await node.runtime.run_blocking("backup", partial(node.store.backup, Path(target)))
@@ -90,7 +90,7 @@ class ClusterCalls(Calls):
     async def recover(self, *, source: str = "") -> list[View]:
         """List channels being recovered after data loss. `source` is the path of a static channel backup to import."""
         if source and not Path(source).is_absolute():
-            raise Refused("source: name the file by its whole path")
+            raise Invalid(f"source: {source!r:.80} is relative; give an absolute path on the backend's host")
         if source:
             await self._node.recovery.from_file(Path(source))
         return self._node.recovery.progress()
@@ -102,7 +102,7 @@ class ClusterCalls(Calls):
     async def note(self, *, text: str) -> View:
         """Publish an annotation, such as the start of an upgrade, on the `events` stream."""
         if not 0 < len(text) <= MAX_NOTE:
-            raise Refused(f"text: 1 to {MAX_NOTE} characters")
+            raise Invalid(f"text: has {len(text)} characters; use 1 to {MAX_NOTE}")
         self._node.books.events.tell("note", text)
         return {}
 

@@ -8,7 +8,7 @@ from node.backend.api.views import View
 from node.backend.channels.channels import Record
 from node.backend.graph.own_terms import NOTHING, Scope, amounts_msat
 from node.channel.model import ENDED
-from node.errors import Refused
+from node.errors import Invalid
 from node.payment import terms
 from node.payment.terms import Setting, Source
 
@@ -52,7 +52,9 @@ class FeeCalls(Calls):
         """
         scope: Scope = None
         if channel_id is not None and node_id is not None:
-            raise Refused("node_id: either this or channel_id")
+            raise Invalid(
+                "node_id: cannot be combined with channel_id; give one, or neither for the default policy"
+            )
         if channel_id is not None:
             scope = self._record(channel_id).channel.channel_id
         elif node_id is not None:

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from node.backend.api import given, views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
-from node.errors import Refused
+from node.errors import Invalid
 from node.payment.htlc import HtlcKey
 
 ACTIONS = ("resume", "fail", "settle")
@@ -42,15 +42,17 @@ class ForwardCalls(Calls):
         forwarded amount if the payee expects that, and `out_channel` may replace the outgoing channel.
         """
         if action not in ACTIONS:
-            raise Refused(f"action: {', '.join(ACTIONS)}")
+            raise Invalid(f"action: {action!r:.40} is unknown; use one of {', '.join(ACTIONS)}")
         key, intercepting = (
             HtlcKey(self._record(channel_id).channel.channel_id, False, htlc_id),
             self._node.intercepting,
         )
         if (preimage is not None) != (action == "settle"):
-            raise Refused("preimage: to settle, and for nothing else")
+            raise Invalid("preimage: is required with the action settle, and allowed with no other")
         if action != "resume" and (amount_msat, out_channel) != (None, None):
-            raise Refused("amount_msat and out_channel: to resume alone")
+            raise Invalid(
+                f"amount_msat and out_channel: apply to the action resume only; leave them out with {action}"
+            )
         if preimage is not None:
             await intercepting.settle(key, given.hexed(preimage, "preimage"))
             return {}

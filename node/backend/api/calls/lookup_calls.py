@@ -16,7 +16,9 @@ class LookupCalls(Calls):
         """Look up an outgoing payment. If the hash was used several times, return the latest attempt."""
         found = await self._node.sending.find(given.hexed(payment_hash, "payment_hash"))
         if found is None:
-            raise Missing("no such payment")
+            raise Missing(
+                f"payment_hash: no such payment was sent: {payment_hash}; `received` finds incoming ones"
+            )
         number, payment = found
         return views.payment(payment, number)
 
@@ -25,7 +27,9 @@ class LookupCalls(Calls):
         graph, wanted = self._node.graph, given.node_id(node_id)
         known = graph.nodes.get(wanted)
         if known is None:
-            raise Missing("node_id: the graph has no such node")
+            raise Missing(
+                f"node_id: the graph has no such node: {node_id}; it has only nodes with public channels"
+            )
         theirs = (
             each for each in tuple(graph.channels.values()) if wanted in (each.node_id_1, each.node_id_2)
         )
@@ -39,7 +43,9 @@ class LookupCalls(Calls):
         """Look up a channel in the public graph. `terms` holds the routing policy of each direction, or null."""
         known = self._node.graph.channels.get(given.short_channel_id(short_channel_id, "short_channel_id"))
         if known is None:
-            raise Missing("short_channel_id: the graph has no such channel")
+            raise Missing(
+                f"short_channel_id: the graph has no such channel: {short_channel_id}; it has only public ones"
+            )
         return _channel(known)
 
 
