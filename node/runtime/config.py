@@ -109,6 +109,18 @@ class ChannelConfig(Section, frozen=True):
     )
     feerate_per_kw: Annotated[int, about("Fallback feerate when bitcoind has no estimate.", ge=253)] = 2_500
 
+    dust_limit_sat: Annotated[
+        int, about("Our dust limit in new channels: smaller outputs are trimmed.", ge=354, le=1_000)
+    ] = 354
+    reserve_ppm: Annotated[
+        int,
+        about(
+            "Channel reserve that the peer must keep in new channels, in millionths of the capacity (at least 1,000 sat).",
+            ge=0,
+            le=100_000,
+        ),
+    ] = 10_000
+
 
 class TlsConfig(Section, frozen=True):
     certificate: Annotated[str, about("Path of this member's certificate, from `lnnode certs`.")] = ""

@@ -183,6 +183,8 @@ class Openings:
         config = self._config
         params = LocalParams(
             chain_hash=self._chain_hash,
+            dust_limit_sat=config.dust_limit_sat,
+            reserve_ppm=config.reserve_ppm,
             max_htlc_value_in_flight_msat=config.max_htlc_value_in_flight_msat,
             htlc_minimum_msat=config.htlc_minimum_msat,
             to_self_delay=caution.delay(funding_sat, config.to_self_delay),
