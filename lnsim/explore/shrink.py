@@ -67,6 +67,8 @@ def _fewer(scenario: Scenario) -> Iterator[Scenario]:
         yield _with(scenario, replace(topology, graph=None))
     if topology.cluster.standby:
         yield _with(scenario, replace(topology, cluster=replace(topology.cluster, standby=False)))
+    if topology.cluster.wallet is not None:
+        yield _with(scenario, replace(topology, cluster=replace(topology.cluster, wallet=None)))
     named = {getattr(workload, "what", "") for workload in scenario.workloads}
     count = topology.cluster.frontends
     if count > 1 and f"f{count}" not in named:
@@ -76,6 +78,9 @@ def _fewer(scenario: Scenario) -> Iterator[Scenario]:
         if spec.channels is None and name not in {getattr(each, "group", "") for each in scenario.workloads}:
             others = {other: kept for other, kept in topology.peers.items() if other != name}
             yield _with(scenario, replace(topology, peers=others))
+        if spec.channel_config or spec.fees:
+            alike = replace(spec, channel_config={}, fees={})
+            yield _with(scenario, replace(topology, peers={**topology.peers, name: alike}))
         if spec.frontends:
             yield _with(
                 scenario, replace(topology, peers={**topology.peers, name: replace(spec, frontends=0)})
@@ -98,6 +103,11 @@ def _milder(workload: wl.Workload) -> Iterator[wl.Workload]:
             yield replace(workload, rate_per_s=workload.rate_per_s / 2)
         if workload.multipart:
             yield replace(workload, multipart=0.0)
+    if isinstance(workload, wl.StuckHtlcs) and workload.htlcs > 1:
+        yield replace(workload, htlcs=workload.htlcs // 2)
+    if isinstance(workload, wl.InvalidHtlcs) and (half := len(workload.ways) // 2):
+        yield replace(workload, ways=workload.ways[:half])
+        yield replace(workload, ways=workload.ways[half:])
     if isinstance(workload, wl.Fault) and workload.every_s is not None:
         yield replace(workload, every_s=None)
     if isinstance(workload, wl.Pause | wl.LinkFault | wl.SlowDisk | wl.DatabaseAway) and workload.for_s > 0.5:

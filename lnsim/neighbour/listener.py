@@ -39,10 +39,17 @@ class Neighbour:
         self._channels: dict[bytes, Dialogue] = {}
         self._spoken_in: dict[bytes, SessionName] = {}  # by channel
         self.checked = 0  # commitments
+        # hears each update_fail_htlc: channel, HTLC id, reason, and whether the node sent it
+        self.on_failure: Callable[[bytes, int, bytes, bool], None] = lambda *_: None
 
     def link(self) -> "Tap":
         """One more connection of a frontend."""
         return Tap(self)
+
+    def forget(self) -> None:
+        """The node has lost its database: what it says of the channels so far cannot follow from what it said."""
+        for channel_id in list(self._channels):
+            self._close(channel_id)
 
     # sessions
 
@@ -73,6 +80,8 @@ class Neighbour:
         message = decode(raw)
         if isinstance(message, Unknown):
             return
+        if isinstance(message, bolt2.UpdateFailHtlc):
+            self.on_failure(message.channel_id, message.id, message.reason, by == US)
         try:
             self._rules(name, node_id, by, message)
         except BrokenRule as broken:

@@ -3,6 +3,7 @@
 import asyncio
 from typing import assert_never
 
+from lnsim.run.burial import RELAYED_PER_KW
 from lnsim.run.context import Context
 from lnsim.run.timing import repeat
 from lnsim.scenario import workloads as wl
@@ -49,16 +50,26 @@ class ChainEvent:
                 await chain.reorg(depth)
             case wl.FeeSpike():
                 self._mark(f"fees at {spec.feerate_per_kw} sat/kw", spec.for_s)
-                await chain.set_feerate(spec.feerate_per_kw)
-                await chain.mine(1)  # nodes look at fees when a block comes
-                await asyncio.sleep(spec.for_s)
-                await chain.set_feerate(None)
-                await chain.mine(1)
+                await self._spike(spec)
             case wl.BlockStall():
                 self._mark("no blocks", spec.for_s)
                 await self._stall(spec.for_s)
             case _:
                 assert_never(spec)
+
+    async def _spike(self, spec: wl.FeeSpike) -> None:
+        stage = self._context.stage
+        chain = chain_of(stage)
+        await chain.set_feerate(spec.feerate_per_kw)
+        if spec.min_feerate_per_kw is not None:
+            await chain.fill_blocks(spec.min_feerate_per_kw)
+            await chain.set_feerate(spec.feerate_per_kw)  # filling blocks sets estimates of its own
+        await chain.mine(1)  # nodes look at fees when a block comes
+        await asyncio.sleep(spec.for_s)
+        if spec.min_feerate_per_kw is not None:
+            await chain.fill_blocks(stage.scenario.topology.chain.min_feerate_per_kw or RELAYED_PER_KW)
+        await chain.set_feerate(None)
+        await chain.mine(1)
 
     async def _stall(self, for_s: float) -> None:
         if self._miner is not None:

@@ -2,26 +2,29 @@
 
 import asyncio
 import hashlib
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 from typing import Any, assert_never
 
 from msgspec import Struct
 
-from lnsim.api_client import CallFailed
+from lnsim.api_client import CallFailed, Node, Unreachable
 from lnsim.cluster.cluster import wait_until
 from lnsim.run.books import PHASE_OPEN
 from lnsim.run.context import Context
+from lnsim.run.host import host_of
 from lnsim.run.timing import repeat
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import MAX_DURATION_S
 from lnsim.scenario.workloads import HUB
-from lnsim.stage import PeerNode
+from lnsim.stage import PeerNode, chain_of
 
 ASK_TIMEOUT_S = 60.0  # for a backend to be back
 CHEAT_TIMEOUT_S = 30.0  # for a payment that makes an old state worth more than the newest
 HELD_TIMEOUT_S = 20.0
 POLL_S = 0.25
 PATIENCE_BLOCKS = 12  # after an HTLC's expiry; a node that closes for it does so after two
+RACE_S = 1.0  # for the hub to broadcast its commitment and a CPFP child, before a block takes the peer's
 INVOICE_EXPIRY_S = 3_600
 REASON = "lnsim closes it on purpose"
 OVER = ("no such channel", "the channel is ")  # what a node says where somebody else has closed it
@@ -67,6 +70,8 @@ class ByForce:
                 await self._withhold(spec)
             case wl.Contest():
                 await self._contest(spec)
+            case wl.StuckHtlcs():
+                await self._stick(spec)
             case _:
                 assert_never(spec)
 
@@ -165,7 +170,8 @@ class ByForce:
             hold=True,
             payment_hash=payment_hash,
         )
-        paying = self._pay(payer, node.name, amount_msat, made["bolt11"], payment_hash)
+        call = partial(self._context.node(payer).call, "pay", bolt11=made["bolt11"])
+        paying = self._pay(payer, node.name, amount_msat, payment_hash, call)
         self._context.background.begin(paying, "withheld payment")
         try:
             await wait_until(lambda: _holds(node, payment_hash), HELD_TIMEOUT_S, "held", POLL_S)
@@ -197,6 +203,79 @@ class ByForce:
     async def _fight(self, node: PeerNode, way: str, preimages: Sequence[str]) -> None:
         moves = await node.call("contest", way=way, preimages=preimages)
         self._recorder.count("closes.given_way", moves)
+
+    # many HTLCs
+
+    async def _stick(self, spec: wl.StuckHtlcs) -> None:
+        found = await self._with_channel()
+        if found is None:
+            return
+        node, channel_id = found
+        payer, payee = (node.name, HUB) if spec.direction == "incoming" else (HUB, node.name)
+        (channel,) = (c for c in await node.call("channels") if c["channel_id"] == channel_id)
+        hop = {
+            "node_id": self._context.ledger.node_ids[payee],
+            "short_channel_id": channel["short_channel_id"],
+            "cltv_expiry": await chain_of(self._context.stage).height() + spec.expiry_blocks,
+        }
+        orders = [
+            (self._draw.randbytes(32), self._draw.randint(*spec.amount_msat)) for _ in range(spec.htlcs)
+        ]
+        are_held = await asyncio.gather(
+            *(self._hold(payer, payee, preimage, hop | {"amount_msat": msat}) for preimage, msat in orders)
+        )
+        preimages = [preimage for (preimage, _), is_held in zip(orders, are_held, strict=True) if is_held]
+        if not preimages:
+            return
+        self._recorder.count("closes.stuck_htlcs", len(preimages))
+        if spec.by in ("deadline", "race"):
+            await self._vanish(node, [channel_id])
+        if spec.by != "deadline":
+            await self._close(node, channel_id, by_hub=spec.by != "peer")
+        if payee == HUB:
+            await asyncio.gather(*(self._tell(HUB, "settle", preimage=each.hex()) for each in preimages))
+        if spec.by == "race":
+            await asyncio.sleep(RACE_S)
+            host_of(self._context.stage).mine_commitment(node.name, channel_id)
+
+    async def _hold(self, payer: str, payee: str, preimage: bytes, hop: dict[str, Any]) -> bool:
+        """One HTLC over this hop for a hold invoice; whether it has arrived."""
+        payment_hash, node = hashlib.sha256(preimage).hexdigest(), self._context.node(payee)
+        try:
+            made = await node.call(
+                "invoice", amount_msat=hop["amount_msat"], hold=True, payment_hash=payment_hash
+            )
+            secret = (await node.call("decode", bolt11=made["bolt11"]))["payment_secret"]
+            order = {"payment_hash": payment_hash, "hops": [hop], "payment_secret": secret}
+            call = partial(self._context.node(payer).call, "sendtoroute", **order)
+            paying = self._context.background.begin(
+                self._pay(payer, payee, hop["amount_msat"], payment_hash, call), "stuck payment"
+            )
+
+            async def has_arrived() -> bool:
+                return paying.done() or await _holds(node, payment_hash)
+
+            await wait_until(has_arrived, HELD_TIMEOUT_S, "held", POLL_S)
+            if not paying.done():
+                return True
+        except CallFailed:
+            pass
+        await self._tell(payee, "cancel", payment_hash=payment_hash)
+        return False
+
+    async def _tell(self, name: str, call: str, **arguments: Any) -> None:
+        """Again while the node is down; a refusal is its answer."""
+
+        async def is_answered() -> bool:
+            try:
+                await self._context.node(name).call(call, **arguments)
+            except CallFailed as error:
+                return not isinstance(error, Unreachable)
+            return True
+
+        await wait_until(is_answered, ASK_TIMEOUT_S, f"{name} answers {call}", POLL_S)
+
+    # peers that are gone
 
     async def _vanish(self, node: PeerNode, holding: Collection[str]) -> None:
         """Gone until its channels are history. Those without the HTLC would wait for ever: the operator closes them."""
@@ -241,10 +320,12 @@ class ByForce:
             return False
         return True
 
-    async def _pay(self, payer: str, payee: str, amount_msat: int, bolt11: str, payment_hash: str) -> None:
+    async def _pay(
+        self, payer: str, payee: str, amount_msat: int, payment_hash: str, call: Callable[[], Awaitable[Any]]
+    ) -> None:
         ledger = self._context.ledger
         try:
-            result: dict[str, Any] = await self._context.node(payer).call("pay", bolt11=bolt11)
+            result: dict[str, Any] = await call()
         except CallFailed:
             ledger.unknown(payer)
             return
@@ -259,9 +340,17 @@ class ByForce:
 
 FIGURES = tuple(
     f"closes.{figure}"
-    for figure in ("forced", "cheated", "withheld", "contested", "given_way", "nothing_to_steal")
+    for figure in (
+        "forced",
+        "cheated",
+        "withheld",
+        "contested",
+        "given_way",
+        "nothing_to_steal",
+        "stuck_htlcs",
+    )
 )
 
 
-async def _holds(node: PeerNode, payment_hash: str) -> bool:
+async def _holds(node: Node, payment_hash: str) -> bool:
     return bool((await node.call("received", payment_hash=payment_hash))["held_msat"])

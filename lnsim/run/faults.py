@@ -83,6 +83,27 @@ class Fault:
         self._stage.recorder.mark("fault", text, None if for_s is None else now_s + for_s)
 
 
+class Offline:
+    """Runs one `peer_offline` entry."""
+
+    def __init__(self, context: Context, spec: wl.PeerOffline, number: int) -> None:
+        self._context = context
+        self._spec = spec
+        self._draw = context.draw(number, "who is offline")
+
+    async def run(self) -> None:
+        spec, end_s = self._spec, self._context.stage.scenario.duration_s
+        await repeat(self._context.clock, spec.start_s, spec.every_s, end_s, self._act)
+
+    async def _act(self) -> None:
+        context, for_s = self._context, self._spec.for_s
+        node = self._draw.choice(context.whole(self._spec.group))
+        context.stage.recorder.mark("fault", f"{node.name} is offline", context.clock.now_s() + for_s)
+        await node.call("fall_silent")
+        await asyncio.sleep(for_s)
+        await node.call("speak_again")
+
+
 class Rolling:
     """One process after the other, each only when the last is back: how an upgrade goes."""
 

@@ -4,7 +4,7 @@ import asyncio
 import hashlib
 from typing import Any
 
-from lnsim.api_client import CallFailed
+from lnsim.api_client import CallFailed, Unreachable
 from lnsim.run.context import Context
 from lnsim.scenario.workloads import Hodl
 
@@ -98,6 +98,8 @@ class Holding:
                 if preimage and "not held" in str(error):
                     preimage = ""  # nothing came: the payer failed
                     continue
+                if self._context.ledger.recoverable_msat is not None and not isinstance(error, Unreachable):
+                    return  # the invoice was lost with the database
                 await asyncio.sleep(RETRY_S)  # away: ask again
             else:
                 return

@@ -8,7 +8,16 @@ from typing import Any
 from lnsim.api_client import CallFailed
 from lnsim.cluster.cluster import wait_until
 from lnsim.report.result import Check
-from lnsim.run.books import PHASE_FORCED, Books, disagreements, htlcs, open_channels, unexplained
+from lnsim.run.books import (
+    MAX_LEFT_SAT,
+    MAX_ROUNDING_MSAT,
+    PHASE_FORCED,
+    Books,
+    disagreements,
+    htlcs,
+    open_channels,
+    unexplained,
+)
 from lnsim.run.clues import clues
 from lnsim.run.ledger import Ledger
 from lnsim.scenario.model import OURS, Scenario
@@ -37,6 +46,8 @@ async def check(
     *more: Found,
 ) -> tuple[list[Check], list[str]]:
     """Each invariant with whether it held, and in words what did not; `more`: those that were looked at before."""
+    if ledger.recoverable_msat is not None:
+        return _verdict(await _after_data_loss(stage, ledger, before, after, given_up), *more)
     lost = list(_money(before, after, ledger))
     found: list[Found] = [
         (
@@ -50,8 +61,35 @@ async def check(
         ("graphs agree", await _graphs(stage, len(ledger.closed))),
         (AGREEMENT, await _inside(stage)),
         ("no invoice forgotten", [complaint async for complaint in forgotten(ledger)]),
-        *more,
     ]
+    return _verdict(found, *more)
+
+
+async def _after_data_loss(
+    stage: Stage, ledger: Ledger, before: Books, after: Books, given_up: int
+) -> list[Found]:
+    """HTLCs in flight, invoices and history may be lost with the database; the settled balance may not."""
+    return [
+        ("a recovery brings back the settled balance", list(_unrecovered(before, after, ledger))),
+        ("both ends of every channel agree", list(disagreements(after.channels))),
+        ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
+        (AGREEMENT, await _inside(stage)),
+    ]
+
+
+def _unrecovered(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
+    floor_msat, has_msat = ledger.recovery_floor_msat() or 0, after.wealth_msat(HUB)
+    dust_sat = sum(sat for sat in after.remains.left_sat if sat <= MAX_LEFT_SAT)
+    fees_sat = after.fees_sat - before.fees_sat + dust_sat
+    if has_msat < floor_msat - 1_000 * fees_sat - MAX_ROUNDING_MSAT * len(ledger.closed):
+        yield (
+            f"{HUB}: has {has_msat // 1_000:,} sat after the recovery, of {floor_msat // 1_000:,} sat that were "
+            f"settled; fees and dust explain {fees_sat:,} sat"
+        )
+
+
+def _verdict(own: list[Found], *more: Found) -> tuple[list[Check], list[str]]:
+    found = [*own, *more]
     complaints = [complaint for _, complaints in found for complaint in complaints]
     complaints.sort(key=NOT_AT_REST.__eq__)  # it only follows from the others
     return [Check(text, not complaints) for text, complaints in found], complaints[:MAX_COMPLAINTS]
@@ -82,10 +120,16 @@ def _closed(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
             yield f"{name}: channel {channel_id[:8]} is no longer open"
 
 
+def claim_cost_msat(scenario: Scenario) -> int:
+    """The fee for claiming one HTLC on-chain at the highest feerate of the scenario."""
+    spikes = [each for each in scenario.workloads if isinstance(each, FeeSpike)]
+    rates = [max(each.feerate_per_kw, each.min_feerate_per_kw or 0) for each in spikes]
+    return max([*rates, USUAL_FEERATE_PER_KW]) * CLAIM_WEIGHT
+
+
 def _unclaimed(scenario: Scenario, ledger: Ledger) -> Iterator[str]:
     """Of a cheater the whole channel is taken; else only what is worth less than the fee of a claim may be lost."""
-    spikes = [each.feerate_per_kw for each in scenario.workloads if isinstance(each, FeeSpike)]
-    worth_msat = max(*spikes, USUAL_FEERATE_PER_KW, 0) * CLAIM_WEIGHT
+    worth_msat = claim_cost_msat(scenario)
     for payer, msat in ledger.unclaimed:
         if payer == HUB:
             yield f"{HUB}: {msat:,} msat were taken on the chain for a payment that it calls failed"

@@ -36,6 +36,9 @@ class Ledger:
         self.contested: dict[str, str] = {}  # who fights for a payment on the chain, by its hash
         self.promised: list[str] = []  # payment hashes of invoices that the node under test has made
         self.unclaimed: list[tuple[str, int]] = []  # payer and msat of what was paid downstream alone
+        self.withdrawals: dict[str, str] = {}  # the peer that the hub paid on-chain, by address
+        self.recoverable_msat: int | None = None  # after a data loss: the least that the hub must end with
+        self.violations: dict[str, list[str]] = {}  # by invariant: what workloads found as they ran
         self.first_block: int | None = None  # from which on fees are counted
         self._known: dict[str, set[str]] = defaultdict(set)  # payment hashes, by payer
         self._unknown: set[str] = set()  # payers with payments that nobody told us the end of
@@ -43,7 +46,7 @@ class Ledger:
 
     @property
     def touched_the_chain(self) -> bool:
-        return bool(self.opened or self.closed)
+        return bool(self.opened or self.closed or self.withdrawals)
 
     def settled(self, payer: str, payee: str, amount_msat: int, fee_msat: int, payment_hash: str) -> None:
         self._known[payer].add(payment_hash)
@@ -96,6 +99,26 @@ class Ledger:
     def seized_msat(self, odd_msat: Mapping[str, int]) -> int:
         """What cheaters have lost, of what nodes have more or less than payments explain."""
         return -sum(odd_msat[name] for name in self.stakes_msat)
+
+    def lost_data(self, settled_msat: int) -> None:
+        """The hub has lost its database while it had this much in its wallet and settled in its channels."""
+        self.recoverable_msat = settled_msat + self._hub_sent_msat
+
+    @property
+    def _hub_sent_msat(self) -> int:
+        return self._totals[HUB]["sent_msat"] + self._totals[HUB]["sent_fees_msat"]
+
+    def recovery_floor_msat(self) -> int | None:
+        """What is recoverable, less what the hub has paid since; None without a data loss."""
+        return None if self.recoverable_msat is None else self.recoverable_msat - self._hub_sent_msat
+
+    async def learn_withdrawals(self) -> None:
+        """The receiving wallet tells what arrived: a call that failed may have been executed."""
+        for address, peer in self.withdrawals.items():
+            for entry in await self.nodes[peer].call("transactions"):
+                if address in entry["addresses"] and entry["confirmations"] > 0:
+                    self.moved_msat[HUB] -= 1_000 * entry["sat"]
+                    self.moved_msat[peer] += 1_000 * entry["sat"]
 
     async def learn_unclaimed(self, taken: Collection[Taken] = ()) -> None:
         """Whose channel ended by force may take a payment for failed that arrived: its payee knows, or the chain does."""
@@ -178,6 +201,8 @@ class Ledger:
             for found in await self.nodes[payer].call("payments", count=MAX_ASKED):
                 if found["payment_hash"] in self._known[payer]:
                     continue
+                if found["status"] == "pending" and self.recoverable_msat is not None:
+                    continue  # an older database may never learn how it ended
                 if found["status"] == "pending":
                     raise CallFailed(f"{payer}: payment {found['payment_hash'][:8]} has no end")
                 payee = names[found["destination"]]

@@ -15,24 +15,30 @@ from lnsim.cluster.process import ProcessFailed
 from lnsim.report.result import Check, RunResult
 from lnsim.run import books, totals
 from lnsim.run.afterwards import pay_all
+from lnsim.run.bitcoind_faults import BitcoindFault
 from lnsim.run.blocks import ChainEvent, Miner
 from lnsim.run.builder import Builder
 from lnsim.run.burial import RELAYED_PER_KW, bury, wait_for_others
 from lnsim.run.by_force import ByForce
 from lnsim.run.channel_churn import Churn
 from lnsim.run.context import Context, Tasks
-from lnsim.run.faults import Fault, Rolling
+from lnsim.run.data_loss import Recovering
+from lnsim.run.faults import Fault, Offline, Rolling
 from lnsim.run.figures import Rates
 from lnsim.run.hodl import Holding
-from lnsim.run.invariants import AGREEMENT, NO_LEAK, check
+from lnsim.run.host import Hosted
+from lnsim.run.invalid_htlcs import InvalidOffers
+from lnsim.run.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
 from lnsim.run.judge import EndedEarly, Judge
 from lnsim.run.leaks import leaks
 from lnsim.run.ledger import Ledger
 from lnsim.run.light import Crowd
 from lnsim.run.onion import OnionFault
 from lnsim.run.payments import Workload as Paying
+from lnsim.run.reports import false_reports
 from lnsim.run.script import Scripted, ScriptFailed
 from lnsim.run.timing import Clock
+from lnsim.run.withdrawals import Withdrawing
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import TAKEOVERS
 from lnsim.scenario.scopes import scopes
@@ -143,20 +149,34 @@ class Run:
             after = await books.read(nodes, stage.chain, ledger)
         if learnt := await ledger.learn_unknown():
             stage.recorder.count("payments.settled_unseen", learnt)
+        await ledger.learn_withdrawals()
         await self._count_losses(ledger, before, after)
         self.phase = "checking"
         totals_after = await totals.read(nodes)
         totals.attribute(totals_before, totals_after, ledger)
-        odd = list(totals.differences(totals_before, totals_after, ledger))
+        is_whole = ledger.recoverable_msat is None  # a lost database takes its totals along
+        odd = list(totals.differences(totals_before, totals_after, ledger)) if is_whole else []
         more = (
             ("everybody can pay everybody afterwards", stuck),
             (NO_LEAK, left),
-            ("every node's totals are those of its payments", odd),
+            *([("every node's totals are those of its payments", odd)] if is_whole else []),
+            *ledger.violations.items(),
+            *await self._seen_inside(ledger, after),
         )
         self._checks, complaints = await check(stage, ledger, before, after, given_up, *more)
         if self._origin.mode != "world":
             self._checks = [each for each in self._checks if each.text not in (AGREEMENT, NO_LEAK)]
         self._complaints += complaints
+
+    async def _seen_inside(self, ledger: Ledger, after: books.Books) -> list[Found]:
+        """The invariants that only a world can check."""
+        if not isinstance(self.stage, Hosted):
+            return []
+        host, dust_msat = self.stage.host, claim_cost_msat(self.stage.scenario)
+        if ledger.recoverable_msat is not None:
+            ledger.recoverable_msat -= host.forfeited_msat()
+        untrue = await false_reports(ledger, host.reports, after.remains.taken, dust_msat)
+        return [("every outcome reported as final is true", untrue), *host.findings()]
 
     async def _count_losses(self, ledger: Ledger, before: books.Books, after: books.Books) -> None:
         """What closes by force may cost."""
@@ -183,6 +203,8 @@ class Run:
                 for number, workload in enumerate(scenario.workloads):
                     group.create_task(_runner(context, workload, number, miner), name=f"workload {number}")
             self.phase = "settling"
+            if isinstance(self.stage, Hosted):
+                self.stage.host.load_wallet()  # the books read it, whether or not the hub has needed it since
             if context.ledger.forced:  # payments may hang on the chain, and end with its blocks
                 full_per_kw = scenario.topology.chain.min_feerate_per_kw
                 ledger, chain = context.ledger, chain_of(self.stage)
@@ -267,8 +289,18 @@ def _runner(
             return Fault(context, workload, number).run()
         case wl.TorRestart() | wl.TorKill() | wl.TorControlCut() | wl.TorCircuits():
             return OnionFault(context, workload).run()
-        case wl.ForceClose() | wl.Cheat() | wl.Withhold() | wl.Contest():
+        case wl.ForceClose() | wl.Cheat() | wl.Withhold() | wl.Contest() | wl.StuckHtlcs():
             return ByForce(context, workload, number).run()
+        case wl.RpcErrors() | wl.BitcoindRestart() | wl.WalletFault():
+            return BitcoindFault(context, workload).run()
+        case wl.DataLoss():
+            return Recovering(context, workload).run()
+        case wl.PeerOffline():
+            return Offline(context, workload, number).run()
+        case wl.Withdraw():
+            return Withdrawing(context, workload, number).run()
+        case wl.InvalidHtlcs():
+            return InvalidOffers(context, workload, number).run()
         case wl.RollingRestart():
             return Rolling(context, workload).run()
         case wl.Mine() | wl.Reorg() | wl.FeeSpike() | wl.BlockStall():

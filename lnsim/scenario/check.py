@@ -38,6 +38,10 @@ MODES = ("cluster", "world")
 CHANNEL_TYPES = ("anchors", "static_remotekey")
 AMOUNTS = ("log", "uniform")
 CLOSERS = ("any", wl.HUB, "peer")
+STUCK_CLOSERS = ("deadline", wl.HUB, "peer", "race")
+DIRECTIONS = ("incoming", "outgoing")
+WALLET_FAULTS = ("locked", "unloaded", "missing")
+RESTORES = ("static_backup", "database", "snapshot")
 MIN_FULL_PER_KW = 500  # of what blocks take where something else is to stay in the mempool
 LINK_FAULTS = ("cut", "clog", "delay")
 MAX_BETWEEN = 2_000  # channels between peers: a mesh of some dozens, or a long ring
@@ -243,8 +247,12 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Iterator[tuple[str, 
         case wl.TorRestart() | wl.TorKill() | wl.TorControlCut() | wl.TorCircuits():
             if scenario.topology.cluster.tor is None:
                 yield "run", "there is no tor; topology.cluster.tor: {} makes an onion service"
-        case wl.ForceClose() | wl.Cheat() | wl.Withhold() | wl.Contest():
+        case wl.ForceClose() | wl.Cheat() | wl.Withhold() | wl.Contest() | wl.StuckHtlcs():
             yield from _by_force(workload, scenario)
+        case wl.RpcErrors() | wl.BitcoindRestart() | wl.WalletFault() | wl.DataLoss():
+            yield from _host_fault(workload, scenario)
+        case wl.InvalidHtlcs() | wl.PeerOffline() | wl.Withdraw():
+            yield from _of_peers(workload, scenario)
         case (
             wl.RollingRestart()
             | wl.SlowDisk()
@@ -257,6 +265,42 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Iterator[tuple[str, 
             pass
         case _:
             assert_never(workload)
+
+
+def _host_fault(workload: wl.BitcoindFault | wl.DataLoss, scenario: Scenario) -> Iterator[tuple[str, str]]:
+    yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
+    if isinstance(workload, wl.WalletFault):
+        yield from _one_of("how", workload.how, WALLET_FAULTS)
+    if isinstance(workload, wl.DataLoss):
+        yield from _one_of("restore", workload.restore, RESTORES)
+        if workload.restore != "static_backup" and workload.age_s > workload.start_s:
+            yield (
+                "age_s",
+                f"{workload.age_s:g} s would be before the start; at most start_s, {workload.start_s:g}",
+            )
+        if scenario.topology.cluster.standby:
+            yield "run", "data_loss is for a node on SQLite; leave topology.cluster.standby out"
+        if sum(isinstance(each, wl.DataLoss) for each in scenario.workloads) > 1:
+            yield "run", "at most one data_loss in a scenario"
+
+
+def _of_peers(
+    workload: wl.InvalidHtlcs | wl.PeerOffline | wl.Withdraw, scenario: Scenario
+) -> Iterator[tuple[str, str]]:
+    yield from _group(workload.group, scenario, light=False)
+    yield from _simulated("group", (workload.group,), scenario)
+    if isinstance(workload, wl.InvalidHtlcs):
+        yield from _ways(workload.ways, wl.InvalidHtlcs(group="").ways)
+
+
+def _world_only(field: str, what: str, scenario: Scenario) -> Iterator[tuple[str, str]]:
+    if scenario.modes != ("world",):
+        yield field, f"{what} exists in world mode only; write `modes: [world]`"
+
+
+def _one_of(field: str, value: str, known: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+    if value not in known:
+        yield field, f'"{value}" is not one of {", ".join(known)}'
 
 
 def _exposed(workload: wl.Kill | wl.Restart | wl.Pause, scenario: Scenario) -> tuple[str, ...]:
@@ -317,6 +361,13 @@ def _by_force(workload: wl.ByForce, scenario: Scenario) -> Iterator[tuple[str, s
         yield "group", "a group that has channels with the hub alone: topology.channels gives it others"
     if isinstance(workload, wl.ForceClose) and workload.by not in CLOSERS:
         yield "by", f"one of {', '.join(CLOSERS)}"
+    if isinstance(workload, wl.StuckHtlcs):
+        yield from _one_of("direction", workload.direction, DIRECTIONS)
+        yield from _one_of("by", workload.by, STUCK_CLOSERS)
+        if workload.by == "race":
+            yield from _world_only("by", "race", scenario)
+        if workload.amount_msat[0] > workload.amount_msat[1]:
+            yield "amount_msat", "the smaller amount first"
     if isinstance(workload, wl.Contest):
         yield from _ways(workload.ways, wl.Contest(payers=(), group="").ways)
         if (

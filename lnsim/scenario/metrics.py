@@ -31,7 +31,11 @@ COUNTS = {
     "channels": ("opened", "not_opened", "never_usable", "closed"),
     "closes": (
         "forced", "cheated", "withheld", "contested", "given_way", "nothing_to_steal", "fees_sat", "left_sat", "unclaimed_msat",
+        "stuck_htlcs",
     ),
+    "invalid_htlcs": ("rejected", "inconclusive"),
+    "withdrawals": ("sent", "refused"),
+    "bitcoind": ("failed_calls",),
     "ping": ("answered", "late", "wrong"),
     "swarm": ("lost", "refused", "errors", "warnings"),
     "sync": ("incomplete", "messages", "bytes"),

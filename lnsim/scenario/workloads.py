@@ -157,6 +157,34 @@ class Rude(Lasting, frozen=True, kw_only=True, tag="rude"):
     max_open: Positive = 200
 
 
+class InvalidHtlcs(Lasting, frozen=True, kw_only=True, tag="invalid_htlcs"):
+    """Peers of a group offer the hub HTLCs that it must fail itself, each with the failure code of BOLT 4.
+
+    To be forwarded: low_fee (1 msat short), low_cltv_delta (1 block short), expiry_too_soon, expiry_too_far, replay (the
+    onion of a forward that has settled). To the hub: pay_twice, underpay, wrong_secret, cancelled_invoice,
+    known_preimage (a keysend for the hash of a paid invoice), final_expiry_too_soon, final_amount and final_cltv (the
+    HTLC is below what its onion says).
+    """
+
+    group: str
+    rate_per_s: Rate = 2.0
+    ways: tuple[str, ...] = (
+        "low_fee",
+        "low_cltv_delta",
+        "expiry_too_soon",
+        "expiry_too_far",
+        "replay",
+        "pay_twice",
+        "underpay",
+        "wrong_secret",
+        "cancelled_invoice",
+        "known_preimage",
+        "final_expiry_too_soon",
+        "final_amount",
+        "final_cltv",
+    )
+
+
 class Fault(Timed, frozen=True, kw_only=True):
     every_s: Rate | None = None  # again and again, to the end of the scenario
 
@@ -208,6 +236,54 @@ class DatabaseAway(Fault, frozen=True, kw_only=True, tag="database_away"):
 
     for_s: Rate = 3.0
     leader_alone: bool = False  # the standby reaches it, and takes over from a backend that is still there
+
+
+class RpcErrors(Fault, frozen=True, kw_only=True, tag="rpc_errors"):
+    """A share of the hub's calls to bitcoind fails: with an RPC error, with HTTP 503, or executed but never answered."""
+
+    share: Share = 0.2
+    methods: tuple[str, ...] = ()  # RPC methods that fail; empty: all
+    for_s: Rate = 5.0
+
+
+class BitcoindRestart(Fault, frozen=True, kw_only=True, tag="bitcoind_restart"):
+    """The hub's bitcoind is down for `for_s`, and comes back with its wallet unloaded and its UTXO locks gone."""
+
+    for_s: Rate = 2.0
+
+
+class WalletFault(Fault, frozen=True, kw_only=True, tag="wallet_fault"):
+    """The hub's wallet is locked (it needs its passphrase), unloaded (the hub may load it), or missing (it may not)."""
+
+    how: str = "locked"
+    for_s: Rate = 15.0
+
+
+class DataLoss(Timed, frozen=True, kw_only=True, tag="data_loss"):
+    """The hub's host fails, and starts again after `for_s` from what is restored.
+
+    static_backup: the seed and the static channel backup. database: a database backup that is `age_s` old, started
+    with --accept-older-database. snapshot: the whole data directory as it was `age_s` ago, which nothing marks as old.
+    """
+
+    restore: str = "static_backup"
+    age_s: Rate = 2.0
+    for_s: Rate = 2.0
+
+
+class PeerOffline(Fault, frozen=True, kw_only=True, tag="peer_offline"):
+    """A peer of the group has no connection for `for_s`; it still follows the chain."""
+
+    group: str
+    for_s: Rate = 5.0
+
+
+class Withdraw(Fault, frozen=True, kw_only=True, tag="withdraw"):
+    """The hub sends all that it reports as free on-chain to a peer of the group, and must keep its anchor reserve."""
+
+    group: str
+    subtract_fee: bool = True  # false: it names the free amount, so that the fee would come on top
+    feerate_per_kw: Annotated[int, Meta(ge=253)] | None = None  # None: the estimate
 
 
 class TorRestart(Fault, frozen=True, kw_only=True, tag="tor_restart"):
@@ -272,6 +348,22 @@ class Contest(Fault, frozen=True, kw_only=True, tag="contest"):
     amount_msat: AmountRange = (5_000_000, 20_000_000)
 
 
+class StuckHtlcs(Fault, frozen=True, kw_only=True, tag="stuck_htlcs"):
+    """A channel with a peer of the group is force-closed with many HTLCs, all of which the hub has to claim on-chain.
+
+    incoming: the peer pays hold invoices that the hub settles too late for the channel. outgoing: the hub pays hold
+    invoices that the peer never settles. `by` is who closes: hub or peer, at once; deadline: the peer goes offline,
+    and the hub closes when it must; race: the hub closes, and a block takes the peer's commitment instead.
+    """
+
+    group: str
+    htlcs: Annotated[int, Meta(ge=1, le=483)] = 10
+    direction: str = "incoming"
+    by: str = "deadline"
+    expiry_blocks: Annotated[int, Meta(ge=45, le=1_000)] = 50  # from when they are offered
+    amount_msat: AmountRange = (20_000_000, 40_000_000)
+
+
 class Mine(Fault, frozen=True, kw_only=True, tag="mine"):
     blocks: Positive = 1
 
@@ -283,8 +375,12 @@ class Reorg(Fault, frozen=True, kw_only=True, tag="reorg"):
 
 
 class FeeSpike(Fault, frozen=True, kw_only=True, tag="fee_spike"):
+    """The fee estimates are `feerate_per_kw` for `for_s`."""
+
     feerate_per_kw: Annotated[int, Meta(ge=253)] = 10_000
     for_s: Rate = 10.0
+    # meanwhile blocks leave unconfirmed whatever pays less; None: they take what they took before
+    min_feerate_per_kw: Annotated[int, Meta(ge=253)] | None = None
 
 
 class BlockStall(Fault, frozen=True, kw_only=True, tag="block_stall"):
@@ -303,6 +399,7 @@ Workload = (
     | GossipStorm
     | ChannelChurn
     | Rude
+    | InvalidHtlcs
     | Kill
     | Restart
     | Pause
@@ -310,6 +407,12 @@ Workload = (
     | LinkFault
     | SlowDisk
     | DatabaseAway
+    | RpcErrors
+    | BitcoindRestart
+    | WalletFault
+    | DataLoss
+    | PeerOffline
+    | Withdraw
     | TorRestart
     | TorKill
     | TorControlCut
@@ -318,6 +421,7 @@ Workload = (
     | Cheat
     | Withhold
     | Contest
+    | StuckHtlcs
     | Mine
     | Reorg
     | FeeSpike
@@ -325,5 +429,6 @@ Workload = (
 )
 
 PINS = frozenset({"pin", "crowd"})  # ways of a Contest that no block is to end
-ByForce = ForceClose | Cheat | Withhold | Contest
+ByForce = ForceClose | Cheat | Withhold | Contest | StuckHtlcs
+BitcoindFault = RpcErrors | BitcoindRestart | WalletFault
 TorFault = TorRestart | TorKill | TorControlCut | TorCircuits

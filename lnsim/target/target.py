@@ -38,6 +38,8 @@ FAULTS = (
     | wl.SlowDisk
     | wl.DatabaseAway
     | wl.TorFault
+    | wl.BitcoindFault
+    | wl.DataLoss
 )
 Entropy = Callable[[int], bytes]
 ON_CHAIN = wl.ChannelChurn | wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
@@ -152,6 +154,8 @@ def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterat
         yield f"{path}.run", f"{run} is for processes that a run starts itself; a target is somebody else's"
     if isinstance(workload, wl.ByForce):
         yield f"{path}.run", f"{run} is for a node that can be asked whether it has claimed what is its own"
+    if isinstance(workload, wl.InvalidHtlcs | wl.Withdraw):
+        yield f"{path}.run", f"{run} needs the API of the node under test, and a target has none for us"
     if not has_chain and isinstance(workload, ON_CHAIN | wl.Payments | wl.Script | wl.Hodl):
         yield f"{path}.run", f"{run} needs a chain: name its RPC by --chain"
     if isinstance(workload, wl.Payments | wl.Script | wl.Hodl) and wl.HUB in workload.payers:

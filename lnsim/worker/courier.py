@@ -8,6 +8,7 @@ import asyncio
 from collections import Counter, deque
 from typing import Any, Protocol
 
+import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -17,12 +18,13 @@ from node.backend.channels.channels import Record
 from node.backend.channels.htlcs import INTERNAL
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.crypto.failures import unwrap_failure
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.payment import blame, relay
 from node.payment.htlc import HtlcKey, SettleHtlc
 from node.payment.order import BLOCK_MARGIN
-from node.payment.route import FinalPayload, Onion, Route, build_onion, fee_msat
+from node.payment.route import FinalPayload, Hop, Onion, Route, build_onion, fee_msat
 from node.payment.send import FindRoutes
 from node.wire.bolt4 import HopPayload
 from node.wire.ids import ChannelId
@@ -42,6 +44,35 @@ class Letter(Struct, frozen=True):
     height: int
     payment_hash: bytes
     onion: Onion
+
+
+class OnionHop(Struct, frozen=True):
+    """The HTLC that this node is told to expect, and the channel that it comes by."""
+
+    node_id: str
+    short_channel_id: str
+    amount_msat: int
+    cltv_expiry: int
+
+
+class Offer(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """One HTLC and its onion exactly as given, valid or not; bytes in hex. The same offer makes the same onion."""
+
+    channel_id: str
+    amount_msat: int
+    cltv_expiry: int
+    payment_hash: str
+    hops: tuple[OnionHop, ...]
+    session_key: str
+    payment_secret: str | None = None
+    keysend_preimage: str | None = None
+
+
+class Ending(Struct, frozen=True):
+    """Of an HTLC."""
+
+    reason: str = ""  # empty where it was fulfilled
+    packet: bytes = b""  # of update_fail_htlc
 
 
 class Way:
@@ -79,7 +110,7 @@ class Courier:
         self._road: Road = self._htlcs
         self._apart: Counter[str] = Counter()  # for the totals, of what went by another road
         self._ways: dict[str, Way] = {}
-        self._sent: dict[HtlcKey, tuple[str, Letter, asyncio.Future[str]]] = {}
+        self._sent: dict[HtlcKey, tuple[str, Letter, asyncio.Future[Ending]]] = {}
 
     def leave_by(self, road: Road | None) -> None:
         """From now on; without one, by the node's own."""
@@ -112,7 +143,23 @@ class Courier:
             return _result(letter, key)
         ended = asyncio.get_running_loop().create_future()
         self._sent[key] = bolt11, letter, ended
-        return _result(letter, await ended)
+        return _result(letter, (await ended).reason)
+
+    async def offer(self, **fields: Any) -> Result:
+        """Send an `Offer`. The result also has `failed_at`, the index of the hop that failed it, and its `failure_code`."""
+        offer = msgspec.convert(fields, Offer)
+        letter = _as_offered(offer)
+        add = ev.Add(INTERNAL, offer.amount_msat, letter.payment_hash, offer.cltv_expiry, letter.onion.packet)
+        key = self._road.offer(ChannelId(bytes.fromhex(offer.channel_id)), add)
+        if isinstance(key, str):
+            ending = Ending(key)
+        else:
+            ended: asyncio.Future[Ending] = asyncio.get_running_loop().create_future()
+            self._sent[key] = "", letter, ended
+            ending = await ended
+        found = unwrap_failure(letter.onion.shared_secrets, ending.packet) if ending.packet else None
+        hop, code = (None, None) if found is None else (found[0], int.from_bytes(found[1][:2], "big"))
+        return {**_result(letter, ending.reason), "failed_at": hop, "failure_code": code}
 
     def _take(self, way: Way, amount_msat: int) -> Letter:
         """One that was prepared, unless that was for another amount or long ago; else made now."""
@@ -176,7 +223,7 @@ class Courier:
         _, letter, ended = found
         amount_msat = letter.route[-1].amount_msat
         self._count(sent=1, sent_msat=amount_msat, sent_fees_msat=fee_msat(letter.route))
-        _end(ended, "")
+        _end(ended, Ending())
         return True
 
     def part_failed(self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped) -> bool:
@@ -190,7 +237,7 @@ class Courier:
         if isinstance(effect, fx.HtlcFailed) and effect.reason:
             source, secrets = self._backend.node_id, letter.onion.shared_secrets
             reason = blame.judge(letter.route, source, secrets, effect.reason).reason
-        _end(ended, reason)
+        _end(ended, Ending(reason, effect.reason if isinstance(effect, fx.HtlcFailed) else b""))
         return True
 
     def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes) -> None:
@@ -229,9 +276,35 @@ class Courier:
         return preimage
 
 
-def _end(ended: asyncio.Future[str], reason: str) -> None:
+def _as_offered(offer: Offer) -> Letter:
+    """At height 0, so that its expiry deltas are the expiries."""
+    route = tuple(
+        Hop(
+            bytes.fromhex(hop.node_id),
+            given.short_channel_id(hop.short_channel_id, "hops"),
+            hop.amount_msat,
+            hop.cltv_expiry,
+        )
+        for hop in offer.hops
+    )
+    secret, preimage = (
+        bytes.fromhex(each) if each else None for each in (offer.payment_secret, offer.keysend_preimage)
+    )
+    final = FinalPayload(
+        total_msat=route[-1].amount_msat,
+        payment_secret=secret,
+        payment_metadata=None,
+        keysend_preimage=preimage,
+    )
+    payment_hash = bytes.fromhex(offer.payment_hash)
+    return Letter(
+        route, 0, payment_hash, build_onion(route, 0, payment_hash, final, bytes.fromhex(offer.session_key))
+    )
+
+
+def _end(ended: asyncio.Future[Ending], ending: Ending) -> None:
     if not ended.done():  # whoever waited has given up
-        ended.set_result(reason)
+        ended.set_result(ending)
 
 
 def _result(letter: Letter, reason: str) -> Result:

@@ -35,7 +35,7 @@ WORKER = ""  # the target that is the worker itself
 RUNTIME = "worker"  # the name under which the worker asks for a runtime of its own
 WATCH_INTERVAL_S = 0.05  # how exactly a reconnection is timed
 PAYING = frozenset({"pay", "keysend", "send"})
-BY_COURIER = frozenset({"prepare", "send"})
+BY_COURIER = frozenset({"prepare", "send", "offer"})
 CHEATING = frozenset({"remember", "cheat"})
 SILENCE = frozenset({"fall_silent", "speak_again"})
 EXPRESS = frozenset({"begin_express", "end_express"})
@@ -61,7 +61,7 @@ class Worker:
 
     The worker's own commands: `start_node {name, config}` -> {node_id, listen}; `start_swarm {group, seed, config}`;
     `watch {hub_id}`; `stats` -> {nodes, swarms: {group: its stats}, snapshot: what was measured so far}.
-    A node takes the commands of its API, `load`/`stop_load` (`lnsim.peer_load`), `prepare`/`send` (`lnsim.worker.courier`),
+    A node takes the commands of its API, `load`/`stop_load` (`lnsim.peer_load`), `prepare`/`send`/`offer` (`lnsim.worker.courier`),
     `remember`/`cheat` (`lnsim.worker.cheater`), `contest` (`lnsim.worker.rival`), `fall_silent`/`speak_again` and
     `begin_express {node_id, address}`/`end_express` (`lnsim.worker.express`); payments come back with `latency_ms`. A group
     takes the commands of `lnsim.swarm.swarm.Swarm`.
@@ -184,7 +184,7 @@ class Worker:
         command = None if name.startswith("_") else getattr(called, name, None)
         if not inspect.iscoroutinefunction(command):
             raise Refused("no such command")
-        result = await command(**arguments)
+        result = await command(**typed(command, arguments))
         if name in PAYING:
             result = {**result, "latency_ms": (loop.time() - began_s) * 1_000}
         return result
@@ -228,3 +228,14 @@ class Worker:
             "swarms": {group: await swarm.stats() for group, swarm in self._swarms.items()},
             "snapshot": self._recorder.snapshot().to_plain(),
         }
+
+
+def typed(command: Callable[..., Any], arguments: Arguments) -> Arguments:
+    """Lists of plain data as the types that the command declares, as the HTTP API does. Raises ValidationError."""
+    declared = command.__annotations__
+    return {
+        name: msgspec.convert(value, declared[name])
+        if isinstance(value, list) and name in declared
+        else value
+        for name, value in arguments.items()
+    }

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from lnsim.api_client import CALL_TIMEOUT_S, CallFailed, Unreachable
+from lnsim.worker.worker import typed
 from lnsim.world.database import LeasedStore
 from lnsim.world.runtime import Moment, WorldRuntime
 from lnsim.world.trace import Trace
@@ -26,6 +27,7 @@ class WorldApi:
     def __init__(self, trace: Trace, chance: random.Random) -> None:
         self._trace = trace
         self._random = chance
+        self.on_serve: Callable[[Backend, WorldRuntime], None] = lambda *_: None
         self._serving: dict[WorldRuntime, Backend] = {}
         self._waiting: dict[asyncio.Future[Any], WorldRuntime] = {}
 
@@ -33,6 +35,7 @@ class WorldApi:
         """It has started, and answers until its life or its term is over."""
         self._serving[runtime] = backend
         runtime.process.detach.append(partial(self._lost, runtime))
+        self.on_serve(backend, runtime)
 
     @property
     def backend(self) -> Backend | None:
@@ -102,7 +105,8 @@ async def _answer(
 async def _outcome(backend: Backend, name: str, arguments: dict[str, Any]) -> Any:
     if name not in CALLS:
         raise Refused(f"no such call; there are: {', '.join(CALLS)}")
-    return msgspec.json.decode(msgspec.json.encode(await getattr(backend.commands, name)(**arguments)))
+    command = getattr(backend.commands, name)
+    return msgspec.json.decode(msgspec.json.encode(await command(**typed(command, arguments))))
 
 
 def _settle(answer: "asyncio.Future[Any]", outcome: Any) -> None:

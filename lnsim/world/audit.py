@@ -26,11 +26,13 @@ class Audit:
         backends: Callable[[], Mapping[str, Backend]],
         runtime: Callable[[], Runtime],
         complain: Callable[[str], None],
+        has_lost_data: Callable[[], bool] = bool,
     ) -> None:
         """`backends`: those that are there, by name, the node under test first. `runtime`: for one that only reads."""
         self._backends = backends
         self._runtime = runtime
         self._complain = complain
+        self._has_lost_data = has_lost_data
         self._rehearsal = Rehearsal()
 
     async def run(self, busy_s: float) -> None:
@@ -61,6 +63,8 @@ class Audit:
 
     def _ends(self) -> list[str]:
         """What would be lost if channels ended by force now."""
+        if self._has_lost_data():
+            return []  # the two ends of a channel no longer have the same state
         settled = {
             name: backend
             for name, backend in self._backends().items()

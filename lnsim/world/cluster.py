@@ -29,7 +29,7 @@ from node.backend.store.identity import SEED_SIZE
 from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store, StoreAway
 from node.channel.model import ENDED
-from node.errors import Ended
+from node.errors import Ended, Refused
 from node.frontend.frontend import Frontend
 from node.link.messages import Limits
 from node.runtime.config import BackendConfig, FrontendConfig
@@ -61,6 +61,7 @@ class WorldCluster:
         world = self._world = ground.world
         self.address = address
         self.node_id = ""
+        self.directory = config.directory
         self.api = WorldApi(world.trace, world.random("api" if name == HUB else f"{name} api"))
         self.fronts: dict[str, Frontend] = {}  # of the lives that are up, or were last
         self._leader, *self.frontends = process_names(name, spec.frontends)
@@ -73,11 +74,13 @@ class WorldCluster:
         self._database = self._share() if spec.standby else None
         self._store: WorldStore | None = None  # without a standby: of the backend's last life
         self._terms = 0
+        self._started: Backend | None = None  # the last whose start succeeded
+        self._accepts_older = False  # until a start has succeeded with it
         self._disk_delay_s = 0.0
         self._is_database_away = False
         fees = self.first_fees = config.fees
         forwards = Forwards(Asked(fees.base_msat, fees.ppm, fees.cltv_delta), self._is_over)
-        self._neighbour = Neighbour(world.complain, forwards)
+        self.neighbour = Neighbour(world.complain, forwards)
 
     async def start(self) -> None:
         """Raises CallFailed."""
@@ -111,6 +114,14 @@ class WorldCluster:
         await self.service(what).restart()
         await wait_until(is_back, START_TIMEOUT_S, f"{what} back")
 
+    async def fail(self, down_s: float, *, accept_older: bool) -> None:
+        """The whole host, at a moment as for a kill. Frontends that stayed up would refuse the epoch of a backup."""
+        await self.service(self._leader).kill()
+        for service in self.services.values():
+            service.keep_down(down_s)
+        self._accepts_older = accept_older
+        self.neighbour.forget()
+
     def set_disk_delay(self, delay_s: float) -> None:
         self._disk_delay_s = delay_s
         for name in self.backends:
@@ -142,7 +153,7 @@ class WorldCluster:
         if not self._terms:
             self._ground.plant(store)
         store.is_away = self._is_database_away
-        self._world.network.taps[_link(runtime.process.name), 0] = self._neighbour.link
+        self._world.network.taps[_link(runtime.process.name), 0] = self.neighbour.link
         return self._lead(runtime, store, self._config)
 
     def _take_over(self, runtime: WorldRuntime, store: LeasedStore) -> Program:
@@ -153,7 +164,7 @@ class WorldCluster:
             self._leader = process.name
         process.may_end_with = lambda error: isinstance(error, Ended) and store.is_deposed
         self._world.network.taps[_link(process.name), 0] = partial(
-            FencedTap, self._neighbour, store, self._world.complain
+            FencedTap, self.neighbour, store, self._world.complain
         )
         own = replace(self._config, data_dir=str(self._config.directory / process.name), database=SHARED)
         return self._lead(runtime, store, own)
@@ -165,12 +176,26 @@ class WorldCluster:
         fees = replace(config.fees, base_msat=config.fees.base_msat + more_msat)
         config = replace(config, fees=fees, link=f"unix:{_link(runtime.process.name)}")
         client, hints = self._ground.chain.client(config.bitcoind.wallet, runtime)
-        backend = Backend(runtime, config, client, store, release(), hints)
+        backend = Backend(runtime, config, client, store, release(), hints, accept_older=self._accepts_older)
+        self._excuse_failed_start(runtime, backend)
         window_bytes = self._world.random("credit").choice(WINDOWS_BYTES)
         backend.limits = replace(backend.limits, session_window_bytes=window_bytes)
         backend.keeper.chunk_bytes = self._world.random("chunks").choice(CHUNKS_BYTES)
         self.node_id = backend.node_id.hex()
-        return _Serving(backend, runtime, self.api)
+        return _Serving(backend, partial(self._serve, backend, runtime))
+
+    def _serve(self, backend: Backend, runtime: WorldRuntime) -> None:
+        self._accepts_older, self._started = False, backend
+        self.api.serve(backend, runtime)
+
+    def _excuse_failed_start(self, runtime: WorldRuntime, backend: Backend) -> None:
+        """A start that bitcoind answers with errors may end the process; its supervisor tries again."""
+        otherwise, bitcoind = runtime.process.may_end_with, self._ground.chain.bitcoind
+        failures = bitcoind.failures
+        runtime.process.may_end_with = lambda error: (
+            otherwise(error)
+            or (isinstance(error, Refused) and backend is not self._started and bitcoind.failures > failures)
+        )
 
     def _frontend(self, runtime: WorldRuntime) -> Program:
         name = runtime.process.name
@@ -200,14 +225,13 @@ def _link(backend: str) -> str:
 class _Serving:
     """A backend is ready when its API answers."""
 
-    def __init__(self, backend: Backend, runtime: WorldRuntime, api: WorldApi) -> None:
+    def __init__(self, backend: Backend, serve: Callable[[], None]) -> None:
         self._backend = backend
-        self._runtime = runtime
-        self._api = api
+        self._serve = serve
 
     async def start(self) -> None:
         await self._backend.start()
-        self._api.serve(self._backend, self._runtime)
+        self._serve()
 
     async def stop(self) -> None:
         await self._backend.stop()

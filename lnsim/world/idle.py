@@ -7,6 +7,8 @@ from lnsim.scenario.model import Scenario
 # What goes on behind the frontends, or with other peers.
 BEHIND = (
     *(wl.Payments, wl.Hodl, wl.ChannelChurn, wl.ForceClose, wl.Cheat, wl.Withhold, wl.Contest),
+    *(wl.StuckHtlcs, wl.InvalidHtlcs, wl.PeerOffline, wl.Withdraw),
+    *(wl.RpcErrors, wl.BitcoindRestart, wl.WalletFault),
     *(wl.SlowDisk, wl.DatabaseAway, wl.Mine, wl.Reorg, wl.FeeSpike, wl.BlockStall),
 )
 

@@ -14,6 +14,7 @@ OWN_FAULTS = frozenset(
     {"internal_error", "api_error", "link_malformed", "link_overflow", "handshake_not_ours", "older_database"}
 )
 PEER_FAULT = "peer_fault"  # somebody broke a rule of the BOLTs
+OF_DATA_LOSS = ("older_database", PEER_FAULT)  # a stale channel_reestablish is one
 MAX_SAME = 3  # of one event of one process: the others would say the same
 UNSAID = ("event", "part", "exc_info")  # of a line, as words beside the event itself
 
@@ -21,8 +22,14 @@ UNSAID = ("event", "part", "exc_info")  # of a line, as words beside the event i
 class Overheard:
     """A structlog processor: only errors go on, and of each the first."""
 
-    def __init__(self, complain: Callable[[str], None], honest: Callable[[], Collection[str]]) -> None:
-        """`honest`: ids of nodes that keep to the rules."""
+    def __init__(
+        self,
+        complain: Callable[[str], None],
+        honest: Callable[[], Collection[str]],
+        has_lost_data: Callable[[], bool] = bool,
+    ) -> None:
+        """`honest`: ids of nodes that keep to the rules. `has_lost_data`: whether the node under test has."""
+        self._has_lost_data = has_lost_data
         self._complain = complain
         self._honest = honest
         self.is_silent = False  # none of them: among many runs they would bury what was found
@@ -32,7 +39,8 @@ class Overheard:
     def __call__(self, _logger: Any, method: str, event: structlog.typing.EventDict) -> Any:
         name, gate = str(event["event"]), GATE.get()
         who = gate.name if isinstance(gate, Process) else "somebody"
-        if name in OWN_FAULTS or (name == PEER_FAULT and event["peer"] in self._honest()):
+        is_fault = name in OWN_FAULTS or (name == PEER_FAULT and event["peer"] in self._honest())
+        if is_fault and not (name in OF_DATA_LOSS and self._has_lost_data()):
             self._tell(who, name, event)
         if method == "warning" or self.is_silent or (who, name) in self._passed:
             raise structlog.DropEvent

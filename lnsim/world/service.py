@@ -15,6 +15,7 @@ from node.backend.store.store import StoreAway
 
 RESTART_PAUSE_S = 1.5  # after a kill, as the supervisor of real processes waits
 BOOT_S = (0.2, 0.7)  # an interpreter loading the node's code
+MIN_WAIT_S = 0.001  # a timer may fire a rounding error early
 START_TIMEOUT_S = 60.0
 MAX_MOMENT_S = 1.0  # that a kill waits for the moment that it is to come at
 # Commits, or writes to others, that pass before: what one payment takes of a node that forwards it, so that over some seeds
@@ -45,6 +46,7 @@ class Service:
         self._program: Program | None = None
         self._stopping: asyncio.Task[None] | None = None  # this life: once, however many ask for it
         self._wanted = False
+        self._not_before_s = 0.0
         self._chance = world.random(f"{name} lives")
 
     async def start(self) -> None:
@@ -79,6 +81,12 @@ class Service:
         if self.runtime is not None:
             await kill_sometime(self.runtime, self._chance)
 
+    def keep_down(self, for_s: float) -> None:
+        """Kill it at once if it runs; nothing starts it for so long."""
+        self._not_before_s = self._world.loop.time() + for_s
+        if self.runtime is not None:
+            self.runtime.process.kill()
+
     async def pause(self, for_s: float) -> None:
         if self.runtime is None:
             return
@@ -89,6 +97,9 @@ class Service:
 
     def _begin(self) -> None:
         if not self._wanted or self.runtime is not None:
+            return
+        if (wait_s := self._not_before_s - self._world.loop.time()) > 0:
+            self._world.loop.call_later(max(wait_s, MIN_WAIT_S), self._begin, context=Context())
             return
         self.runtime = self._world.process(self.name, self._over)
         self.runtime.process.background(self._live(self.runtime), "main")

@@ -18,10 +18,11 @@ from lnsim.cluster.gauges import Gauges, answered
 from lnsim.cluster.standby import note_takeover
 from lnsim.clustered_peer import ClusteredPeer, groups_of
 from lnsim.metrics.recorder import Recorder
+from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, node_settings, wallets
-from lnsim.scenario.workloads import STANDBY, Rude
+from lnsim.scenario.workloads import STANDBY, InvalidHtlcs, Rude
 from lnsim.stage import Chain, Group, LinkState, fill_blocks
 from lnsim.worker.pool import Crew, populate
 from lnsim.worker.worker import RUNTIME, WORKER
@@ -29,6 +30,7 @@ from lnsim.world.audit import Audit
 from lnsim.world.chain import WorldChain
 from lnsim.world.cluster import Ground, WorldCluster
 from lnsim.world.departed import unforgotten
+from lnsim.world.host import WorldHost
 from lnsim.world.idle import may_lose_sessions
 from lnsim.world.inside import discrepancies, missed_gossip, remnants, unjust_refusals
 from lnsim.world.overheard import Overheard
@@ -38,6 +40,7 @@ from lnsim.world.world import World
 from node.backend.backend import Backend
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.store import Store
+from node.bitcoin.transaction import txid
 from node.frontend.frontend import Frontend
 from node.gossip.graph import Delta
 from node.runtime.config import (
@@ -95,9 +98,10 @@ class WorldStage:
         self.frontends: Sequence[str] = self._hub.frontends
         self._gauges = Gauges(recorder, self.world.loop.time)
         self._peers = Peers(self.world, self._chain, self._plant)
-        self.overheard = Overheard(self.world.complain, self._honest)
-        self.audit = Audit(self._backends, self.world.reader, self.world.complain)
-        self._chain.on_publish = self.audit.published
+        self.overheard = Overheard(self.world.complain, self._honest, self._has_lost_data)
+        self.audit = Audit(self._backends, self.world.reader, self.world.complain, self._has_lost_data)
+        self.host = WorldHost(self._hub, self._chain, self._backends)
+        self._chain.on_publish = self._published
         self._auditing: asyncio.Task[None] | None = None
 
     @property
@@ -133,6 +137,8 @@ class WorldStage:
     async def stop(self) -> None:
         if self._auditing is not None:
             self._auditing.cancel()
+        if failures := self._chain.bitcoind.failures:
+            self.recorder.count("bitcoind.failed_calls", failures)
         await self._read_worker()
         await self._peers.stop()
         for cluster in reversed(self._clusters.values()):
@@ -151,7 +157,11 @@ class WorldStage:
         hub = backends.pop(HUB)
         found += (
             *remnants(hub),
-            *unjust_refusals(hub, self._hub.first_fees.base_msat),
+            *(
+                ()
+                if needs(self.scenario, InvalidHtlcs)
+                else unjust_refusals(hub, self._hub.first_fees.base_msat)
+            ),
             *unforgotten(hub, self._hub.fronts),
         )
         if self.scenario.topology.graph is None:  # of a large one nobody is told all of it
@@ -177,6 +187,14 @@ class WorldStage:
         """Of all nodes that are up."""
         own = {name: backend for name, each in self._clusters.items() if (backend := each.api.backend)}
         return own | self._peers.backends()
+
+    def _has_lost_data(self) -> bool:
+        return self.host.has_lost_data
+
+    def _published(self, name: str, tx: bytes) -> None:
+        self.audit.published(name, tx)
+        if name == HUB and self.host.has_lost_data:
+            self.host.broadcasts.offered(txid(tx))
 
     def _honest(self) -> set[str]:
         return {self.hub_id, *(node.node_id for group in self.groups.values() for node in group.nodes)}

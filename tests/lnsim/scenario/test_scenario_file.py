@@ -77,7 +77,11 @@ def test_set_reaches_every_field(tmp_path):
             "workloads[0]: Object contains unknown field `rate`; known here: start_s,",
         ),
         ("count: 3", "count: three", "topology.peers.payers.count: Expected `int`, got `str`"),
-        ("run: kill", "run: kil", "workloads[1].run: Invalid value 'kil'; known workloads: block_stall,"),
+        (
+            "run: kill",
+            "run: kil",
+            "workloads[1].run: Invalid value 'kil'; known workloads: bitcoind_restart,",
+        ),
         (KILL, "{run: force_close, group: payers, by: me}", "workloads[1].by: one of any, hub, peer"),
         (
             "what: frontend",

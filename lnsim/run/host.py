@@ -1,0 +1,64 @@
+"""The host of the node under test, with its disk and its bitcoind: only a world can break these and look into them."""
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, Protocol, runtime_checkable
+
+from lnsim.api_client import CallFailed
+from lnsim.stage import Stage
+
+
+class Host(Protocol):
+    """A fault that is a context manager lasts as long as its block."""
+
+    @property
+    def reports(self) -> Sequence[Mapping[str, Any]]:
+        """The payment and invoice events that the hub's API has published, in all of its lives."""
+        ...
+
+    def rpc_errors(self, share: float, methods: Collection[str]) -> AbstractContextManager[None]: ...
+
+    def bitcoind_down(self) -> AbstractContextManager[None]: ...
+
+    def wallet_fault(self, how: str) -> AbstractContextManager[None]: ...
+
+    def load_wallet(self) -> None: ...
+
+    def wallet_sat(self) -> int:
+        """What the hub's wallet has by the chain and the mempool, whatever the wallet itself believes."""
+        ...
+
+    def copy_disk(self) -> None:
+        """Keep the data directory as it is now, for `lose_disk`."""
+        ...
+
+    async def lose_disk(self, restore: str, down_s: float) -> None:
+        """Kill all of the hub's processes; they start after `down_s` from what is restored."""
+        ...
+
+    def mine_commitment(self, peer: str, channel_id: str) -> None:
+        """A block with the peer's commitment alone, unless a block has closed the channel already."""
+        ...
+
+    def forfeited_msat(self) -> int:
+        """Balances that the hub put at risk with a revoked commitment before anything showed its snapshot to be stale."""
+        ...
+
+    def findings(self) -> list[tuple[str, list[str]]]:
+        """At the end of a run: invariants, each with its violations."""
+        ...
+
+
+@runtime_checkable
+class Hosted(Protocol):
+    """A stage that has one."""
+
+    @property
+    def host(self) -> Host: ...
+
+
+def host_of(stage: Stage) -> Host:
+    """Raises CallFailed outside of world mode."""
+    if not isinstance(stage, Hosted):
+        raise CallFailed("this scenario has faults that exist in world mode only; run it with --world")
+    return stage.host
