@@ -38,13 +38,6 @@ SETTINGS = (
     "SET idle_in_transaction_session_timeout = 15000; "
     "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3"
 )
-SESSION_ID = "pid || ' ' || extract(epoch FROM backend_start)"  # a pid alone is reused
-WHO = f"SELECT {SESSION_ID}, current_setting('fsync') FROM pg_stat_activity WHERE pid = pg_backend_pid()"  # noqa: S608 - constants
-# Ending a wait for the synchronous replica would make a commit visible that a failover can still lose.
-END_SESSIONS = (
-    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event IS DISTINCT FROM 'SyncRep' "
-    "AND datname = current_database() AND usename = current_user AND "
-)
 # libpq gives no SQLSTATE for a failed connection attempt.
 FULL = re.compile("too many (clients|connections)|connection slots are reserved")
 
@@ -58,10 +51,6 @@ class Stalled(psycopg.OperationalError):
 
 class TurnedAway(psycopg.OperationalError):
     """The server is up and cannot be used until an operator changes something: role, password, pg_hba.conf, fsync."""
-
-
-class FsyncOff(TurnedAway):
-    """Checked on every connection: a promoted replica has settings of its own."""
 
 
 def text_of(error: psycopg.Error) -> str:
@@ -231,14 +220,11 @@ def _named(host: Host) -> str:
 class Session:
     """One connection at a time, made anew after a failure. Mutable; `close` may come from any thread."""
 
-    def __init__(
-        self, servers: Servers, name: str, on_connect: Callable[[Connection], object] = lambda _: None
-    ) -> None:
+    def __init__(self, servers: Servers, name: str, on_connect: Callable[[Connection], object]) -> None:
         self._servers = servers
         self._name = name
         self._on_connect = on_connect
         self._db: Connection | None = None
-        self._id = ""  # of the last connection, as the server knows it
         self._stalls = 0  # in a row
         self._is_closed = False
         self._lock = threading.RLock()
@@ -271,21 +257,13 @@ class Session:
         db = self._servers.connect(self._name, lambda: self._is_closed)
         db.silence_s = silence_s
         try:
-            self._set_up(db)
+            self._on_connect(db)
         except BaseException:
             self._servers.avoid(db)
             db.close()
             raise
         self._db = db
         return db
-
-    def _set_up(self, db: Connection) -> None:
-        # The server may not know that the last connection is gone, and keep its locks.
-        db.execute(f"{END_SESSIONS}{SESSION_ID} = %s".encode(), (self._id,))
-        self._id, fsync = db.execute(WHO.encode()).fetchall()[0]
-        if fsync != "on":
-            raise FsyncOff("the server runs with fsync=off and may lose what it confirmed; switch it on")
-        self._on_connect(db)
 
     def disconnect(self) -> None:
         with self._lock:

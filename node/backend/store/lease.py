@@ -9,10 +9,11 @@ from contextlib import suppress
 
 import psycopg
 
+from node.backend.store.postgres_session import END_SESSIONS, session_on
 from node.backend.store.store import COPY, Position
 from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
 from node.errors import Ended, Refused
-from node.runtime.postgres import END_SESSIONS, Connection, Servers, Session, text_of
+from node.runtime.postgres import Connection, Servers, text_of
 from node.runtime.pulse import Pulse, since_boot_s
 
 MAX_STALL_S = 30.0  # of our loop: a process that hangs must not lead for ever
@@ -105,7 +106,7 @@ class Lease(Term):
         self.servers = Servers(url)
         self.write_timeout_s = min(max(period_s * RENEW_SHARE, MIN_WRITE_TIMEOUT_S), MAX_WRITE_TIMEOUT_S)
         self._name = f"{os.uname().nodename}:{os.getpid()}"
-        self._session = Session(self.servers, LEASE_NAME, lambda db: db.execute(f"LISTEN {CHANNEL}"))
+        self._session = session_on(self.servers, LEASE_NAME, lambda db: db.execute(f"LISTEN {CHANNEL}"))
         self._pulse: Pulse | None = None
         self.epoch = 0
         self.found_epoch = 0

@@ -8,6 +8,7 @@ import psycopg
 from node.backend.store import lease as leases
 from node.backend.store import migrations
 from node.backend.store.lease import Lease, turn_of
+from node.backend.store.postgres_session import FsyncOff, session_on
 from node.backend.store.store import (
     SCHEMA,
     SCHEMA_VERSION,
@@ -19,7 +20,7 @@ from node.backend.store.store import (
 from node.backend.store.tables import META, Parameters
 from node.backend.store.term import taken_over
 from node.errors import Ended, Refused
-from node.runtime.postgres import Connection, FsyncOff, Servers, Session, text_of
+from node.runtime.postgres import Connection, Servers, text_of
 
 TYPES = ((" BLOB", " BYTEA"), (" INTEGER", " BIGINT"), (" WITHOUT ROWID", ""))
 VERSION_KEY = "schema"
@@ -39,7 +40,7 @@ def prepare(url: str, servers: Servers | None = None) -> bytes | None:
     psycopg's OperationalError where nobody answers.
     """
     try:
-        with closing(Session(servers or Servers(url), leases.LEASE_NAME)) as session, session.use() as db:
+        with closing(session_on(servers or Servers(url), leases.LEASE_NAME)) as session, session.use() as db:
             return _prepare(db)
     except FsyncOff as error:
         raise Refused(f"database: {error}") from error
@@ -87,7 +88,7 @@ class PostgresStore(Store):
         self._lease = lease
         self.epoch = lease.epoch
         self.found = Position(lease.found_epoch, lease.commits)
-        self._session = Session(lease.servers, leases.STORE_NAME, lease.verify)
+        self._session = session_on(lease.servers, leases.STORE_NAME, lease.verify)
         self._is_in_doubt = False  # a commit may be on the primary and not on its replica
         try:
             with self._session.use() as db:
