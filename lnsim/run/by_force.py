@@ -18,6 +18,7 @@ from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import MAX_DURATION_S
 from lnsim.scenario.workloads import HUB
 from lnsim.stage import PeerNode, chain_of
+from node.errors import ErrorCode
 
 ASK_TIMEOUT_S = 60.0  # for a backend to be back
 CHEAT_TIMEOUT_S = 30.0  # for a payment that makes an old state worth more than the newest
@@ -27,7 +28,7 @@ PATIENCE_BLOCKS = 12  # after an HTLC's expiry; a node that closes for it does s
 RACE_S = 1.0  # for the hub to broadcast its commitment and a CPFP child, before a block takes the peer's
 INVOICE_EXPIRY_S = 3_600
 REASON = "lnsim closes it on purpose"
-OVER = ("no such channel", "the channel is ")  # what a node says where somebody else has closed it
+OVER = (ErrorCode.CHANNEL_NOT_FOUND, ErrorCode.CHANNEL_CLOSED)  # somebody else has closed it
 
 
 class Held(Struct, frozen=True):
@@ -100,7 +101,7 @@ class ByForce:
             try:
                 await closer.call("forceclose", channel_id=channel_id, reason=REASON)
             except CallFailed as error:
-                return any(over in str(error) for over in OVER)
+                return error.error_code in OVER
             return True
 
         self._context.ledger.ended_by_force(node.name, channel_id)

@@ -10,6 +10,7 @@ from lnsim.run.context import Context
 from lnsim.run.timing import ticks
 from lnsim.scenario.workloads import ChannelChurn
 from lnsim.stage import PeerNode
+from node.errors import ErrorCode
 
 USABLE_TIMEOUT_S = 120.0  # from the funding transaction to the channel: some blocks
 CLOSE_TIMEOUT_S = 60.0
@@ -79,7 +80,7 @@ class Churn:
             try:
                 await node.call("close", channel_id=channel_id)
             except CallFailed as error:
-                return "no channel" in str(error) or "no such channel" in str(error)
+                return error.error_code == ErrorCode.CHANNEL_NOT_FOUND
             return True
 
         self._context.ledger.closed.add(channel_id)

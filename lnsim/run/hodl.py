@@ -7,6 +7,7 @@ from typing import Any
 from lnsim.api_client import CallFailed, Unreachable
 from lnsim.run.context import Context
 from lnsim.scenario.workloads import Hodl
+from node.errors import ErrorCode
 
 INVOICE_EXPIRY_S = 3_600
 RETRY_S = 0.5
@@ -95,7 +96,7 @@ class Holding:
                 else:
                     await node.call("cancel", payment_hash=payment_hash)
             except CallFailed as error:
-                if preimage and "not held" in str(error):
+                if preimage and error.error_code == ErrorCode.INVOICE_NOT_HELD:
                     preimage = ""  # nothing came: the payer failed
                     continue
                 if self._context.ledger.recoverable_msat is not None and not isinstance(error, Unreachable):

@@ -94,7 +94,8 @@ class Worker:
             return await self._call(target, name, arguments)
         except (Refused, msgspec.ValidationError, TypeError, TimeoutError, OSError) as error:
             who = f"{target}: " if target else ""
-            raise CallFailed(f"{who}{name}: {error or type(error).__name__}") from error
+            code = error.error_code if isinstance(error, Refused) else ""
+            raise CallFailed(f"{who}{name}: {error or type(error).__name__}", error_code=code) from error
 
     @property
     def nodes(self) -> Mapping[str, Standalone]:
