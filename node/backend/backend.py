@@ -145,7 +145,9 @@ class Backend:
         outputs = PublicOutputs(
             self.graph, self.node_id, lambda: self.chain, assumes_valid=config.assume_channels_valid
         )
-        self.keeper = GraphKeeper(runtime, journal, self.graph, outputs, self.node_id, self.pathfinding)
+        self.keeper = GraphKeeper(
+            runtime, journal, self.graph, outputs, self.node_id, self.pathfinding, outputs
+        )
         self.announcer = Announcer(
             runtime, journal, channels, self.keeper, config, self._secret, self.node_id, features
         )
@@ -189,7 +191,7 @@ class Backend:
         runtime, journal, channels, announcer = self.runtime, self.journal, self.channels, self.announcer
         htlcs = Htlcs(
             *(channels, journal, self.books, self._secret, announcer.lookup, self.switchboard.is_expected),
-            missed_blocks=lambda: self.chain.outlook.missed_blocks,
+            chain=lambda: self.chain,
             payee=lambda: receiving,
             payer=lambda: sending,
         )

@@ -4,15 +4,17 @@ from collections.abc import Iterator
 
 from node.backend.api.node import Node
 from node.backend.api.views import View
-from node.backend.chain.chain_start import TELL_TRANSACTIONS, UNSEEN
+from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
 from node.channel.model import ENDED, Phase
 
 LATE_BLOCKS = 12  # two hours: enough to pay more, little enough to wake somebody
+MAX_NAMED = 5  # channels in one alarm
 
 
 def alarms(node: Node) -> Iterator[View]:
     """`urgent`: money may be lost, or nothing works."""
     yield from _chain(node)
+    yield from _blind_spots(node)
     yield from _closes(node)
     if not node.switchboard.links:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
@@ -66,6 +68,26 @@ def _chain(node: Node) -> Iterator[View]:
             f"the wallet has {reserve.wallet_sat:,} sat, below the anchor reserve of {wanted_sat:,} sat",
             "send on-chain funds to `lnnode address`",
             urgent=False,
+        )
+
+
+def _blind_spots(node: Node) -> Iterator[View]:
+    """What the node can't see, although it follows the chain."""
+    if node.chain.outlook.is_blocks_only:
+        yield _alarm(BLOCKS_ONLY, RELAY_TRANSACTIONS)
+    if (failure := node.chain.mempool_failure) and not node.chain.failure:
+        yield _alarm(
+            f"bitcoind's mempool can't be read, so a peer's claim may be seen only once it confirms: {failure}",
+            "check bitcoind's log, and that rpcwhitelist allows gettxspendingprevout and getrawtransaction",
+        )
+    if (unread := node.chain.unread) is not None:
+        ids = sorted({key[1] for key in unread.keys if isinstance(key, tuple) and isinstance(key[1], bytes)})
+        named = ", ".join(each.hex() for each in ids[:MAX_NAMED]) + (", ..." if len(ids) > MAX_NAMED else "")
+        yield _alarm(
+            f"blocks between {unread.lowest_height} and {unread.highest_height} can't be read ({unread.error}), "
+            f"and may hold the funding or the close of {len(ids)} channels, whose funds are at risk: {named}",
+            "point bitcoind.url at a bitcoind that is not pruned, or fetch the blocks with `bitcoin-cli "
+            "getblockfrompeer`, or restart bitcoind with -prune=0 -reindex; the node retries by itself",
         )
 
 

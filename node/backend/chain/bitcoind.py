@@ -128,6 +128,9 @@ class Bitcoind:
         mempool = await self.rpc.call("getmempoolinfo")  # its mempoolminfee is never below minrelaytxfee
         return -(-_sat(mempool["mempoolminfee"]) // WEIGHT_PER_VBYTE)
 
+    async def relays_transactions(self) -> bool:
+        return bool((await self.rpc.call("getnetworkinfo"))["localrelay"])
+
     async def fee_estimate(self, target: int) -> int | None:
         answer = await self.rpc.call("estimatesmartfee", target)
         feerate = answer.get("feerate")

@@ -5,11 +5,23 @@ from collections.abc import AsyncIterator
 
 from msgspec import Struct
 
-from node.backend.chain.chain_client import BlockId, ChainClient, ChainUnavailable
+from node.backend.chain.chain_client import BlockId, ChainClient, ChainState, ChainUnavailable
 from node.bitcoin.block import Block, BlockReader
+from node.errors import MalformedMessage, Refused
+from node.runtime import logs
 
 TRANSACTIONS_A_TURN = 100  # some 5 ms
 MAX_REORG = 10_000  # blocks; a chain that takes back more than this is not the one we started on
+MAX_ATTEMPTS = 3  # to read a block, before the blocks after it wait no longer
+PROBES = tuple(
+    1 << n for n in range(1, 21)
+)  # blocks above ours: without bitcoind's word, these show how far it is
+
+log = logs.get("chain")
+
+
+class BlockUnreadable(Refused):
+    """bitcoind did not serve this block: it is pruned or damaged, or the call failed."""
 
 
 class BlockConnected(Struct, frozen=True):
@@ -20,6 +32,12 @@ class BlockConnected(Struct, frozen=True):
     @property
     def id(self) -> BlockId:
         return BlockId(self.height, self.block.hash)
+
+
+class BlockSkipped(Struct, frozen=True):
+    """The tip has moved on to a block that could not be read: what it holds has to be looked for."""
+
+    id: BlockId
 
 
 class BlockDisconnected(Struct, frozen=True):
@@ -35,22 +53,57 @@ class BlockFollower:
 
     def __init__(self, client: ChainClient, tip: BlockId) -> None:
         self.tip = tip
+        self.state: ChainState | None = None  # the last that bitcoind reported
         self._client = client
+        self._probed_height = 0  # bitcoind has a block there; known only while it reports no state
+        self._attempts = 0  # failed, since a block was last read
 
-    async def advance(self) -> AsyncIterator[BlockConnected | BlockDisconnected]:
-        """Every step from our tip to the chain's, in order; each has happened once it is yielded."""
+    @property
+    def unread_blocks(self) -> int:
+        """How far the chain is known to be above our tip, counting blocks of which bitcoind has only the header."""
+        headers = 0 if self.state is None else self.state.headers
+        return max(0, headers - self.tip.height, self._probed_height - self.tip.height)
+
+    async def advance(self) -> AsyncIterator[BlockConnected | BlockSkipped | BlockDisconnected]:
+        """Every step from our tip to the chain's, in order; each has happened once it is yielded. Raises Refused."""
         undone = 0
         while True:
             here, following = await self._client.block_hashes([self.tip.height, self.tip.height + 1])
             if here != self.tip.hash:
+                if here is None:
+                    await self._check_shorter()
                 undone += 1
                 if undone > MAX_REORG:
                     raise ChainUnavailable(f"a reorg of more than {MAX_REORG} blocks")
                 yield await self._step_back()
             elif following is None:
+                self._probed_height = 0
                 return
-            elif (event := await self._step_forward(following)) is not None:
-                yield event
+            else:
+                await self._look_ahead()
+                if (event := await self._step_forward(BlockId(self.tip.height + 1, following))) is not None:
+                    yield event
+
+    async def _check_shorter(self) -> None:
+        """Bitcoind has no block at our height. That is no reorg while it reindexes or syncs: it is waited for."""
+        state = self.state = await self._client.state()
+        if state.headers > state.tip.height or state.tip.height >= self.tip.height:
+            raise ChainUnavailable(
+                f"bitcoind did not serve block {self.tip.height}, which we have seen; "
+                f"it is at block {state.tip.height} of {state.headers}"
+            )
+
+    async def _look_ahead(self) -> None:
+        """Before a block is reported: whoever acts on its height has to know whether it is the last."""
+        if self.state is not None and self.state.tip.height > self.tip.height:
+            return
+        try:
+            self.state = await self._client.state()
+        except Refused as error:
+            log.debug("not_seen", error=str(error))
+            heights = [self.tip.height + ahead for ahead in PROBES]
+            found = zip(heights, await self._client.block_hashes(heights), strict=True)
+            self._probed_height = max((height for height, digest in found if digest), default=0)
 
     async def _step_back(self) -> BlockDisconnected:
         gone = self.tip
@@ -60,14 +113,38 @@ class BlockFollower:
         self.tip = parent
         return BlockDisconnected(gone.height, gone.hash, parent)
 
-    async def _step_forward(self, block_hash: bytes) -> BlockConnected | None:
+    async def _step_forward(self, to: BlockId) -> BlockConnected | BlockSkipped | None:
         """The next block; None where the chain turned while we asked."""
-        raw = await self._client.block(block_hash)
-        block = None if raw is None else await read_block(raw)
-        if raw is None or block is None or block.previous != self.tip.hash:
+        try:
+            block, raw = await fetch_block(self._client, to)
+        except BlockUnreadable:
+            self._attempts += 1
+            if self._attempts < MAX_ATTEMPTS or not await self._can_skip(to):
+                raise
+            self.tip = to
+            return BlockSkipped(to)
+        self._attempts = 0
+        if block.previous != self.tip.hash:
             return None
-        self.tip = BlockId(self.tip.height + 1, block.hash)
-        return BlockConnected(self.tip.height, block, raw)
+        self.tip = to
+        return BlockConnected(to.height, block, raw)
+
+    async def _can_skip(self, block: BlockId) -> bool:
+        """Whether later blocks wait behind it, and its header says that it is our next."""
+        (later,) = await self._client.block_hashes([block.height + 1])
+        return later is not None and await self._client.previous_block(block.hash) == self.tip
+
+
+async def fetch_block(client: ChainClient, wanted: BlockId) -> tuple[Block, bytes]:
+    """The block, parsed and raw. Raises BlockUnreadable."""
+    try:
+        raw = await client.block(wanted.hash)
+        block = None if raw is None else await read_block(raw)
+    except (Refused, MalformedMessage) as error:
+        raise BlockUnreadable(f"block {wanted.height}: {error}") from error
+    if raw is None or block is None or block.hash != wanted.hash:
+        raise BlockUnreadable(f"block {wanted.height}: bitcoind lacks {wanted.hash[::-1].hex()}")
+    return block, raw
 
 
 async def read_block(raw: bytes) -> Block:

@@ -126,6 +126,10 @@ class ChainClient(Protocol):
         """Sat per 1000 weight, rounded up, below which the mempool takes no transaction."""
         ...
 
+    async def relays_transactions(self) -> bool:
+        """Whether it takes unconfirmed transactions from its peers; with -blocksonly it does not."""
+        ...
+
     async def fee_estimate(self, target: int) -> int | None:
         """Sat per 1000 weight to confirm within `target` blocks; None where nothing tells."""
         ...

@@ -14,15 +14,14 @@ from node.backend.chain.chain_client import (
     RpcError,
 )
 from node.backend.chain.chain_watcher import ChainWatcher
-from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S, Outlook
+from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S, Outlook, download_matters
 from node.backend.store.identity import CHAIN_HASHES
-from node.errors import Misconfigured
+from node.errors import Misconfigured, Refused
 from node.runtime import logs
 from node.runtime.config import BackendConfig
 from node.runtime.runtime import Runtime
 
 RETRY_S = 1.0
-MAX_TIP_AGE_S = 86_400.0  # bitcoind's own -maxtipage: with an older last block it says that it is downloading
 SAY_EVERY = 60  # tries: what is waited for is said again, so that it is in the log of today
 WHICH_WALLET = -19
 # A peer can replace what takes an expired HTLC back by its own claim, and that a moment later by something else: then
@@ -30,6 +29,13 @@ WHICH_WALLET = -19
 UNSEEN = "bitcoind tells nothing of its mempool: a preimage that a peer shows there for a moment is missed, and its HTLC lost"
 TELL_TRANSACTIONS = (
     "let zmqpubrawtx in bitcoin.conf have the endpoint of zmqpubhashblock, and name it in bitcoind.zmq"
+)
+BLOCKS_ONLY = (
+    "bitcoind runs with -blocksonly: it has no fee estimates, and shows a peer's commitment or preimage only once it "
+    "is in a block"
+)
+RELAY_TRANSACTIONS = (
+    "remove blocksonly from bitcoin.conf and restart bitcoind; claims and penalties go on meanwhile"
 )
 LOCKED_WALLET = "it is locked: no channel can be opened; unlock it with `bitcoin-cli walletpassphrase`"
 
@@ -40,6 +46,7 @@ class Found(Struct, frozen=True):
     state: ChainState
     wallet_script: bytes  # where closes pay to
     sees_mempool: bool  # as it changes
+    is_blocks_only: bool = False
 
 
 def max_gap_s(config: BackendConfig) -> float | None:
@@ -51,8 +58,27 @@ def max_gap_s(config: BackendConfig) -> float | None:
 def outlook_of(runtime: Runtime, config: BackendConfig, found: Found, watcher: ChainWatcher) -> Outlook:
     """At the start: the last block is as old as it says, except where blocks come on demand."""
     age_s = 0.0 if config.network == "regtest" else runtime.now() - found.state.time_s
-    sees_mempool = found.sees_mempool
-    return Outlook(runtime, lambda: watcher.failure, max_gap_s(config), age_s, sees_mempool=sees_mempool)
+    return Outlook(
+        *(runtime, lambda: watcher.failure, max_gap_s(config), age_s),
+        sees_mempool=found.sees_mempool,
+        is_blocks_only=found.is_blocks_only,
+        lag=lambda: watcher.lag,
+    )
+
+
+async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
+    """Whether bitcoind runs with -blocksonly; as `before` where it does not say.
+
+    That is an alarm and no refusal: a node that does not start defends no channel.
+    """
+    try:
+        is_blocks_only = not await client.relays_transactions()
+    except Refused as error:
+        log.debug("not_seen", error=str(error))
+        return before
+    if is_blocks_only and not before:
+        log.error("bitcoind_blocks_only", why=BLOCKS_ONLY, remedy=RELAY_TRANSACTIONS)
+    return is_blocks_only
 
 
 class ChainStart:
@@ -72,7 +98,7 @@ class ChainStart:
                 found = await self._ask()
             except CredentialsRefused as error:
                 raise Misconfigured(f"bitcoind: {error}") from error
-            except ChainUnavailable as error:
+            except (ChainUnavailable, RpcError) as error:
                 why = f"waiting for bitcoind at {self._config.bitcoind.url}: {error}"
             else:
                 if isinstance(found, Found):
@@ -101,14 +127,14 @@ class ChainStart:
         behind = state.headers - state.tip.height
         if behind > MAX_BEHIND:
             return f"block {state.tip.height} of {state.headers}"
-        gap_s = max_gap_s(config)
-        if state.downloading and gap_s is not None and gap_s < MAX_TIP_AGE_S:
+        if state.downloading and download_matters(max_gap_s(config)):
             return (
                 f"the last block that it knows, {state.tip.height}, is more than a day old; "
                 "where that is usual, set bitcoind.max_block_gap_s"
             )
         self._check_pruning(state)
-        return Found(state, await self._wallet_script(), await self._sees_mempool())
+        is_blocks_only = await check_blocks_only(self._client, before=False)
+        return Found(state, await self._wallet_script(), await self._sees_mempool(), is_blocks_only)
 
     def _check_pruning(self, state: ChainState) -> None:
         if state.pruned_below is None:

@@ -1,13 +1,16 @@
 """The backend's eyes on the chain: one stream of news about everything that was asked for."""
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
-from itertools import islice
+from collections.abc import AsyncIterator
 from typing import Protocol
 
-from node.backend.chain.block_follower import BlockDisconnected, BlockFollower, read_block
+from msgspec.structs import replace
+
+from node.backend.chain.block_follower import BlockDisconnected, BlockFollower, BlockSkipped, BlockUnreadable
 from node.backend.chain.chain_client import BlockId, ChainClient, ChainUnavailable, Outpoint
+from node.backend.chain.look_back import WATCHES_AT_ONCE, LookBack, Unread
 from node.backend.chain.mempool_turns import MempoolTurns
+from node.backend.chain.outlook import Lag
 from node.backend.chain.trail import NOWHERE, Trail
 from node.backend.chain.watches import (
     ConfirmWatch,
@@ -17,7 +20,6 @@ from node.backend.chain.watches import (
     Key,
     News,
     Register,
-    Scanned,
     SpendWatch,
     TransactionSeen,
     Watches,
@@ -25,9 +27,10 @@ from node.backend.chain.watches import (
 )
 from node.bitcoin.block import parse_transaction
 from node.errors import MalformedMessage, Refused
+from node.runtime import logs
+from node.runtime.in_turns import in_turns
 
-WATCHES_AT_ONCE = 500  # new ones, of which the chain is asked: after a start there is one for each channel
-BLOCKS_BETWEEN_LOOKS = 10  # of our past; a new block waits for no more than that, half a second
+log = logs.get("chain")
 
 
 class Hints(Protocol):
@@ -38,18 +41,11 @@ class Hints(Protocol):
         ...
 
 
-class _Search:
-    """The way back through our past for watches that came after it."""
-
-    def __init__(self, cursor: BlockId) -> None:
-        self.cursor = cursor  # the next block to look at
-        self.since: dict[Key, int] = {}  # how far down each watch wants it
-
-
 class ChainWatcher:
     """Register watches at any time; `events` is run by one task and yields what became of them.
 
-    With the news comes a Trail each time that everything up to the tip has been told.
+    With the news comes a Trail each time that everything up to the tip has been told. New blocks, the mempool and
+    past blocks are read independently: a call that fails for one of them does not hold up the others.
     """
 
     def __init__(
@@ -60,6 +56,7 @@ class ChainWatcher:
         hints: Hints | None = None,
     ) -> None:
         self.failure: str | None = None  # why the chain could not be asked, for the health report
+        self.mempool_failure: str | None = None  # why the mempool could not be asked the last time
         self._client = client
         self._follower = BlockFollower(client, start)
         self._watches = Watches(start)
@@ -67,17 +64,39 @@ class ChainWatcher:
         self._hints = hints
         self._hint: asyncio.Task[bytes | None] | None = None
         self._new: dict[Key, tuple[ConfirmWatch | SpendWatch, int]] = {}
-        self._unchecked: dict[Key, tuple[ConfirmWatch | SpendWatch, int]] = {}
-        self._searches: list[_Search] = []
+        self._searches = LookBack(client, self._watches, poll_interval_s)
+        self._skipped: tuple[int, BlockId] | None = (
+            None  # the lowest height and the last block; not searched yet
+        )
         self._trail = NOWHERE.to(start)
         self._told: Trail | None = None
         self._ask_due = True  # whether the mempool may hold what no notice told us
+        self._asked_s = 0.0
         self._turns = MempoolTurns()
         self._registered = asyncio.Event()
 
     @property
     def tip(self) -> BlockId:
         return self._follower.tip
+
+    @property
+    def lag(self) -> Lag:
+        state, unread = self._follower.state, self._follower.unread_blocks
+        if state is None:
+            return Lag(unread=unread)
+        return Lag(state.headers - state.tip.height, unread, state.downloading)
+
+    @property
+    def unread(self) -> Unread | None:
+        return self._searches.unread
+
+    def is_spent_unseen(self, key: Key) -> bool:
+        """Whether the watched output is known to be spent, though no news has told by what."""
+        return self._searches.is_spent(key)
+
+    async def look(self) -> None:
+        """Bring `lag` up to date: bitcoind may get headers and no blocks. Raises Refused."""
+        self._follower.state = await self._client.state()
 
     def resume(self, trail: Trail) -> None:
         """Before the first event: up to there all was told in a former life."""
@@ -121,25 +140,24 @@ class ChainWatcher:
         known = parse_transaction(spender) if spender else None
         self._add(SpendWatch(key, (txid, vout), mempool, known, told_height, patient), since_height)
 
+    def watch_gone(self, key: Key, txid: bytes, vout: int) -> None:
+        """Tell when an output is not in the UTXO set. No past block is read for it, and the mempool is not asked."""
+        self._add(SpendWatch(key, (txid, vout), mempool=False, needs_spender=False), 0)
+
     def forget(self, key: Key) -> None:
-        for waiting in (self._new, self._unchecked):
-            waiting.pop(key, None)
-        for search in self._searches:
-            search.since.pop(key, None)
-        self._watches, _ = step(self._watches, Forget(key))
+        self._new.pop(key, None)
+        self._searches.forget(key)
+        self._step(Forget(key))
 
     async def events(self) -> AsyncIterator[News | Trail]:
         """The news, in order and without end. An unreachable chain is asked again, not reported."""
         try:
             while True:
-                try:
-                    async for news in self._round():
-                        yield news
-                    self.failure = None
-                except Refused as why:  # also an error of bitcoind's own: it may be pruned, or mend itself
-                    self.failure = str(why)
+                async for news in self._round():
+                    yield news
+                if self.failure is not None:
                     await asyncio.sleep(self._poll_interval_s)  # whatever is new: not faster than that
-                if not self._searches:
+                if self.failure is not None or not self._searches.has_work:
                     for news in await self._wait():
                         yield news
         finally:
@@ -152,96 +170,103 @@ class ChainWatcher:
 
     async def _round(self) -> AsyncIterator[News | Trail]:
         """Take in the new watches, then every block, then the mempool, then some of the past."""
+        failure: Refused | None = None
+        try:
+            async for news in self._follow():
+                yield news
+        except Refused as error:  # also an error of bitcoind's own: it may mend itself
+            failure = error
+        self.failure = None if failure is None else str(failure)
+        self._search_skipped()
+        if isinstance(failure, ChainUnavailable):
+            return
+        now_s = asyncio.get_running_loop().time()
+        if self._ask_due or now_s >= self._asked_s + self._poll_interval_s:
+            self._ask_due, self._asked_s = False, now_s
+            async for news in self._ask_mempool():
+                yield news
+        if failure is not None and not isinstance(failure, BlockUnreadable):
+            return  # bitcoind may be on another branch
+        async for event in self._searches.advance():
+            for news in self._step(event):
+                yield news
+        if not (self._new or self._searches):
+            unread = self.unread
+            trail = replace(self._trail, unread_height=None if unread is None else unread.lowest_height)
+            if trail != self._told:
+                self._told = trail
+                yield trail
+
+    async def _follow(self) -> AsyncIterator[News]:
         await self._admit()
         async for event in self._follower.advance():
             self._trail = self._trail.to(self.tip)
+            if isinstance(event, BlockSkipped):
+                self._skipped = (event.id.height if self._skipped is None else self._skipped[0], event.id)
+            else:
+                self._search_skipped()
             if isinstance(event, BlockDisconnected):
                 self._ask_due = True
-                for search in self._searches:  # what it had ahead of it on the old branch is gone
-                    search.cursor = min(search.cursor, event.tip, key=lambda block: block.height)
+                self._searches.disconnected(event.tip)
             for news in self._step(event):
                 yield news
             await self._admit()
-        if self._ask_due:
-            for news in await self._ask_mempool():
-                yield news
-            self._ask_due = False
-        for _ in range(BLOCKS_BETWEEN_LOOKS):
-            for news in await self._look_back():
-                yield news
-        if not (self._new or self._searches) and self._trail != self._told:
-            self._told = self._trail
-            yield self._trail
 
     async def _admit(self) -> None:
-        """Register what is new, and see what it may have come too late for; goes on where it broke off."""
-        while self._unchecked or self._new:
-            if not self._unchecked:
-                self._unchecked, self._new = self._new, {}
-                self._registered.clear()
-                self._step(Register(tuple(watch for watch, _ in self._unchecked.values())))
-                self._searches.append(_Search(self.tip))
-                self._ask_due = True
-            part = dict(islice(self._unchecked.items(), WATCHES_AT_ONCE))
-            missed = await self._missed(part)
-            for key, (_, since) in part.items():
-                if self._unchecked.pop(key, None) and key in missed:
-                    self._searches[-1].since[key] = since
+        """Register what is new, and have looked for what it may have come too late for."""
+        while self._new:
+            self._registered.clear()
+            since: dict[Key, int] = {}
+            async for keys in in_turns(self._new, WATCHES_AT_ONCE):
+                part = {key: self._new.pop(key) for key in keys if key in self._new}
+                self._step(Register(tuple(watch for watch, _ in part.values())))
+                since |= {key: since_height for key, (_, since_height) in part.items()}
+                self._ask_due |= any(
+                    isinstance(watch, SpendWatch) and watch.mempool for watch, _ in part.values()
+                )
+            self._searches.add(self.tip, since)
 
-    async def _look_back(self) -> list[News]:
-        """Look at one block of our past, from the tip down; by parents, so that it is our own branch."""
-        if not self._searches:
-            return []
-        search = self._searches[-1]  # the newest is the shortest, as a rule
-        cursor = search.cursor
-        search.since = {
-            k: since for k, since in search.since.items() if since <= cursor.height and self._watches.waits(k)
-        }
-        if not search.since or cursor.height < 0:
-            self._searches.remove(search)
-            return []
-        raw = await self._client.block(cursor.hash)
-        if raw is None:
-            raise ChainUnavailable(f"the chain lacks block {cursor.hash[::-1].hex()}")
-        block = await read_block(raw)
-        search.cursor = BlockId(cursor.height - 1, block.previous)
-        return self._step(Scanned(cursor.height, block, frozenset(search.since)))
+    def _search_skipped(self) -> None:
+        """Any watch may have missed something in the blocks that the follower could not read."""
+        if self._skipped is not None:
+            (lowest_height, top), self._skipped = self._skipped, None
+            self._searches.add(
+                top, dict.fromkeys((*self._watches.confirms, *self._watches.spends), lowest_height)
+            )
 
-    async def _missed(self, new: Mapping[Key, tuple[ConfirmWatch | SpendWatch, int]]) -> set[Key]:
-        """Those for which blocks that we have passed may hold what they wait for."""
-        missed, asked = set[Key](), dict[Key, Outpoint]()
-        for key, (watch, since_height) in new.items():
-            if since_height > self.tip.height or not self._watches.waits(key):
-                continue
-            if isinstance(watch, ConfirmWatch):
-                missed.add(key)
-            else:
-                asked[key] = watch.outpoint
-        if not asked:
-            return missed
-        unspent = await self._client.unspent(list(asked.values()))
-        return missed | {key for key, is_there in zip(asked, unspent, strict=True) if not is_there}
-
-    async def _ask_mempool(self) -> list[News]:
+    async def _ask_mempool(self) -> AsyncIterator[News]:
         """Look for spends that no notice told us of, and for those that are gone without a block."""
-        known = self._turns.take(self._watches.spends)
-        outpoints = list(known)
-        found: dict[bytes, None] = {}
-        gone: set[Outpoint] = set()
-        spenders = await self._client.mempool_spenders(outpoints)
-        for outpoint, txid in zip(outpoints, spenders, strict=True):
-            if txid is not None and txid != known[outpoint]:
-                found[txid] = None
-            # a block that we have not seen may hold the spend
-            is_gone = txid is None and known[outpoint] is not None
-            if is_gone and await self._client.txout(*outpoint, with_mempool=False) is not None:
-                gone.add(outpoint)
-        news = self._step(Evicted(frozenset(gone))) if gone else []
-        for txid in found:
-            raw = await self._client.raw_transaction(txid)
-            if raw is not None:
-                news += self._step(TransactionSeen(parse_transaction(raw)))
-        return news
+        known = self._turns.take(self._watches)
+        failure = None
+        try:
+            spenders = await self._client.mempool_spenders(list(known)) if known else []
+        except Refused as error:
+            known, spenders, failure = {}, [], str(error)
+        fetched = set[bytes | None]()
+        for (outpoint, before), txid in zip(known.items(), spenders, strict=True):
+            if txid == before or (txid is not None and txid in fetched):
+                continue
+            fetched.add(txid)
+            try:
+                event = await self._mempool_change(outpoint, txid)
+            except (Refused, MalformedMessage) as error:
+                failure = str(error)
+                if isinstance(error, ChainUnavailable):
+                    break  # each further call would wait for it again
+            else:
+                for news in [] if event is None else self._step(event):
+                    yield news
+        if failure is not None and self.mempool_failure is None:
+            log.warning("mempool_unreadable", error=failure)
+        self.mempool_failure = failure
+
+    async def _mempool_change(self, outpoint: Outpoint, spender: bytes | None) -> Event | None:
+        if spender is not None:
+            raw = await self._client.raw_transaction(spender)
+            return None if raw is None else TransactionSeen(parse_transaction(raw))
+        # a block that we have not seen may hold the spend
+        is_unspent = await self._client.txout(*outpoint, with_mempool=False) is not None
+        return Evicted(frozenset({outpoint})) if is_unspent else None
 
     async def _wait(self) -> list[News]:
         """Until the tip may have moved, a watch is new, or it is time to ask; mempool news meanwhile."""
@@ -272,5 +297,4 @@ class ChainWatcher:
             return []
 
     def _step(self, event: Event) -> list[News]:
-        self._watches, news = step(self._watches, event)
-        return list(news)
+        return list(step(self._watches, event)[1])

@@ -5,7 +5,7 @@ from collections import OrderedDict
 
 from msgspec import Struct
 
-from node.backend.chain.chain_client import ChainClient
+from node.backend.chain.chain_client import ChainClient, ChainUnavailable
 from node.bitcoin.block import parse_transaction
 
 TXID_SIZE = 32
@@ -36,21 +36,31 @@ class ChannelLookup:
 
     async def lookup_channel(self, short_channel_id: int, *, or_spent: bool = True) -> FundingOutput | None:
         """The output; None if the chain has no such output, or without `or_spent` has it no more. Raises ChainUnavailable."""
-        # BOLT 7: 3 bytes of block height, 3 of transaction index, 2 of output index
-        height, tx_index = short_channel_id >> 40, short_channel_id >> 16 & 0xFFFFFF
-        vout = short_channel_id & 0xFFFF
+        height, tx_index, vout = _place(short_channel_id)
         async with self._room:
             block_hash = (await self._client.block_hashes([height]))[0]
             if block_hash is None:
                 return None
-            txids = await self._block_txids(block_hash)
-            txid = txids[TXID_SIZE * tx_index : TXID_SIZE * (tx_index + 1)]
-            if not txid:
+            txid = await self._txid(block_hash, tx_index)
+            if txid is None:
                 return None
             found = await self._client.txout(txid, vout, with_mempool=False)
             if found is not None:
                 return FundingOutput(txid, vout, found.sat, found.script, unspent=True)
             return await self._spent(block_hash, txid, vout) if or_spent else None
+
+    async def funding_txid(self, short_channel_id: int) -> bytes | None:
+        """Of a channel whose block we have seen; None if it has no such transaction. Raises Refused."""
+        height, tx_index, _ = _place(short_channel_id)
+        async with self._room:
+            (block_hash,) = await self._client.block_hashes([height])
+            if block_hash is None:  # as while it reindexes
+                raise ChainUnavailable(f"bitcoind has no block at height {height}")
+            return await self._txid(block_hash, tx_index)
+
+    async def _txid(self, block_hash: bytes, tx_index: int) -> bytes | None:
+        txids = await self._block_txids(block_hash)
+        return txids[TXID_SIZE * tx_index : TXID_SIZE * (tx_index + 1)] or None
 
     async def _spent(self, block_hash: bytes, txid: bytes, vout: int) -> FundingOutput | None:
         raw = await self._client.raw_transaction(txid, block_hash)
@@ -63,7 +73,10 @@ class ChannelLookup:
         """By hash, so that a reorg needs no care."""
         txids = self._txids.get(block_hash)
         if txids is None:
-            txids = b"".join(await self._client.block_txids(block_hash) or ())
+            found = await self._client.block_txids(block_hash)
+            if found is None:  # taken for an empty block, it would cost the graph all of its channels
+                raise ChainUnavailable(f"bitcoind lacks block {block_hash[::-1].hex()}")
+            txids = b"".join(found)
             self._keep(block_hash, txids)
             async with self._resting:
                 await asyncio.sleep(REST_PER_TXID_S * (len(txids) // TXID_SIZE))
@@ -78,3 +91,8 @@ class ChannelLookup:
         while self._cached_bytes > MAX_CACHED_BYTES:
             _, oldest = self._txids.popitem(last=False)
             self._cached_bytes -= len(oldest)
+
+
+def _place(short_channel_id: int) -> tuple[int, int, int]:
+    """BOLT 7: 3 bytes of block height, 3 of transaction index, 2 of output index."""
+    return short_channel_id >> 40, short_channel_id >> 16 & 0xFFFFFF, short_channel_id & 0xFFFF

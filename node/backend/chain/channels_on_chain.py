@@ -5,11 +5,14 @@ from collections import deque
 from typing import Protocol, assert_never
 
 from node.backend.chain import trail
-from node.backend.chain.chain_client import BlockId, ChainClient, ChainUnavailable, RpcError
+from node.backend.chain.chain_client import BlockId, ChainClient
+from node.backend.chain.chain_start import check_blocks_only
 from node.backend.chain.chain_watcher import ChainWatcher
 from node.backend.chain.channel_lookup import ChannelLookup
 from node.backend.chain.fundings import Fundings
-from node.backend.chain.outlook import Outlook
+from node.backend.chain.look_back import Unread
+from node.backend.chain.outlook import STALLED, Outlook
+from node.backend.chain.public_channels import PUBLIC, PublicChannels
 from node.backend.chain.publisher import MUTUAL_CLOSE, Publisher
 from node.backend.chain.recall import undone
 from node.backend.chain.reserve import Reserve
@@ -48,7 +51,7 @@ ANCHOR_SHARE, MAX_ANCHOR_FEERATE_PER_KW = 8, 25_000
 CHANNELS_A_TURN = 50  # some 5 ms
 RECENT_FEERATES = 6  # blocks: a peer may not have seen the newest estimate, and goes by one before
 
-FUNDING, SPENDING, OUTPUT, PUBLIC = b"funding", b"spending", b"output", b"public"
+FUNDING, SPENDING, OUTPUT = b"funding", b"spending", b"output"
 
 log = logs.get("chain")
 
@@ -102,8 +105,13 @@ class ChannelsOnChain:
         self._lookup = ChannelLookup(client)
         self._trail = NOWHERE  # at the start
         self._is_told = True  # all news; else the next life hears them again
-        self._public: dict[int, tuple[bytes, int]] = {}
-        self._unwatched = set[int]()  # public channels that the chain could not be asked about
+        self.public = PublicChannels(
+            runtime,
+            journal,
+            self._lookup,
+            watcher,
+            lambda scid: self._handler.public_spent(scid, self.height),
+        )
         self.height = watcher.tip.height
         self.feerate_per_kw = default_feerate_per_kw
         self._recent_feerates = deque([default_feerate_per_kw], maxlen=RECENT_FEERATES)
@@ -120,12 +128,34 @@ class ChannelsOnChain:
         return self._watcher.failure
 
     @property
+    def mempool_failure(self) -> str | None:
+        return self._watcher.mempool_failure
+
+    @property
+    def unread(self) -> Unread | None:
+        """Past blocks that channels need and bitcoind does not serve."""
+        return self._watcher.unread
+
+    @property
+    def missed_blocks(self) -> int:
+        return self.outlook.missed_blocks
+
+    def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None:
+        """Why no new HTLC is to be taken or offered in this channel now, if so."""
+        if self._watcher.is_spent_unseen((SPENDING, channel_id)):
+            return "the channel's funding output is spent"
+        trouble = self.outlook.blindness
+        # a long gap between blocks may be chance: a payment to us then only needs a later expiry
+        return None if trouble is None or (is_final and trouble.cause == STALLED) else trouble.text
+
+    @property
     def unconfirmed(self) -> int:
         """Transactions of ours that are not in a block yet."""
         return len(self.publisher.waiting)
 
     def load(self, store: Store) -> None:
         self.publisher.load(store)
+        self.public.load(store)
         self._trail = trail.load(store)
 
     async def recall(self) -> list[tuple[Record, ev.Event]]:
@@ -135,14 +165,15 @@ class ChannelsOnChain:
                 self._trail = await self._trail.standing(self._client)
                 records = self._channels.by_id.values()
                 return [each async for each in undone(self._client, records, self._trail)]
-            except ChainUnavailable as error:
+            except Refused as error:
                 log.warning("chain_unavailable", error=str(error))
                 await asyncio.sleep(RETRY_S)
 
     def resume(self) -> None:
         """After a restart: every channel's outputs are watched again, from where all was told."""
         self._watcher.resume(self._trail)
-        seen = self._trail.height
+        self.public.drop_unused()
+        seen = self._trail.read_height
         since = None if seen is None else seen + 1 - WATCH_DELAY_BLOCKS
         for record in list(self._channels.by_id.values()):
             funding = record.channel.funding
@@ -172,11 +203,13 @@ class ChannelsOnChain:
             return
         self._looking = True
         try:
-            state = await self._client.state()
+            await self._watcher.look()
         except Refused as error:
             log.debug("not_seen", error=str(error))
         else:
-            self.outlook.answered(state.headers - state.tip.height)
+            self.outlook.answered()
+            before = self.outlook.is_blocks_only
+            self.outlook.is_blocks_only = await check_blocks_only(self._client, before=before)
         finally:
             self._looking = False
 
@@ -226,9 +259,7 @@ class ChannelsOnChain:
         self.publisher.block(is_reorg=time_s is None)
         await asyncio.sleep(0)
         self.fundings.sweep()
-        unwatched, self._unwatched = self._unwatched, set()
-        for short_channel_id in sorted(unwatched):
-            self.watch_public(short_channel_id)
+        self.public.look_up()
         self.sweeper.block(height)
         self._runtime.spawn(self._fees(), "fees")
 
@@ -417,35 +448,8 @@ class ChannelsOnChain:
 
     async def funding_output(self, short_channel_id: int) -> FundingOutput | None:
         """Raises ChainUnavailable: then there is no telling."""
-        try:
-            found = await self._lookup.lookup_channel(short_channel_id, or_spent=False)
-        except RpcError as error:  # a stranger chose the block: bitcoind may have pruned it
-            log.debug("not_looked_up", error=str(error))
-            return None
-        if found is None:
-            return None
-        self._public[short_channel_id] = (found.txid, found.vout)
-        return FundingOutput(found.script, found.sat, self.height - (short_channel_id >> 40) + 1)
+        return await self.public.funding_output(short_channel_id)
 
     def watch_public(self, short_channel_id: int) -> None:
         """Hear when a public channel's output is spent."""
-        place = self._public.pop(short_channel_id, None)
-        if place is None:
-            self._runtime.spawn(self._look_and_watch(short_channel_id), "watch")
-            return
-        self._watcher.watch_spent((PUBLIC, short_channel_id), *place, since_height=self.height, mempool=False)
-
-    async def _look_and_watch(self, short_channel_id: int) -> None:
-        """Of a channel that was in the store: it may have been spent while we were away."""
-        try:
-            found = await self._lookup.lookup_channel(short_channel_id)
-        except Refused as error:
-            log.warning("not_looked_up", error=str(error))
-            self._unwatched.add(short_channel_id)  # with the next block, then
-            return
-        if found is None or not found.unspent:
-            self._handler.public_spent(short_channel_id, self.height)
-            return
-        self._watcher.watch_spent(
-            (PUBLIC, short_channel_id), found.txid, found.vout, since_height=self.height, mempool=False
-        )
+        self.public.watch(short_channel_id)

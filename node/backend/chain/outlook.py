@@ -3,7 +3,8 @@
 A stale height is a danger of its own. New channels could not be funded or watched, so they are refused as soon as the
 chain can't be asked, is catching up, or stands still. HTLCs are compared with the height: an old one makes an expiry
 look farther away than it is. They go on while the height can hardly be wrong by more than a channel's expiry delta
-allows for, and are refused from then on; what is under way is settled or failed as ever. (LND refuses channels both
+allows for, and are refused from then on; what is under way is settled or failed as ever. We are behind also
+while we read blocks that bitcoind has already, after it was away. (LND refuses channels both
 ways while it is not synced, and ends when its bitcoind is away; Core Lightning takes no commitment until it is synced.)
 """
 
@@ -22,6 +23,7 @@ MAX_BLOCK_GAP_S = 7_200.0
 MAX_BEHIND = (
     6  # blocks: bitcoind checks a new block in seconds, and is rarely more than two behind its headers
 )
+MAX_TIP_AGE_S = 86_400.0  # bitcoind's own -maxtipage: with an older last block it says that it is downloading
 HASTE = 2  # how much faster than on average blocks may have come that we did not see
 REMEDY = "look at bitcoind's log, its peers and its disk; all goes on by itself once it follows the chain"
 
@@ -31,13 +33,23 @@ CAUSES = (AWAY, SYNCING, STALLED)
 log = logs.get("outlook")
 
 
+class Lag(Struct, frozen=True):
+    """How far bitcoind and we are behind the chain, as far as bitcoind has said."""
+
+    behind: int = 0  # blocks that bitcoind has headers of and has not checked
+    unread: int = 0  # blocks between our height and its last header
+    downloading: bool = False  # initial block download
+
+
 class Sight(Struct, frozen=True):
     """What we know of our own view."""
 
     block_s: float  # monotonic, as all times here: when a block last came
     answer_s: float  # when the chain last answered
     failure: str | None = None  # why it can't be asked now
-    behind: int = 0  # blocks that bitcoind has headers of and has not checked
+    behind: int = 0  # these three as in Lag
+    unread: int = 0
+    downloading: bool = False
 
 
 class Trouble(Struct, frozen=True):
@@ -54,16 +66,35 @@ class Trouble(Struct, frozen=True):
 def judge(sight: Sight, now_s: float, max_gap_s: float | None) -> Trouble | None:
     """What is wrong with our view, if anything; `max_gap_s` None: blocks come on demand, and may take for ever."""
     gap_s = now_s - sight.block_s
+    overdue = _missed(gap_s) if max_gap_s is not None and gap_s > max_gap_s else 0
+    syncing = _syncing(sight, max_gap_s)
+    # not `behind`: a bitcoind that reindexes is far behind, and our height is right all the same
+    missed = max(overdue, sight.unread, 1) if syncing else overdue
     if sight.failure is not None:
-        unseen_s = min(gap_s, now_s - sight.answer_s) if max_gap_s is None else gap_s
-        limit_s = MAX_BLOCK_GAP_S if max_gap_s is None else max_gap_s
-        missed = _missed(unseen_s) if unseen_s > limit_s else 0
+        silent_s = min(gap_s, now_s - sight.answer_s)
+        if max_gap_s is None and silent_s > MAX_BLOCK_GAP_S:
+            missed = max(missed, _missed(silent_s))
         return Trouble(AWAY, f"the chain can't be followed: {sight.failure}", missed)
-    if sight.behind > MAX_BEHIND:
-        return Trouble(SYNCING, f"bitcoind is catching up: {sight.behind} blocks are missing", sight.behind)
-    if max_gap_s is not None and gap_s > max_gap_s:
-        return Trouble(STALLED, f"no block came for {gap_s / 60:.0f} minutes", _missed(gap_s))
+    if syncing:
+        return Trouble(SYNCING, syncing, missed)
+    if overdue:
+        return Trouble(STALLED, f"no block came for {gap_s / 60:.0f} minutes", overdue)
     return None
+
+
+def download_matters(max_gap_s: float | None) -> bool:
+    """Where a day without a block is usual, bitcoind takes itself to be in its initial block download for no reason."""
+    return max_gap_s is not None and max_gap_s < MAX_TIP_AGE_S
+
+
+def _syncing(sight: Sight, max_gap_s: float | None) -> str:
+    if sight.behind > MAX_BEHIND:
+        return f"bitcoind is catching up: {sight.behind} blocks are missing"
+    if sight.downloading and download_matters(max_gap_s):
+        return "bitcoind is in its initial block download"
+    if sight.unread > MAX_BEHIND:
+        return f"the node is catching up: {sight.unread} blocks are not read yet"
+    return ""
 
 
 def _missed(unseen_s: float) -> int:
@@ -81,11 +112,15 @@ class Outlook:
         tip_age_s: float = 0.0,
         *,
         sees_mempool: bool = True,
+        is_blocks_only: bool = False,
+        lag: Callable[[], Lag] = Lag,
     ) -> None:
         """`failure`: why the chain can't be asked now; `tip_age_s`: of the last block, at the start."""
         self.sees_mempool = sees_mempool  # as it changes: bitcoind tells of each transaction
+        self.is_blocks_only = is_blocks_only
         self._runtime = runtime
         self._failure = failure
+        self._lag = lag
         self._max_gap_s = max_gap_s
         now_s = runtime.monotonic()
         self._sight = Sight(block_s=now_s - max(0.0, tip_age_s), answer_s=now_s)
@@ -95,8 +130,8 @@ class Outlook:
         now_s = self._runtime.monotonic()
         self._sight = replace(self._sight, block_s=now_s, answer_s=now_s)
 
-    def answered(self, behind: int) -> None:
-        self._sight = replace(self._sight, answer_s=self._runtime.monotonic(), behind=behind)
+    def answered(self) -> None:
+        self._sight = replace(self._sight, answer_s=self._runtime.monotonic())
 
     @property
     def block_age_s(self) -> float:
@@ -105,23 +140,33 @@ class Outlook:
 
     @property
     def trouble(self) -> Trouble | None:
-        sight = replace(self._sight, failure=self._failure())
-        return judge(sight, self._runtime.monotonic(), self._max_gap_s)
+        return judge(self._now(), self._runtime.monotonic(), self._max_gap_s)
+
+    def _now(self) -> Sight:
+        sight, lag = self._sight, self._lag()
+        return Sight(sight.block_s, sight.answer_s, self._failure(), lag.behind, lag.unread, lag.downloading)
 
     @property
     def missed_blocks(self) -> int:
+        """How far the chain's height is, or may be, above ours; also where that is too little to be trouble."""
         trouble = self.trouble
-        return 0 if trouble is None else trouble.missed_blocks
+        return max(self._lag().unread, 0 if trouble is None else trouble.missed_blocks)
+
+    @property
+    def blindness(self) -> Trouble | None:
+        """Why no new HTLC is to depend on our height, if so."""
+        trouble = self.trouble
+        return trouble if trouble is not None and trouble.is_blind else None
 
     def check_channels(self) -> None:
-        """Raises Refused where no new channel is to be promised."""
-        if (trouble := self.trouble) is not None:
+        """Raises Refused where no new channel is to be promised. Blocks that only we lag by are read in a moment."""
+        trouble = judge(replace(self._now(), unread=0), self._runtime.monotonic(), self._max_gap_s)
+        if trouble is not None:
             raise Refused(f"no new channels now: {trouble.text}")
 
     def check_htlcs(self) -> None:
         """Raises Refused where no new HTLC is to be offered."""
-        trouble = self.trouble
-        if trouble is not None and trouble.is_blind:
+        if (trouble := self.blindness) is not None:
             raise Refused(f"no new payments now: {trouble.text}")
 
     def sweep(self) -> None:

@@ -15,6 +15,7 @@ MAX_TRAIL = 100  # BOLT 5: what is that deep is irrevocable; the row stays small
 
 class Trail(Struct, frozen=True, array_like=True):
     blocks: tuple[BlockId, ...] = ()  # ascending, of one branch, gaps allowed
+    unread_height: int | None = None  # from here up, bitcoind did not serve some blocks that a channel needs
 
     def to(self, tip: BlockId) -> "Trail":
         """One step on or back."""
@@ -24,11 +25,19 @@ class Trail(Struct, frozen=True, array_like=True):
     async def standing(self, client: ChainClient) -> "Trail":
         """The part that is still in the chain; raises ChainUnavailable."""
         now = await client.block_hashes([block.height for block in self.blocks])
-        return Trail(tuple(b for b, digest in zip(self.blocks, now, strict=True) if b.hash == digest))
+        blocks = tuple(b for b, digest in zip(self.blocks, now, strict=True) if b.hash == digest)
+        return Trail(blocks, self.unread_height)
 
     @property
     def height(self) -> int | None:
         return self.blocks[-1].height if self.blocks else None
+
+    @property
+    def read_height(self) -> int | None:
+        """Up to here no block has to be read again."""
+        if self.height is None or self.unread_height is None:
+            return self.height
+        return min(self.height, self.unread_height - 1)
 
 
 NOWHERE = Trail()

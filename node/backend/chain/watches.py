@@ -1,16 +1,19 @@
-"""What we wait for on the chain, as a pure function: `step(watches, event) -> (watches, news)`.
+"""What we wait for on the chain, as a state machine without IO: `step(watches, event) -> (watches, news)`.
 
 A confirmation is told once it is as deep as asked, a spend when it is seen and again when a block holds it; what a
 reorg or the mempool takes back is told too, and the watch waits anew. A watch may begin with what was told before.
+
+`Watches` is changed in place: there is a watch for each public channel, and a copy for each change would cost time in
+proportion to all of them.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import TypeVar, assert_never
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.chain.block_follower import BlockConnected, BlockDisconnected
+from node.backend.chain.block_follower import BlockConnected, BlockDisconnected, BlockSkipped
 from node.backend.chain.chain_client import BlockId, Outpoint
 from node.bitcoin.block import Block, ChainTransaction
 
@@ -35,6 +38,7 @@ class SpendWatch(Struct, frozen=True, gc=False):
     spender: ChainTransaction | None = None
     height: int | None = None  # of the spender's block
     patient: bool = False  # whether an unconfirmed spend may be told later, should the notice of it be lost
+    needs_spender: bool = True  # else it is enough to know that the output has left the UTXO set
 
 
 class Place(Struct, frozen=True, gc=False):
@@ -71,7 +75,23 @@ class Scanned(Struct, frozen=True):
     keys: frozenset[Key]
 
 
-Event = Register | Forget | TransactionSeen | Evicted | Scanned | BlockConnected | BlockDisconnected
+class Missing(Struct, frozen=True):
+    """The UTXO set lacks the outputs of these watches, which need no spender."""
+
+    keys: tuple[Key, ...]
+
+
+Event = (
+    Register
+    | Forget
+    | TransactionSeen
+    | Evicted
+    | Scanned
+    | Missing
+    | BlockConnected
+    | BlockSkipped
+    | BlockDisconnected
+)
 
 
 class Confirmed(Struct, frozen=True):
@@ -89,7 +109,10 @@ class Unconfirmed(Struct, frozen=True):
 
 
 class Spent(Struct, frozen=True):
-    """`height` is None while no block holds the spending transaction, also where a reorg took that block away."""
+    """`height` is None while no block holds the spending transaction, also where a reorg took that block away.
+
+    For a watch that needs no spender, `tx` and `txid` may be empty; `height` is then where the spend was noticed.
+    """
 
     key: Key
     tx: bytes
@@ -104,7 +127,9 @@ class Unspent(Struct, frozen=True):
 
 
 class NewTip(Struct, frozen=True):
-    """The chain's last block now; comes before what the block brings. `time_s` is None after a step back."""
+    """The chain's last block now; comes before what the block brings. `time_s` is None after a step back, and for
+    a block that could not be read.
+    """
 
     height: int
     hash: bytes
@@ -114,14 +139,20 @@ class NewTip(Struct, frozen=True):
 News = Confirmed | Unconfirmed | Spent | Unspent | NewTip
 
 
-class Watches(Struct, frozen=True):
-    tip: BlockId
-    confirms: Mapping[Key, ConfirmWatch] = {}
-    spends: Mapping[Key, SpendWatch] = {}
-    by_txid: Mapping[bytes, frozenset[Key]] = {}
-    by_script: Mapping[bytes, frozenset[Key]] = {}
-    by_outpoint: Mapping[Outpoint, frozenset[Key]] = {}
-    shallow: frozenset[Key] = frozenset()  # found, but not as deep as asked
+class Watches:
+    """Mutable, and changed by `step` alone."""
+
+    def __init__(self, tip: BlockId) -> None:
+        self.tip = tip
+        self.confirms: dict[Key, ConfirmWatch] = {}
+        self.spends: dict[Key, SpendWatch] = {}
+        self.by_txid: dict[bytes, set[Key]] = {}
+        self.by_script: dict[bytes, set[Key]] = {}
+        self.by_outpoint: dict[Outpoint, set[Key]] = {}
+        self.shallow = set[Key]()  # found, but not as deep as asked
+        # spend watches that the mempool is asked about; dictionaries, for an order that is the same in every run
+        self.urgent: dict[Key, None] = {}
+        self.patient: dict[Key, None] = {}
 
     def waits(self, key: Key) -> bool:
         """Whether no block that we have seen holds what the watch is for."""
@@ -132,206 +163,158 @@ class Watches(Struct, frozen=True):
 
 
 def step(watches: Watches, event: Event) -> tuple[Watches, tuple[News, ...]]:
-    """Advance by one event; pure, and total for every event."""
+    """Advance by one event, in place; total for every event. Only a reorg looks at all watches."""
+    news: list[News] = []
     match event:
         case Register(new):
-            return _register(watches, new), ()
+            for watch in new:
+                _register(watches, watch)
         case Forget(key):
-            return _forget(watches, key), ()
+            _forget(watches, key)
         case TransactionSeen(tx):
-            return _match_spends(watches, tx, None, None)
+            news = _match_spends(watches, tx, None, None)
         case Evicted(outpoints):
-            return _evict(watches, outpoints)
+            news = _evict(watches, outpoints)
         case Scanned(height, block, keys):
-            return _settle(*_match_block(watches, height, block, keys))
+            news = _match_block(watches, height, block, keys)
+        case Missing(missing):
+            news = _mark_spent(watches, missing)
         case BlockConnected(height, block):
-            tip = NewTip(height, block.hash, block.time_s)
-            moved = replace(watches, tip=event.id)
-            after, news = _settle(*_match_block(moved, height, block, None))
-            return after, (tip, *news)
-        case BlockDisconnected(height, _, tip_id):
-            after, news = _undo(replace(watches, tip=tip_id), height)
-            return after, (NewTip(tip_id.height, tip_id.hash, None), *news)
+            watches.tip = event.id
+            news = [NewTip(height, block.hash, block.time_s), *_match_block(watches, height, block, None)]
+        case BlockSkipped(tip):
+            watches.tip = tip
+            news = [NewTip(tip.height, tip.hash, None), *_settle(watches)]
+        case BlockDisconnected(height, _, tip):
+            watches.tip = tip
+            news = [NewTip(tip.height, tip.hash, None), *_undo(watches, height)]
         case _:
             assert_never(event)
+    return watches, tuple(news)
 
 
-def _register(watches: Watches, new: Iterable[ConfirmWatch | SpendWatch]) -> Watches:
-    new = tuple(new)
-    for watch in new:
-        known = watches.spends.get(watch.key)
-        if known is not None and isinstance(watch, SpendWatch) and known.outpoint == watch.outpoint:
-            continue  # it takes the place; a commitment has hundreds of outputs, and forgetting one costs a copy
-        if known is not None or watch.key in watches.confirms:
-            watches = _forget(watches, watch.key)
-    confirms, spends = dict(watches.confirms), dict(watches.spends)
-    by_txid, by_script = dict(watches.by_txid), dict(watches.by_script)
-    by_outpoint = dict(watches.by_outpoint)
-    for watch in new:
-        if isinstance(watch, SpendWatch):
-            spends[watch.key] = watch
-            by_outpoint[watch.outpoint] = by_outpoint.get(watch.outpoint, frozenset()) | {watch.key}
-            continue
-        confirms[watch.key] = watch
-        if watch.txid is not None:
-            by_txid[watch.txid] = by_txid.get(watch.txid, frozenset()) | {watch.key}
-        if watch.script is not None:
-            by_script[watch.script] = by_script.get(watch.script, frozenset()) | {watch.key}
-    return replace(
-        watches,
-        confirms=confirms,
-        spends=spends,
-        by_txid=by_txid,
-        by_script=by_script,
-        by_outpoint=by_outpoint,
-    )
+def _register(watches: Watches, watch: ConfirmWatch | SpendWatch) -> None:
+    _forget(watches, watch.key)
+    if isinstance(watch, SpendWatch):
+        _put_spend(watches, watch)
+        watches.by_outpoint.setdefault(watch.outpoint, set()).add(watch.key)
+        return
+    watches.confirms[watch.key] = watch
+    for index, name in ((watches.by_txid, watch.txid), (watches.by_script, watch.script)):
+        if name is not None:
+            index.setdefault(name, set()).add(watch.key)
 
 
-def _forget(watches: Watches, key: Key) -> Watches:
-    """Copies what changes and nothing else: there may be a hundred thousand watches, and a close forgets several."""
-    confirm, spend = watches.confirms.get(key), watches.spends.get(key)
-    if confirm is not None:
-        watches = replace(
-            watches,
-            confirms=_without(watches.confirms, key),
-            by_txid=_drop(watches.by_txid, confirm.txid, key),
-            by_script=_drop(watches.by_script, confirm.script, key),
-            shallow=watches.shallow - {key},
-        )
-    if spend is not None:
-        by_outpoint = _drop(watches.by_outpoint, spend.outpoint, key)
-        watches = replace(watches, spends=_without(watches.spends, key), by_outpoint=by_outpoint)
-    return watches
+def _forget(watches: Watches, key: Key) -> None:
+    if (confirm := watches.confirms.pop(key, None)) is not None:
+        _drop(watches.by_txid, confirm.txid, key)
+        _drop(watches.by_script, confirm.script, key)
+        watches.shallow.discard(key)
+    if (spend := watches.spends.pop(key, None)) is not None:
+        _drop(watches.by_outpoint, spend.outpoint, key)
+        watches.urgent.pop(key, None)
+        watches.patient.pop(key, None)
 
 
-def _match_block(
-    watches: Watches, height: int, block: Block, only: frozenset[Key] | None
-) -> tuple[Watches, tuple[News, ...]]:
-    """A block may end a thousand channels: what it changes is copied once."""
-    confirms: dict[Key, ConfirmWatch] = {}
-    spends: dict[Key, SpendWatch] = {}
+def _put_spend(watches: Watches, watch: SpendWatch) -> None:
+    watches.spends[watch.key] = watch
+    watches.urgent.pop(watch.key, None)
+    watches.patient.pop(watch.key, None)
+    if watch.mempool and watch.height is None:
+        # a known spender may leave the mempool, or be replaced
+        (watches.patient if watch.patient and watch.spender is None else watches.urgent)[watch.key] = None
+
+
+def _match_block(watches: Watches, height: int, block: Block, only: frozenset[Key] | None) -> list[News]:
+    news: list[News] = []
     for tx_index, tx in enumerate(block.transactions):
-        for key, watch in _confirmed_by(watches, tx, Place(height, tx_index, tx), only).items():
-            confirms.setdefault(key, watch)  # of two that pay one script, the first
-        spends |= _spent_by(watches, tx, height, only)
-    return _with_spends(_with_confirms(watches, confirms), spends)
-
-
-def _confirmed_by(
-    watches: Watches, tx: ChainTransaction, place: Place, only: frozenset[Key] | None
-) -> dict[Key, ConfirmWatch]:
-    keys = watches.by_txid.get(tx.txid, frozenset())
-    if watches.by_script:
-        for output in tx.outputs:
-            keys |= watches.by_script.get(output.script, frozenset())
-    if not keys:  # as of almost all
-        return {}
-    return {k: replace(watches.confirms[k], found=place) for k in _allowed(keys, only) if watches.waits(k)}
-
-
-def _with_confirms(watches: Watches, found: dict[Key, ConfirmWatch]) -> Watches:
-    if not found:
-        return watches
-    return replace(watches, confirms={**watches.confirms, **found}, shallow=watches.shallow.union(found))
+        keys = set(watches.by_txid.get(tx.txid, ()))
+        if watches.by_script:
+            for output in tx.outputs:
+                keys.update(watches.by_script.get(output.script, ()))
+        for key in _allowed(keys, only):
+            if watches.waits(key):  # of two that pay one script, the first
+                watches.confirms[key] = replace(watches.confirms[key], found=Place(height, tx_index, tx))
+                watches.shallow.add(key)
+        news += _match_spends(watches, tx, height, only)
+    return news + _settle(watches)
 
 
 def _match_spends(
     watches: Watches, tx: ChainTransaction, height: int | None, only: frozenset[Key] | None
-) -> tuple[Watches, tuple[News, ...]]:
-    return _with_spends(watches, _spent_by(watches, tx, height, only))
-
-
-def _spent_by(
-    watches: Watches, tx: ChainTransaction, height: int | None, only: frozenset[Key] | None
-) -> dict[Key, SpendWatch]:
-    found: dict[Key, SpendWatch] = {}
+) -> list[News]:
+    news: list[News] = []
     for i in tx.inputs:
-        for key in _allowed(watches.by_outpoint.get((i.txid, i.vout), frozenset()), only):
+        for key in _allowed(watches.by_outpoint.get((i.txid, i.vout)), only):
             watch = watches.spends[key]
             unconfirmed_news = watch.mempool and (watch.spender is None or watch.spender.txid != tx.txid)
             if watch.height is None and (height is not None or unconfirmed_news):
-                found[key] = replace(watch, spender=tx, height=height)
-    return found
+                _put_spend(watches, replace(watch, spender=tx, height=height))
+                news.append(Spent(key, tx.raw, tx.txid, height))
+    return news
 
 
-def _with_spends(watches: Watches, found: dict[Key, SpendWatch]) -> tuple[Watches, tuple[News, ...]]:
-    if not found:
-        return watches, ()
-    news = [Spent(key, w.spender.raw, w.spender.txid, w.height) for key, w in found.items() if w.spender]
-    return replace(watches, spends={**watches.spends, **found}), tuple(news)
+def _mark_spent(watches: Watches, keys: Iterable[Key]) -> list[News]:
+    waiting = [key for key in keys if key in watches.spends and watches.waits(key)]
+    for key in waiting:
+        _put_spend(watches, replace(watches.spends[key], height=watches.tip.height))
+    return [Spent(key, b"", b"", watches.tip.height) for key in waiting]
 
 
-def _evict(watches: Watches, outpoints: frozenset[Outpoint]) -> tuple[Watches, tuple[News, ...]]:
-    keys = [key for outpoint in sorted(outpoints) for key in watches.by_outpoint.get(outpoint, frozenset())]
-    gone = [k for k in _allowed(frozenset(keys), None) if watches.waits(k) and watches.spends[k].spender]
-    spends = {**watches.spends, **{k: replace(watches.spends[k], spender=None) for k in gone}}
-    return replace(watches, spends=spends), tuple(Unspent(key) for key in gone)
+def _evict(watches: Watches, outpoints: frozenset[Outpoint]) -> list[News]:
+    keys = {key for outpoint in outpoints for key in watches.by_outpoint.get(outpoint, ())}
+    gone = [key for key in _allowed(keys, None) if watches.waits(key) and watches.spends[key].spender]
+    for key in gone:
+        _put_spend(watches, replace(watches.spends[key], spender=None))
+    return [Unspent(key) for key in gone]
 
 
-def _settle(watches: Watches, news: tuple[News, ...]) -> tuple[Watches, tuple[News, ...]]:
+def _settle(watches: Watches) -> list[News]:
     """Tell the confirmations that are deep enough now."""
-    told: dict[Key, ConfirmWatch] = {}
+    news: list[News] = []
     for key in sorted(watches.shallow, key=repr):
         watch = watches.confirms[key]
         place = watch.found
         if place and watches.tip.height - place.height + 1 >= watch.min_depth:
-            told[key] = replace(watch, found=None, told_height=place.height)
-            news += (Confirmed(key, place.height, place.tx_index, place.tx.raw, place.tx.txid),)
-    if not told:
-        return watches, news
-    return replace(
-        watches, confirms={**watches.confirms, **told}, shallow=watches.shallow - told.keys()
-    ), news
+            watches.confirms[key] = replace(watch, found=None, told_height=place.height)
+            watches.shallow.remove(key)
+            news.append(Confirmed(key, place.height, place.tx_index, place.tx.raw, place.tx.txid))
+    return news
 
 
-def _undo(watches: Watches, height: int) -> tuple[Watches, tuple[News, ...]]:
+def _undo(watches: Watches, height: int) -> list[News]:
     """Take back what the disconnected block at `height` brought."""
-
-    def is_lost(watch: ConfirmWatch) -> bool:
-        at = watch.told_height if watch.found is None else watch.found.height
-        return at is not None and at >= height
-
-    lost = {k: w for k, w in watches.confirms.items() if is_lost(w)}
-    freed = {k: w for k, w in watches.spends.items() if w.height is not None and w.height >= height}
-    news: list[News] = [Unconfirmed(key) for key, watch in lost.items() if watch.told_height is not None]
-    confirms = {k: replace(w, found=None, told_height=None) for k, w in lost.items()}
-    spends = {}
-    for key, watch in freed.items():
-        spender = watch.spender if watch.mempool else None  # it is back there, until it turns out not to be
-        spends[key] = replace(watch, spender=spender, height=None)
-        news.append(Spent(key, spender.raw, spender.txid, None) if spender else Unspent(key))
-    after = replace(
-        watches,
-        confirms={**watches.confirms, **confirms},
-        spends={**watches.spends, **spends},
-        shallow=watches.shallow - lost.keys(),
-    )
-    return after, tuple(news)
+    news: list[News] = []
+    for key, confirm in watches.confirms.items():
+        at = confirm.told_height if confirm.found is None else confirm.found.height
+        if at is not None and at >= height:
+            watches.confirms[key] = replace(confirm, found=None, told_height=None)
+            watches.shallow.discard(key)
+            if confirm.told_height is not None:
+                news.append(Unconfirmed(key))
+    for key, spend in watches.spends.items():
+        if spend.height is not None and spend.height >= height:
+            spender = (
+                spend.spender if spend.mempool else None
+            )  # it is back there, until it turns out not to be
+            _put_spend(watches, replace(spend, spender=spender, height=None))
+            news.append(Spent(key, spender.raw, spender.txid, None) if spender else Unspent(key))
+    return news
 
 
-def _allowed(keys: frozenset[Key], only: frozenset[Key] | None) -> list[Key]:
+def _allowed(keys: set[Key] | None, only: frozenset[Key] | None) -> list[Key]:
     """In an order that is the same in every run."""
-    if not keys:
+    if not keys:  # as for almost all
         return []
     allowed = keys if only is None else keys & only
     return sorted(allowed, key=repr) if len(allowed) > 1 else list(allowed)
 
 
 K = TypeVar("K")
-W = TypeVar("W", ConfirmWatch, SpendWatch)
 
 
-def _without(watches: Mapping[Key, W], key: Key) -> dict[Key, W]:
-    after = dict(watches)
-    del after[key]
-    return after
-
-
-def _drop(index: Mapping[K, frozenset[Key]], name: K | None, key: Key) -> Mapping[K, frozenset[Key]]:
-    if name is None or name not in index:
-        return index
-    after = dict(index)
-    after[name] -= {key}
-    if not after[name]:
-        del after[name]
-    return after
+def _drop(index: dict[K, set[Key]], name: K | None, key: Key) -> None:
+    if name is not None:
+        index[name].remove(key)
+        if not index[name]:
+            del index[name]

@@ -41,6 +41,7 @@ class Payee(Protocol):
     """Takes HTLCs whose onion ends here."""
 
     def part_arrived(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None: ...
+    def holds(self, htlc: relay.IncomingHtlc) -> bool: ...
     def part_removed(self, record: Record, key: HtlcKey) -> None: ...
     def follow_claims(self, record: Record) -> None: ...
 
@@ -62,6 +63,17 @@ class Payer(Protocol):
         ...
 
 
+class ChainView(Protocol):
+    """How far our knowledge of the chain can be trusted."""
+
+    @property
+    def missed_blocks(self) -> int:
+        """By how much the real height may be above ours."""
+        ...
+
+    def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None: ...
+
+
 # Whoever wants to decide about a forward first; whether it waits for that now.
 Intercept = Callable[[Record, fx.HtlcReady, relay.IncomingHtlc, relay.Opened], bool]
 
@@ -75,12 +87,12 @@ class Htlcs:
         node_secret: bytes,
         lookup: relay.Lookup,
         is_expected: Callable[[NodeId], bool],
-        missed_blocks: Callable[[], int],
+        chain: Callable[[], ChainView],
         payee: Callable[[], Payee],
         payer: Callable[[], Payer],
     ) -> None:
-        """`is_expected`: whether a peer that is away will be back at once; `missed_blocks`: by how much the real
-        height may be above ours. `payee` and `payer` are asked for once there is an HTLC for them.
+        """`is_expected`: whether a peer that is away will be back at once. `chain`, `payee` and `payer`
+        are asked for once there is an HTLC for them.
         """
         self._channels = channels
         self._journal = journal
@@ -99,7 +111,7 @@ class Htlcs:
         self._payee = payee
         self._payer = payer
         self.height = 0
-        self._missed_blocks = missed_blocks
+        self._chain = chain
         self.resting = False  # the backend stops: nothing new is begun
         journal.before_commit(self._forget_onions)
 
@@ -125,7 +137,7 @@ class Htlcs:
     @property
     def late_height(self) -> int:
         """The chain's, as late as it may be: for what must not come too late."""
-        return self.height + self._missed_blocks()
+        return self.height + self._chain().missed_blocks
 
     def load(self, store: Store) -> None:
         self._ties.load(store)
@@ -211,7 +223,7 @@ class Htlcs:
         if isinstance(opened, relay.Opened) and seen is None:
             opened = self.replay_log.screen(htlc, opened, self.height)
         must_fail = effect.htlc.must_fail or not record.channel.is_backed
-        if isinstance(opened, relay.Opened) and (must_fail or self._is_too_late(opened)):
+        if isinstance(opened, relay.Opened) and (must_fail or self._is_unsafe(htlc, opened)):
             opened = relay.refuse(opened)
         if isinstance(opened, relay.Fail):
             self.fail(FailHtlc(htlc.key, opened.reason))
@@ -221,7 +233,7 @@ class Htlcs:
         if record.channel.is_unconfirmed:  # in a machine snapshot it may have been failed back long ago
             self._unconfirmed.setdefault(record, []).append((effect, seen))
             return
-        decision = relay.decide(htlc, opened, self.height, self._lookup)
+        decision = relay.decide(htlc, opened, self.late_height, self._lookup)
         match decision:
             case relay.Forward():
                 self._forward(htlc, decision)
@@ -277,9 +289,12 @@ class Htlcs:
             if htlc is not None and htlc.resolution is None and record.channel.phase in UPDATING:
                 self.htlc_ready(record, effect, opened)
 
-    def _is_too_late(self, opened: relay.Opened) -> bool:
-        """Whether a forward would rest on a height that may be wrong; payments to us weigh `late_height` themselves."""
-        return opened.next_onion is not None and self._missed_blocks() > 0
+    def _is_unsafe(self, htlc: relay.IncomingHtlc, opened: relay.Opened) -> bool:
+        """Whether taking it would rest on a view of the chain that is out of date."""
+        is_final = opened.next_onion is None
+        if self._chain().htlc_refusal(htlc.key.channel_id, is_final=is_final) is None:
+            return False
+        return not (is_final and self.payee.holds(htlc))  # accepted before a restart
 
     def htlc_settled(self, record: Record, effect: fx.HtlcSettled) -> None:
         """Upstream is irrevocably done: the tie has served."""
@@ -325,6 +340,8 @@ class Htlcs:
         record = self._channels.by_id.get(channel_id)
         if record is None:
             return "no such channel"
+        if (refusal := self._chain().htlc_refusal(channel_id)) is not None:
+            return refusal
         for effect in self._channels.apply(record, event):
             if isinstance(effect, fx.Reply) and effect.command_id == event.command_id:
                 if effect.error is not None:

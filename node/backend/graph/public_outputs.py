@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from node.backend.chain.channels_on_chain import ChannelsOnChain
-from node.gossip.graph import Graph
+from node.gossip.graph import ChannelRemoved, Delta, Graph
 from node.gossip.raw import ChannelFields, block_height
 from node.gossip.validation import FundingOutput, assumed_funding
 from node.wire.ids import NodeId
@@ -12,7 +12,7 @@ KEPT_BLOCKS = 288  # the newest ones, which every bitcoind has, pruned or not
 
 
 class PublicOutputs:
-    """Implements `graph_keeper.Outputs`."""
+    """Implements `graph_keeper.Outputs` and `graph_keeper.Follower`."""
 
     def __init__(
         self, graph: Graph, node_id: NodeId, chain: Callable[[], ChannelsOnChain], *, assumes_valid: bool
@@ -35,6 +35,13 @@ class PublicOutputs:
     def watch_public(self, channel: ChannelFields) -> None:
         if not self._assumes(channel):
             self._chain().watch_public(channel.short_channel_id)
+
+    def apply(self, delta: Delta) -> None:
+        if isinstance(delta, ChannelRemoved):
+            self._chain().public.forget(delta.short_channel_id)
+
+    def loaded(self) -> None:
+        """Each stored channel has been handed to `watch_public`."""
 
     def _assumes(self, channel: ChannelFields) -> bool:
         """Whether the chain is not asked about this channel. It always is about our own.

@@ -243,6 +243,11 @@ class Receiving:
 
     # HTLCs
 
+    def holds(self, htlc: relay.IncomingHtlc) -> bool:
+        """Whether it is already a part of a payment to us."""
+        row = self._open.get(htlc.payment_hash)
+        return row is not None and any(part.key == htlc.key for part in row.state.parts)
+
     def part_arrived(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None:
         payment_hash = htlc.payment_hash
         if self._htlcs.payer.is_astray(payment_hash, htlc.key.channel_id):

@@ -367,7 +367,7 @@ class Sending:
             return
         answer = send.RoutesFound(
             routes=found,
-            height=self._htlcs.height,
+            height=self._htlcs.late_height,
             entropy=self._runtime.entropy(32),
             now_s=self._runtime.now(),
         )

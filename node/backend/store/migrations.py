@@ -120,6 +120,7 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "CREATE INDEX invoices_paid ON invoices (paid) WHERE paid > 0",
     ),
     3: (  # release 0.2.0
+        "CREATE TABLE public_fundings (short_channel_id INTEGER PRIMARY KEY, txid BLOB NOT NULL)",
         _code_payments,
         (
             "CREATE TABLE seen_onions (expiry_height INTEGER NOT NULL, number INTEGER NOT NULL, tag INTEGER NOT NULL, "

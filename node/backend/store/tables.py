@@ -145,6 +145,13 @@ class GossipRow(NamedTuple):
     raw: bytes
 
 
+class PublicFundingRow(NamedTuple):
+    """The funding transaction of a channel in the graph."""
+
+    short_channel_id: int
+    txid: bytes
+
+
 class SessionRow(NamedTuple):
     node_id: NodeId
     frontend_id: str
@@ -271,6 +278,7 @@ PARTS = Table("payment_parts", PartRow, keys=2)
 PUBLISHES = Table("publishes", PublishRow)
 PEERS = Table("peers", PeerRow)
 GOSSIP = Table("gossip", GossipRow, keys=2)
+PUBLIC_FUNDINGS = Table("public_fundings", PublicFundingRow)
 SESSIONS = Table("sessions", SessionRow)
 TERMS = Table("peer_terms", TermsRow)
 FEES = Table("fees", FeesRow)
@@ -289,6 +297,7 @@ TABLES: dict[str, Table[Any]] = {
             PUBLISHES,
             PEERS,
             GOSSIP,
+            PUBLIC_FUNDINGS,
             SESSIONS,
             TERMS,
             FEES,

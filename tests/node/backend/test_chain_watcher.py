@@ -17,8 +17,9 @@ from node.backend.chain.block_follower import (
     read_block,
 )
 from node.backend.chain.chain_client import BlockId, ChainUnavailable, RpcError
-from node.backend.chain.chain_watcher import WATCHES_AT_ONCE, ChainWatcher
+from node.backend.chain.chain_watcher import ChainWatcher
 from node.backend.chain.channel_lookup import ChannelLookup, FundingOutput
+from node.backend.chain.look_back import WATCHES_AT_ONCE
 from node.backend.chain.mempool_turns import MAX_PATIENT
 from node.backend.chain.trail import Trail
 from node.backend.chain.watches import Confirmed, NewTip, Spent, Unconfirmed, Unspent

@@ -258,6 +258,7 @@ ROWS = {
     "peer_terms": (b"id", b"\xffterms"),
     "fees": (b"", b"\xffsetting"),
     "own_terms": (b"id", b"\xffhistory"),
+    "public_fundings": (900_000 << 40 | 3_000 << 16 | 1, b"\xfftxid"),
     "peer_storage": (b"node", 800_000, b"\0sealed"),
     "seen_onions": (800_000, 7, -(1 << 63), (1 << 32) - 1),
 }

@@ -42,12 +42,20 @@ def test_a_false_alarm_comes_once_in_years():
         (seen(failure="gone"), 7_201.0, AWAY, True),
         (seen(behind=MAX_BEHIND), 1.0, None, False),
         (seen(behind=MAX_BEHIND + 1), 1.0, SYNCING, True),
+        (seen(unread=MAX_BEHIND), 1.0, None, False),
+        (seen(unread=MAX_BEHIND + 1), 1.0, SYNCING, True),
+        (seen(unread=MAX_BEHIND + 1, failure="gone"), 1.0, AWAY, True),
+        (seen(downloading=True), 1.0, SYNCING, True),
     ],
 )
 def test_what_is_said_of_it(sight, now_s, cause, is_blind):
     trouble = judge(sight, now_s, MAX_BLOCK_GAP_S)
     assert (trouble and trouble.cause) == cause
     assert bool(trouble and trouble.is_blind) == is_blind
+
+
+def test_a_bitcoind_that_reindexes_does_not_age_the_htlcs_that_we_hold():
+    assert judge(seen(behind=800_000, unread=2), 1.0, MAX_BLOCK_GAP_S).missed_blocks == 2
 
 
 def test_where_blocks_come_on_demand_only_silence_of_the_server_counts():

@@ -1,0 +1,131 @@
+"""The funding outputs of public channels: looked up once, stored, and watched until the graph drops the channel.
+
+A short_channel_id names a place in a block, and 50,000 channels are spread over tens of thousands of blocks. With the
+stored txid a restart only asks the UTXO set.
+"""
+
+from collections.abc import Callable
+
+from node.backend.chain.chain_client import ChainUnavailable, RpcError
+from node.backend.chain.chain_watcher import ChainWatcher
+from node.backend.chain.channel_lookup import ChannelLookup
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import PUBLIC_FUNDINGS, PublicFundingRow
+from node.errors import Refused
+from node.gossip.raw import block_height
+from node.gossip.validation import FundingOutput
+from node.runtime import logs
+from node.runtime.runtime import Runtime
+
+PUBLIC = b"public"  # the first part of a watch's key
+MAX_CANDIDATES = 2_000  # looked up and not yet accepted: twice what the graph looks up at a time
+
+log = logs.get("chain")
+
+
+class PublicChannels:
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        lookup: ChannelLookup,
+        watcher: ChainWatcher,
+        absent: Callable[[int], None],
+    ) -> None:
+        """`absent` hears of a channel whose block has no such transaction."""
+        self._runtime = runtime
+        self._journal = journal
+        self._lookup = lookup
+        self._watcher = watcher
+        self._absent = absent
+        self._stored: dict[int, bytes] = {}  # txids from the database that nobody has asked for yet
+        self._candidates: dict[int, bytes] = {}
+        self._watched = set[int]()
+        self._unknown = set[int]()  # to be looked up
+        self._is_looking = False
+
+    def load(self, store: Store) -> None:
+        self._stored = dict(PUBLIC_FUNDINGS.all.read(store))
+
+    def drop_unused(self) -> None:
+        """Once the graph is loaded: delete the rows of channels that it does not have watched."""
+        for short_channel_id in self._stored:
+            self._journal.write(PUBLIC_FUNDINGS.delete, short_channel_id)
+        self._stored = {}
+
+    async def funding_output(self, short_channel_id: int) -> FundingOutput | None:
+        """Raises ChainUnavailable: then there is no telling."""
+        try:
+            found = await self._lookup.lookup_channel(short_channel_id, or_spent=False)
+        except RpcError as error:  # a stranger chose the block: bitcoind may have pruned it
+            log.debug("not_looked_up", error=str(error))
+            return None
+        if found is None:
+            return None
+        self._candidates[short_channel_id] = found.txid
+        if len(self._candidates) > MAX_CANDIDATES:
+            del self._candidates[next(iter(self._candidates))]
+        depth = self._watcher.tip.height - block_height(short_channel_id) + 1
+        return FundingOutput(found.script, found.sat, depth)
+
+    def watch(self, short_channel_id: int) -> None:
+        """Have the watcher tell when the channel's output is spent, or was while we were down."""
+        if (txid := self._stored.pop(short_channel_id, None)) is not None:
+            self._watch(short_channel_id, txid)
+        elif (txid := self._candidates.pop(short_channel_id, None)) is not None:
+            self._keep(short_channel_id, txid)
+        elif short_channel_id not in self._watched:
+            self._unknown.add(short_channel_id)
+            self.look_up()
+
+    def forget(self, short_channel_id: int) -> None:
+        self._unknown.discard(short_channel_id)
+        if short_channel_id in self._watched:
+            self._watched.remove(short_channel_id)
+            self._watcher.forget((PUBLIC, short_channel_id))
+            self._journal.write(PUBLIC_FUNDINGS.delete, short_channel_id)
+
+    def look_up(self) -> None:
+        """The channels without a stored txid: our own new ones, and all in the database of an earlier release."""
+        if self._unknown and not self._is_looking:
+            self._is_looking = True
+            self._runtime.spawn(self._look_up(), "watch")
+
+    async def _look_up(self) -> None:
+        """One at a time, so that new announcements are not queued behind them. What fails waits for the next block."""
+        tried = set[int]()
+        try:
+            while left := sorted(self._unknown - tried):
+                tried.update(left)
+                for short_channel_id in left:
+                    await self._look_up_one(short_channel_id)
+        except ChainUnavailable as error:
+            log.warning("not_looked_up", error=str(error))
+        finally:
+            self._is_looking = False
+
+    async def _look_up_one(self, short_channel_id: int) -> None:
+        try:
+            txid = await self._lookup.funding_txid(short_channel_id)
+        except ChainUnavailable:
+            raise
+        except Refused as error:
+            log.warning("not_looked_up", error=str(error))
+            return
+        if short_channel_id not in self._unknown:  # forgotten or watched meanwhile
+            return
+        if txid is None:
+            self._unknown.remove(short_channel_id)
+            self._absent(short_channel_id)
+        else:
+            self._keep(short_channel_id, txid)
+
+    def _keep(self, short_channel_id: int, txid: bytes) -> None:
+        self._unknown.discard(short_channel_id)
+        self._journal.write(PUBLIC_FUNDINGS.put, *PublicFundingRow(short_channel_id, txid))
+        self._watch(short_channel_id, txid)
+
+    def _watch(self, short_channel_id: int, txid: bytes) -> None:
+        self._watched.add(short_channel_id)
+        self._watcher.watch_gone((PUBLIC, short_channel_id), txid, short_channel_id & 0xFFFF)
