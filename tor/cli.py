@@ -16,6 +16,7 @@ from tor import admin, keyfile, status
 from tor.check import BAD, findings
 from tor.config import Config, Log, documented_defaults, load
 from tor.errors import Refused, Unavailable
+from tor.log_messages import add_message
 from tor.server import Server
 from tor.torrc import torrc
 
@@ -144,6 +145,7 @@ def _configure_log(log: Log) -> None:
         renderer = structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty())
     structlog.configure(
         processors=[
+            add_message,
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             renderer,

@@ -10,6 +10,7 @@ from typing import Any
 import structlog
 
 from node.runtime.config import LogConfig
+from node.runtime.log_messages import MESSAGES
 
 LINES_BURST, LINES_PER_S = 200.0, 10.0  # of one event: 2 KB/s, of a dozen that strangers can cause
 ALWAYS_TOLD = frozenset({"debug", "error", "exception", "critical"})
@@ -47,6 +48,7 @@ def _configure(config: LogConfig, *first: structlog.typing.Processor, cache: boo
         processors=[
             *first,
             _Sparing(),
+            _add_message,
             structlog.contextvars.merge_contextvars,
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
@@ -60,6 +62,13 @@ def _configure(config: LogConfig, *first: structlog.typing.Processor, cache: boo
         logger_factory=structlog.PrintLoggerFactory(sys.stderr),
         cache_logger_on_first_use=cache,
     )
+
+
+def _add_message(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
+    """A `message` given by the caller stays: `peer_in_arrears` was released with one."""
+    if message := MESSAGES.get(event["event"]):
+        event.setdefault("message", message)
+    return event
 
 
 def _show_bytes(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:

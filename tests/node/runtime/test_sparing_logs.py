@@ -26,3 +26,12 @@ def test_hashes_are_told_in_hex(capsys) -> None:
     with logs.for_a_while(LogConfig(level="debug")):
         structlog.get_logger().debug("forwarded", payment_hash=b"\xab" * 32)
     assert json.loads(capsys.readouterr().err)["payment_hash"] == "ab" * 32
+
+
+def test_a_line_has_a_plain_message_unless_the_caller_gave_one(capsys) -> None:
+    with logs.for_a_while(LogConfig()):
+        structlog.get_logger().error("cheated")
+        structlog.get_logger().warning("peer_in_arrears", message="revoke_and_ack")
+    breach, late = map(json.loads, capsys.readouterr().err.splitlines())
+    assert (breach["event"], breach["message"].split(":")[0]) == ("cheated", "Breach detected")
+    assert late["message"] == "revoke_and_ack"
