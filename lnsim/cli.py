@@ -38,13 +38,13 @@ MAX_SEED = 1_000_000
 MAX_GIFT_SAT = 1_000_000_000  # so that there is something left for the next
 
 app = typer.Typer(
-    help="Loads a clustered Lightning node, breaks it, and proves that nothing was lost.",
+    help="Load-test a Lightning node, inject faults, and check that no funds were lost.",
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
 )
 demo_app = typer.Typer(
-    help="A cluster, peers and payments on this machine, live.", invoke_without_command=True
+    help="Run a cluster, peers and payments on this machine, with a live view.", invoke_without_command=True
 )
 app.add_typer(demo_app, name="demo")
 app.command()(chain)
@@ -64,7 +64,7 @@ def _show_version(wanted: bool) -> None:
 def _root(
     *,
     _version: Annotated[
-        bool, typer.Option("--version", callback=_show_version, is_eager=True, help="Say which version.")
+        bool, typer.Option("--version", callback=_show_version, is_eager=True, help="Print the version.")
     ] = False,
 ) -> None:
     pass
@@ -74,35 +74,37 @@ def _root(
 def demo(
     context: typer.Context,
     *,
-    for_: Annotated[str, typer.Option("--for", help="End after so long: 20s, 5m.")] = "",
-    json: Annotated[bool, typer.Option("--json", help="No view; a summary on the last line.")] = False,
-    seed: Annotated[int | None, typer.Option(help="Who pays whom, when and how much.")] = None,
-    peers: Annotated[int, typer.Option(min=2, max=len(NAMES), help="Simulated peers.")] = 5,
-    frontends: Annotated[int, typer.Option(min=1, max=MAX_FRONTENDS, help="Frontends.")] = 2,
+    for_: Annotated[str, typer.Option("--for", help="Stop after this time: 20s, 5m.")] = "",
+    json: Annotated[
+        bool, typer.Option("--json", help="Print a JSON summary instead of the live view.")
+    ] = False,
+    seed: Annotated[int | None, typer.Option(help="RNG seed for payers, payees and amounts.")] = None,
+    peers: Annotated[int, typer.Option(min=2, max=len(NAMES), help="Number of simulated peers.")] = 5,
+    frontends: Annotated[int, typer.Option(min=1, max=MAX_FRONTENDS, help="Number of frontends.")] = 2,
     kill: Annotated[
-        list[str] | None, typer.Option(help="frontend@8s, f1@3s, backend@5s, tor@6s; repeatable.")
+        list[str] | None,
+        typer.Option(help="Kill a process at a time: frontend@8s, f1@3s, backend@5s, tor@6s. Repeatable."),
     ] = None,
     tor: Annotated[
-        bool, typer.Option("--tor", help="Peers come by an onion address, in a Tor network of its own.")
+        bool,
+        typer.Option("--tor", help="Connect the peers through an onion service on a private Tor network."),
     ] = False,
     with_: Annotated[
         str,
         typer.Option(
             "--with",
             metavar="lnd,cln",
-            help="A node of each beside the peers: lnd, cln, eclair, ldk, electrum.",
+            help="Add real peers: lnd, cln, eclair, ldk, electrum.",
         ),
     ] = "",
-    web: Annotated[
-        bool, typer.Option("--web", help="Show it in a browser, too, at an address of this machine.")
-    ] = False,
+    web: Annotated[bool, typer.Option("--web", help="Also serve the web dashboard on loopback.")] = False,
     bitcoind: Annotated[
         bool, typer.Option("--bitcoind", help="Start Bitcoin Core on regtest in place of the embedded chain.")
     ] = False,
     picture: Annotated[
         Path | None, typer.Option(hidden=True, help="An SVG of the view's last moment.")
     ] = None,
-    rate: Annotated[float, typer.Option(min=0.1, max=1_000, help="Payments a second to begin.")] = 30.0,
+    rate: Annotated[float, typer.Option(min=0.1, max=1_000, help="Payments started per second.")] = 30.0,
 ) -> None:
     """Start chain, backend, frontends and peers, and pay through them until told to stop."""
     if context.invoked_subcommand:
@@ -143,37 +145,39 @@ def demo(
 @demo_app.command("kill")
 def kill_command(
     what: Annotated[
-        str, typer.Argument(help="frontend (the busiest), f1, f2 ..., backend or tor")
+        str, typer.Argument(help="frontend (the busiest), f1, f2 ..., backend or tor.")
     ] = "frontend",
 ) -> None:
-    """Kill a process of the demo that runs in another terminal."""
+    """Kill a process of the running demo."""
     answer = _command({"kill": what})
     typer.echo(f"killed {answer['killed']}")
 
 
 @demo_app.command("cheat")
 def cheat_command() -> None:
-    """Have a peer of the demo that runs in another terminal steal, and be punished for it."""
+    """Make a peer of the running demo broadcast a revoked commitment (a breach)."""
     theft = _command({"cheat": True})
     typer.echo(
-        f"{theft['thief']} claims {theft['claimed_sat']:,} sat by a state that it has revoked; "
-        f"{theft['stake_sat']:,} sat were its own"
+        f"{theft['thief']} claims {theft['claimed_sat']:,} sat with a revoked commitment; "
+        f"{theft['stake_sat']:,} sat was its real balance"
     )
 
 
 @demo_app.command("address")
 def address_command() -> None:
-    """How to connect a peer of your own to the demo that runs in another terminal."""
+    """Print the addresses that your own node needs to join the running demo."""
     for name, value in _command({"address": True}).items():
         typer.echo(f"{name:9} {value}")
 
 
 @demo_app.command("fund")
 def fund_command(
-    address: Annotated[str, typer.Argument(help="Of your node's wallet.")],
-    amount_sat: Annotated[int, typer.Argument(min=1_000, max=MAX_GIFT_SAT)] = 10_000_000,
+    address: Annotated[str, typer.Argument(help="An address of your node's wallet.")],
+    amount_sat: Annotated[
+        int, typer.Argument(min=1_000, max=MAX_GIFT_SAT, help="Amount in satoshis.")
+    ] = 10_000_000,
 ) -> None:
-    """Send coins of the demo's chain to your node's wallet, and mine a block."""
+    """Send regtest funds to an address, and mine a block."""
     answer = _command({"fund": address, "amount_sat": amount_sat})
     typer.echo(f"{amount_sat:,} sat in transaction {answer['txid']}, block {answer['height']}")
 
@@ -182,7 +186,7 @@ def fund_command(
     context_settings={"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
 )
 def bench(context: typer.Context) -> None:
-    """Measure the node, each figure beside the limit of this machine."""
+    """Run benchmarks."""
     from lnsim.bench.command import main as bench_main  # noqa: PLC0415 - numpy and the graph only where wanted
 
     bench_main(context.args)

@@ -29,7 +29,11 @@ class Payment(Struct, frozen=True):
 
 
 class Outcome(Struct, frozen=True):
-    """Of one payment. `status` is settled, failed, or unknown where no answer came; `reason` is for the latter two."""
+    """The result of one payment.
+
+    `status` is settled, failed, or unknown if no answer came; `reason` explains the last two. The property
+    `settled` is true for the first.
+    """
 
     status: str
     amount_msat: int

@@ -27,53 +27,66 @@ MAX_SEED = 1_000_000
 ON_BITCOIND = ("topology.chain.bitcoind=true", "modes=[cluster]")
 PASSWORD = re.compile(r"(?<=://)([^:/@]*):[^@]*@")  # of an RPC, in a URL: reports are shown to others
 
+Outputs = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="FILE",
+        help="Write the result as .csv, .json, .xml (JUnit) or .prom. Repeatable.",
+    ),
+]
+TargetNode = Annotated[
+    str,
+    typer.Option(metavar="NODE_ID@HOST:PORT", help="Test a running node of any implementation instead."),
+]
+ChainUrl = Annotated[
+    str, typer.Option(metavar="URL", help="http://USER:PASSWORD@HOST:PORT, the target's regtest RPC.")
+]
+ChainCookie = Annotated[
+    Path | None, typer.Option(help="bitcoind's .cookie file, instead of a user and password.")
+]
+RayAddress = Annotated[
+    str, typer.Option(metavar="ADDRESS", help="Run the peers on this Ray cluster: auto, or HOST:PORT.")
+]
+ListenHost = Annotated[
+    str,
+    typer.Option(metavar="HOST", help="With --ray: the address at which Ray's nodes reach this machine."),
+]
+
 
 def run(
     file: Annotated[Path, typer.Argument(help="The scenario, a YAML file.")],
     *,
-    seed: Annotated[
-        int | None, typer.Option(help="Of everything that is drawn; else the file's, or any.")
-    ] = None,
+    seed: Annotated[int | None, typer.Option(help="RNG seed. Default: the file's, or a random one.")] = None,
     world: Annotated[
-        bool, typer.Option("--world", help="One process on virtual time: same seed, same trace.")
+        bool,
+        typer.Option("--world", help="Run as a deterministic simulation, in one process on virtual time."),
     ] = False,
-    json: Annotated[bool, typer.Option("--json", help="No view; the result on the last line.")] = False,
-    report: Annotated[Path | None, typer.Option(help="A directory for the report and the result.")] = None,
-    out: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="FILE",
-            help="The result for other programs: .csv, .json, .xml (JUnit), .prom; repeatable.",
-        ),
+    json: Annotated[
+        bool, typer.Option("--json", help="Print the result as JSON instead of the live view.")
+    ] = False,
+    report: Annotated[
+        Path | None, typer.Option(help="Write report.html and result.json into this directory.")
     ] = None,
+    out: Outputs = None,
     fail_fast: Annotated[
-        bool, typer.Option("--fail-fast", help="End as soon as an expectation can't hold any more.")
+        bool, typer.Option("--fail-fast", help="Stop as soon as an expectation can no longer be met.")
     ] = False,
     set_: Annotated[
-        list[str] | None, typer.Option("--set", help="PATH=VALUE: another value for a field; repeatable.")
+        list[str] | None, typer.Option("--set", help="Override a scenario field: PATH=VALUE. Repeatable.")
     ] = None,
-    target: Annotated[
-        str,
-        typer.Option(metavar="NODE_ID@HOST:PORT", help="Aim at a node that is there already, of any kind."),
-    ] = "",
-    chain: Annotated[
-        str, typer.Option(metavar="URL", help="http://USER:PASSWORD@HOST:PORT, the target's regtest RPC.")
-    ] = "",
-    chain_cookie: Annotated[Path | None, typer.Option(help="bitcoind's .cookie, in place of a user.")] = None,
-    ray: Annotated[
-        str, typer.Option(metavar="ADDRESS", help="The peers live on this Ray cluster: auto, or HOST:PORT.")
-    ] = "",
+    target: TargetNode = "",
+    chain: ChainUrl = "",
+    chain_cookie: ChainCookie = None,
+    ray: RayAddress = "",
     web: Annotated[
-        bool, typer.Option("--web", help="Serve the node's page meanwhile, on this machine.")
+        bool, typer.Option("--web", help="Serve the web dashboard on loopback during the run.")
     ] = False,
-    listen: Annotated[
-        str, typer.Option(metavar="HOST", help="With --ray: this machine's address, as its nodes reach it.")
-    ] = "",
+    listen: ListenHost = "",
     bitcoind: Annotated[
         bool, typer.Option("--bitcoind", help="Start Bitcoin Core on regtest in place of the embedded chain.")
     ] = False,
 ) -> None:
-    """Run one scenario; exit status 0 if everything held, 1 if not, 2 for a file that can't be run."""
+    """Run a scenario. Exits with 0 if it passes, 1 if it fails, 2 if the file is invalid."""
     try:
         overrides = [*(set_ or ()), *(["fail_fast=true"] if fail_fast else [])]
         overrides += ON_BITCOIND if bitcoind else ()

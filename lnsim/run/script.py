@@ -21,7 +21,11 @@ class ScriptFailed(Exception):  # noqa: N818 - it says what failed
 
 
 class User:
-    """What the file's `async def user(me)` is handed: one user, at the node `me.name`."""
+    """One virtual user.
+
+    `me.name` is the node that it pays from, and `me.options` holds the workload's `options`. `me.random` is a
+    `random.Random` derived from the run's seed.
+    """
 
     def __init__(
         self,
@@ -45,10 +49,10 @@ class User:
         return self._context.clock.now_s()
 
     def nodes(self, group: str) -> list[str]:
-        """Names of the others in a group."""
+        """The names of a group's nodes, without the user's own."""
         if group != HUB and group not in self._context.stage.groups:
             raise ValueError(
-                f'"{group}" is no group; there are {", ".join((HUB, *self._context.stage.groups))}'
+                f'"{group}" is not a group; use one of {", ".join((HUB, *self._context.stage.groups))}'
             )
         if group != HUB and not self._context.whole(group):
             raise ValueError(
@@ -57,9 +61,9 @@ class User:
         return [name for name in self._context.names([group]) if name != self.name]
 
     async def pay(self, payee: str, amount_msat: int, *, keysend: bool = False) -> Outcome:
-        """Pay a node, or any of a group. A payment that fails raises nothing: look at `settled` and `reason`."""
+        """Pay a node, or a random node of a group. A failed payment raises nothing; check `settled`."""
         if type(amount_msat) is not int or amount_msat <= 0:
-            raise ValueError(f"amount_msat is a whole number above 0, not {amount_msat!r}")
+            raise ValueError(f"amount_msat must be a positive integer, not {amount_msat!r}")
         if payee not in self._context.ledger.nodes:
             payee = self.random.choice(self.nodes(payee))
         payment = Payment(self.name, payee, amount_msat, "keysend" if keysend else "invoice")
@@ -67,14 +71,15 @@ class User:
         return await asyncio.shield(task)  # it is booked also if the user's time is up meanwhile
 
     async def sleep(self, seconds: float) -> None:
+        """Wait, in virtual time during a deterministic simulation."""
         await asyncio.sleep(seconds)
 
     def count(self, figure: str, by: float = 1) -> None:
-        """A metric NAME.FIGURE, which an expectation may name."""
+        """Add to the counter NAME.FIGURE, where NAME is the workload's name."""
         self._context.stage.recorder.count(f"{self._scope}{figure}", by)
 
     def measure(self, figure: str, seconds: float) -> None:
-        """The same with percentiles: NAME.FIGURE.p95_s."""
+        """Record a duration, for percentiles such as NAME.FIGURE.p95_s."""
         self._context.stage.recorder.observe(f"{self._scope}{figure}", seconds)
 
 

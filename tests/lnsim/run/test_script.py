@@ -34,8 +34,11 @@ def test_the_example_runs():
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        ("await me.pay('shop', 5)", """ValueError: "shop" is no group; there are hub, customers, shops"""),
-        ("await me.pay('hub', 1000.5)", "ValueError: amount_msat is a whole number above 0, not 1000.5"),
+        (
+            "await me.pay('shop', 5)",
+            """ValueError: "shop" is not a group; use one of hub, customers, shops""",
+        ),
+        ("await me.pay('hub', 1000.5)", "ValueError: amount_msat must be a positive integer, not 1000.5"),
         ("await me.sleep(1); me.opitons", "AttributeError: 'User' object has no attribute 'opitons'"),
     ],
 )

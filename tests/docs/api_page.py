@@ -1,0 +1,185 @@
+"""The API reference. Arguments come from the calls' signatures, response fields from a real backend's answers."""
+
+import asyncio
+import inspect
+import json
+import tempfile
+import typing
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+from pathlib import Path
+
+import msgspec.inspect as mi
+from backend_bench import START_S, Bench
+from field_pages import default, leaves, type_name
+from markup import page, table
+from road import Road
+from test_early_announcements import Strangers
+from test_money_in import AMOUNT_MSAT, PREIMAGE, pay
+
+from lnsim.chain.embedded import EmbeddedNode
+from node.backend.api.commands import CALLS, READS, TELLS, Commands
+from node.backend.api.spending import SPENDS
+from node.backend.books import once
+from node.backend.recovery import recovery
+from node.channel import events as ev
+from node.crypto.hashes import sha256
+from node.link import frames
+from node.link.messages import DRAINS
+from node.payment import invoice as bolt11
+
+HEAD = f"""
+The backend serves HTTP on a Unix socket (`api.sock` in its data directory), or on TCP with a password and optional
+TLS. Each call is `POST /NAME` with a JSON object of arguments, and answers with JSON.
+
+```sh
+curl --unix-socket ~/.lnnode/api.sock -X POST http://node/invoice -d '{{"amount_msat": 5000000, "description": "tea"}}'
+```
+
+- **Errors** are `{{"error": "message", "code": "..."}}`; see [error codes](error-codes.md). The status is 400 in general, 401
+  or 403 for a wrong password, 404 for something missing, 409 for something already done or in progress, and 503
+  while the node stops.
+- **Units** end the field name: `_msat`, `_sat`, `_ms`, and `_s` for durations and Unix times. Feerates are in sat per 1,000
+  weight units (250 per sat/vB). Ids and hashes are hex, and txids are in block explorer order.
+- **Idempotency.** Calls that move money take a `key` of up to {once.MAX_KEY} characters. Repeating a call with the same key
+  within {once.KEPT_S // 86_400} days returns the first result and moves nothing more.
+- **Paging.** Lists are newest first, and each entry has a `number` that only grows. With `after`, a list returns the
+  entries above that number, oldest first.
+- **Authorization** is HTTP basic authentication with any user name. `api_password` authorizes every call; other
+  passwords are named under the calls that they authorize.
+"""
+TITLES = {
+    "ClusterCalls": "Node and cluster", "ChannelCalls": "Peers and channels", "PaymentCalls": "Invoices and payments",
+    "RouteCalls": "Routes", "FeeCalls": "Routing policy", "BookCalls": "History and events",
+    "WalletCalls": "Wallet and message signing", "CoinCalls": "UTXOs and transactions", "LookupCalls": "Lookups",
+    "ForwardCalls": "HTLC interceptor",
+}  # fmt: skip
+PASSWORDS = {"api_read_password": READS, "allowance.password": SPENDS, "api_onion_password": TELLS}
+# These return the result of the same function as another call does.
+LIKE = {"pay": "keysend", "rebalance": "keysend", "sendtoroute": "keysend", "openmany": "open"}
+
+
+@asynccontextmanager
+async def busy_backend() -> AsyncIterator[Road]:
+    """With two peers, a settled and a failed forward, and a public channel of others."""
+    chain = EmbeddedNode(lambda: START_S, blocks=130)
+    with tempfile.TemporaryDirectory() as directory:
+        bench = await Bench(Path(directory) / "node", chain).start()
+        road = await Road(bench).build()
+        road.bob.answers[sha256(b"a" * 32)] = lambda number: ev.Fulfill(number, b"a" * 32)
+        road.bob.answers[sha256(b"b" * 32)] = lambda number: ev.Fail(number, bytes(292))
+        for secret in (b"a" * 32, b"b" * 32):
+            await road.forward(secret)
+        strangers = Strangers()
+        await strangers.fund(chain)
+        await road.mine(6)
+        bench.frontends[0].raw(frames.offer(1, 1, await strangers.announcement(chain, road.height - 5)))
+        await bench.settle()
+        yield road
+        assert not bench.runtime.failures
+        await bench.drop()
+    chain.close()
+
+
+async def responses(road: Road) -> dict[str, object]:
+    """One of every call. Those that need arguments, or a certain moment, are made here; the others at the end."""
+    found = {}
+
+    async def ask(name: str, **arguments):
+        found[name] = await road.ask(name, **arguments)
+        return found[name]
+
+    bench, bob = road.bench, road.bob.node_id.hex()
+    made = await road.ask("invoice", amount_msat=AMOUNT_MSAT, description="tea", preimage=PREIMAGE.hex())
+    await pay(bench, road.alice, bolt11.decode(made["bolt11"]).payment_secret)
+    await ask("received", payment_hash=made["payment_hash"])
+    await ask("settle", preimage=PREIMAGE.hex())
+    await ask("decode", bolt11=made["bolt11"])
+    await ask("cancel", payment_hash=(await ask("invoice", amount_msat=1, hold=True))["payment_hash"])
+    sent = await ask("keysend", node_id=bob, amount_msat=5_000, timeout_s=0.0)
+    await ask("payment", payment_hash=sent["payment_hash"])
+    await ask("withdraw", address=(await ask("newaddress"))["address"], amount_sat=20_000)
+    await ask("verifymessage", text="hello", **await ask("signmessage", text="hello"))
+    await ask("routes", node_id=bob, amount_msat=5_000)
+    await ask("buildroute", node_ids=[bob], amount_msat=5_000)
+    (public,) = (await ask("graph"))["channels"]
+    await ask("graphchannel", short_channel_id=public["short_channel_id"])
+    await ask("graphnode", node_id=public["node_1"])
+    await ask("connect", node_id=bob, address="192.0.2.1:9735")
+    await ask("backup", target=str(bench.backend.config.directory.parent / "copy"))
+    bench.frontends[0].link.capabilities = (DRAINS,)
+    await ask("drain", frontend="f1")
+    await ask("undrain", frontend="f1")
+    async with aclosing(await road.ask("events", kinds=["note"])) as events:
+        first = asyncio.ensure_future(anext(events))
+        await bench.settle()
+        await ask("note", text="an upgrade")
+        found["events"] = {"event": 0, "kind": (await first)["kind"]}
+    async with aclosing(await road.ask("intercept")) as forwards:
+        await anext(forwards)
+        await road.forward(b"c" * 32)
+        held = (found.setdefault("intercept", await anext(forwards)))["forward"]
+        await ask("answerforward", channel_id=held["channel_id"], htlc_id=held["htlc_id"], action="resume")
+    await ask("setfees", ppm=250)
+    await ask("htlcs")
+    await ask("fees")
+    of_alice, of_bob = await ask("channels")
+    await ask("open", node_id=bob, funding_sat=500_000, announce=False)
+    await ask("forceclose", channel_id=of_bob["channel_id"])
+    await ask("bump", channel_id=of_bob["channel_id"], feerate_per_kw=5_000)
+    await road.mine(1)
+    await ask("close", channel_id=of_alice["channel_id"])
+    await ask("disconnect", node_id=bob)
+    found["recover"] = [
+        recovery._progress(bench.backend.channels.of_peer(road.bob.node_id)[0], is_connected=False)
+    ]
+    for name in CALLS:
+        if name not in found and name not in LIKE:
+            await ask(name)
+    bench.frontends[0].lose()
+    await ask("alarms")
+    return found | {name: found[other] for name, other in LIKE.items()}
+
+
+def api(found: dict[str, object]) -> str:
+    parts = []
+    for kind in Commands.__bases__:
+        parts.append(f"## {TITLES[kind.__name__]}")
+        parts += [part for name in vars(kind) if name in CALLS for part in _call(name, found[name])]
+    return page("HTTP API", HEAD, *parts)
+
+
+def _call(name: str, response: object) -> list[str]:
+    method = getattr(Commands, name)
+    about = inspect.getdoc(method)
+    assert about, f"{name} has no description"
+    passwords = " and ".join(f"`{password}`" for password, calls in PASSWORDS.items() if name in calls)
+    return [
+        f"### {name}",
+        about + (f"\n\nAlso authorized by {passwords}." if passwords else ""),
+        table(("Argument", "Type", "Default"), _arguments(method)),
+        f"Answers `{_shape(response)}`",
+    ]
+
+
+def _arguments(method) -> list[tuple[str, str, str]]:
+    rows, hints = [], typing.get_type_hints(method, include_extras=True)
+    for each in list(inspect.signature(method).parameters.values())[1:]:
+        kind = mi.type_info(hints[each.name])
+        given = "required" if each.default is each.empty else f"`{json.dumps(each.default)}`"
+        rows.append((f"`{each.name}`", type_name(kind), given))
+        if isinstance(item := getattr(kind, "item_type", None), mi.StructType):
+            rows += [
+                (f"`{path}`", type_name(f.type), default(f)) for path, f in leaves(item, f"{each.name}[].")
+            ]
+    return rows
+
+
+def _shape(value: object) -> str:
+    """The fields of a response, without their values."""
+    if isinstance(value, list):
+        return f"[{_shape(value[0])}, …]" if value and isinstance(value[0], dict) else "[…]"
+    fields = (
+        f"{name}: {_shape(each)}" if isinstance(each, dict | list) else name for name, each in value.items()
+    )
+    return "{" + ", ".join(fields) + "}"

@@ -1,0 +1,67 @@
+"""The smaller references: error codes, the Python API of workloads, feature bits, and the scenario library."""
+
+import inspect
+import re
+
+from markup import ROOT, page, table
+
+from lnsim.run.cashier import Outcome
+from lnsim.run.script import User
+from node.backend.store.identity import FEATURES
+from node.errors import ErrorCode
+from node.wire.features import Feature
+
+
+def error_codes() -> str:
+    return page(
+        "Error codes",
+        "An [API](api.md) error has one of these in `code`, and a failed payment has one in `failure_code`. Programs\n"
+        "should match on the code and never on the message. Codes are added, but not renamed or removed.",
+        table(("Code", "Meaning"), ((f"`{code.value}`", code.description) for code in ErrorCode)),
+    )
+
+
+def python_api() -> str:
+    rows = [
+        (f"`{_usage(name, each)}`", inspect.getdoc(each))
+        for name, each in vars(User).items()
+        if name[0] != "_"
+    ]
+    return page(
+        "Python API",
+        "A [`python` workload](../simulate/tutorial.md#write-a-workload-in-python) defines `async def user(me: User)`.\n"
+        "This is the only supported Python interface; control a node through its [HTTP API](api.md).",
+        "```python\nfrom lnsim.run.script import User\n```",
+        "## User",
+        inspect.getdoc(User),
+        table(("Member", "Description"), rows),
+        "## Outcome",
+        inspect.getdoc(Outcome),
+        table(
+            ("Field", "Type"),
+            ((f"`{name}`", kind.__name__) for name, kind in Outcome.__annotations__.items()),
+        ),
+    )
+
+
+def _usage(name: str, member) -> str:
+    if isinstance(member, property):
+        return f"me.{name}"
+    signature = re.sub(r"self(, )?|\b(\w+\.)+(?=[A-Z])", "", str(inspect.signature(member)))
+    return f"{'await ' * inspect.iscoroutinefunction(member)}me.{name}{signature}"
+
+
+def feature_bits() -> str:
+    def support(feature: Feature) -> str:
+        return (
+            "required" if FEATURES.requires(feature) else "optional" if FEATURES.supports(feature) else "no"
+        )
+
+    rows = ((f"{each.value}/{each + 1}", f"`{each.name.lower()}`", support(each)) for each in sorted(Feature))
+    return table(("Bits", "Feature", "Advertised"), rows)
+
+
+def scenario_library() -> str:
+    files = sorted((ROOT / "scenarios").glob("*.yaml"))
+    rows = ((f"`{path.name}`", path.read_text().partition("\n")[0].removeprefix("# ")) for path in files)
+    return table(("File", "Claim"), rows)

@@ -1,0 +1,69 @@
+"""Regenerates everything in the docs that comes from the code: `python tests/docs/generate.py`.
+
+That is the pages of docs/reference/, the blocks between `<!-- generated: NAME -->` and `<!-- end -->`, and the numbers
+that inline_numbers.py describes.
+"""
+
+import asyncio
+import re
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[2]))
+sys.path.append(str(Path(__file__).parents[1] / "node" / "backend"))
+
+import api_page
+import cli_page
+import code_pages
+import field_pages
+import telemetry_pages
+from inline_numbers import with_current_numbers
+from markup import ROOT
+
+from node.runtime import logs
+from node.runtime.config import LogConfig
+
+REFERENCE = ROOT / "docs" / "reference"
+PAGES = {
+    "cli.md": cli_page.cli,
+    "configuration.md": field_pages.configuration,
+    "error-codes.md": code_pages.error_codes,
+    "log-events.md": telemetry_pages.log_events,
+    "python-api.md": code_pages.python_api,
+    "scenario-fields.md": field_pages.scenario_fields,
+}
+BLOCKS = {
+    "feature bits": code_pages.feature_bits,
+    "scenario library": code_pages.scenario_library,
+    "scenario metrics": field_pages.scenario_metrics,
+}
+BLOCK = re.compile(r"(<!-- generated: ([\w ]+) -->\n).*?(?=<!-- end -->)", re.DOTALL)
+
+
+def markdown_files() -> list[Path]:
+    places = ("*.md", "docs/**/*.md", "scenarios/*.md", "tests/releases/*.md")
+    return sorted(path for place in places for path in ROOT.glob(place))
+
+
+async def of_a_running_backend() -> dict[str, str]:
+    async with api_page.busy_backend() as road:
+        api = api_page.api(await api_page.responses(road))
+        return {"api.md": api, "metrics.md": telemetry_pages.metrics(road.bench.backend)}
+
+
+def refreshed(text: str) -> str:
+    """A hand-written page with its generated blocks and numbers up to date."""
+    return with_current_numbers(BLOCK.sub(lambda found: f"{found[1]}{BLOCKS[found[2]]()}\n", text))
+
+
+def main() -> None:
+    with logs.for_a_while(LogConfig(level="critical")):
+        pages = asyncio.run(of_a_running_backend()) | {name: make() for name, make in PAGES.items()}
+    for name, text in pages.items():
+        (REFERENCE / name).write_text(text)
+    for path in markdown_files():
+        path.write_text(refreshed(path.read_text()))
+
+
+if __name__ == "__main__":
+    main()
