@@ -64,10 +64,13 @@ class Bitcoin:
         await until(self._answers, START_S, f"{self.name} answers")
 
     async def restart(self) -> None:
-        """A real one, which keeps its blocks, and forgets which wallets were loaded."""
-        self.child.process.send_signal(signal.SIGTERM)
-        await asyncio.wait_for(self.child.process.wait(), START_S)
-        await self._start()
+        """It keeps its blocks, and forgets which wallets were loaded."""
+        if self.bitcoind:
+            self.child.process.send_signal(signal.SIGTERM)
+            await asyncio.wait_for(self.child.process.wait(), START_S)
+            await self._start()
+        else:
+            await self.rpc.call("restart")
         await self.rpc.call("loadwallet", "miner")
 
     def _core(self) -> list[str]:

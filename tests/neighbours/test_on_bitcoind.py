@@ -1,4 +1,4 @@
-"""Two nodes of ours on a real bitcoind, from the funding to the last claim."""
+"""Two nodes of ours as real processes, on the embedded chain and on a real bitcoind, from the funding to the last claim."""
 
 import asyncio
 import contextlib
@@ -15,11 +15,8 @@ from scenes import attach, pays
 from node.bitcoin.block import serialize_transaction
 from node.bitcoin.transaction import Input, Output
 
-pytestmark = [
-    pytest.mark.neighbours,
-    pytest.mark.timeout(900),
-    pytest.mark.skipif(not find("bitcoind"), reason=f"no bitcoind in PATH or {VARIABLES['bitcoind']}"),
-]
+pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
+MISSING = pytest.mark.skipif(not find("bitcoind"), reason=f"no bitcoind in PATH or {VARIABLES['bitcoind']}")
 
 HTLC_MSAT = 40_000_000
 CLAIM_S = 300
@@ -29,10 +26,10 @@ OUTPUTS, BIG_FEE_SAT = 7_000, 3_000_000  # 91 kvB at 33 sat/vB
 FEES_SAT = 100_000  # more than all claims of a test pay together
 
 
-@pytest_asyncio.fixture
-async def chain():
+@pytest_asyncio.fixture(params=["embedded", pytest.param("core", marks=MISSING)])
+async def chain(request):
     """Its mempool is full with a few of our transactions."""
-    async with Bitcoin("-maxmempool=5") as chain:
+    async with Bitcoin("-maxmempool=5", embedded=request.param == "embedded") as chain:
         yield chain
 
 
@@ -136,6 +133,9 @@ async def test_a_full_mempool_takes_a_commitment_with_its_child(chain, pair):
 
 async def fill(chain: Bitcoin) -> None:
     """Big transactions, until it refuses the cheap ones."""
+    if not chain.bitcoind:
+        await chain.rpc.call("setmempoolminfee", "0.00034")
+        return
     await chain.pay(*[await chain.rpc.call("getnewaddress", "", "bech32") for _ in range(2 * COINS)])
     for coin in await chain.rpc.call("listunspent", 1):
         spent = Input(bytes.fromhex(coin["txid"])[::-1], coin["vout"])

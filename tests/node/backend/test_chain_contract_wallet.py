@@ -103,6 +103,8 @@ def test_a_locked_coin_counts_in_the_balance_and_is_not_offered(wallet):
     with refused(-4, "Insufficient funds"):
         wallet.fund(50_000)
     assert wallet.fund(50_000, first)[0].outpoints == [first.outpoint], "unless it is named"
+    assert wallet("lockunspent", True, [])
+    assert wallet.locked() == {first.outpoint}
     assert wallet("lockunspent", True)
     assert wallet.locked() == set()
 

@@ -1,0 +1,108 @@
+"""The chain contract, through the node's own client: what it makes of either chain's answers."""
+
+import pytest
+from contract_kit import ANYONES, ELSEWHERE, NO_SUCH_HASH, Tx, Wallet, confirmed, mempool, pay, send, spend
+
+from node.backend.chain.chain_client import BlockId, RpcError, UnspentOutput
+from node.bitcoin.block import parse_block
+from node.bitcoin.transaction import Output
+from node.errors import Refused
+
+FEERATE_PER_KW = 2_500
+UNKNOWN = bytes.fromhex(NO_SUCH_HASH)
+
+
+@pytest.fixture
+def ledger(shared_ledger):
+    return shared_ledger
+
+
+@pytest.fixture
+def wallet(ledger):
+    return Wallet(ledger)
+
+
+@pytest.fixture
+def client(ledger, wallet):
+    return ledger.client_of(wallet.name)
+
+
+async def test_what_the_chain_lacks_is_none(ledger, client):
+    (coin,) = confirmed(ledger, 50_000)
+    txid, tip = coin.outpoint[0], await client.best_block()
+    before, at_tip, after = await client.block_hashes([tip.height - 1, tip.height, tip.height + 1])
+    assert (tip, at_tip, after) == ((await client.state()).tip, tip.hash, None)
+    assert await client.previous_block(tip.hash) == BlockId(tip.height - 1, before)
+    coinbase, tx = parse_block(await client.block(tip.hash)).transactions
+    assert await client.block_txids(tip.hash) == (coinbase.txid, txid)
+    assert await client.raw_transaction(txid, tip.hash) == tx.raw
+    assert await client.txout(*coin.outpoint) == UnspentOutput(50_000, ANYONES, 1)
+    assert await client.unspent([coin.outpoint, (UNKNOWN, 0)]) == [True, False]
+    for ask in (client.block, client.block_txids, client.previous_block, client.raw_transaction):
+        assert await ask(UNKNOWN) is None
+    assert await client.raw_transaction(txid) is None
+
+
+async def test_a_funding_is_locked_and_signed_and_can_be_sent_any_number_of_times(ledger, wallet, client):
+    (coin,) = wallet.given(500_000)
+    funded = await client.fund(ELSEWHERE, 100_000, FEERATE_PER_KW)
+    tx = Tx(funded.tx.hex()).parsed
+    assert (tx.outputs[funded.output_index], funded.fee_sat) == (Output(100_000, ELSEWHERE), 1_530)
+    assert await client.locked() == {coin.outpoint}
+    for _ in range(2):
+        assert await client.send_raw_transaction(funded.tx) == tx.txid
+    assert await client.locked() == frozenset()
+    assert await client.mempool_spenders([coin.outpoint, (UNKNOWN, 0)]) == [tx.txid, None]
+    assert await client.raw_transaction(tx.txid) == funded.tx
+    ledger.mine()
+    assert await client.send_raw_transaction(funded.tx) == tx.txid
+
+
+async def test_a_funding_spends_the_named_coins_and_no_others(wallet, client):
+    large, small, _ = wallet.given(300_000, 200_000, 900_000)
+    funded = await client.fund(ELSEWHERE, 250_000, FEERATE_PER_KW, coins=[large.outpoint])
+    assert Tx(funded.tx.hex()).outpoints == [large.outpoint]
+    with pytest.raises(RpcError, match="preselected"):
+        await client.fund(ELSEWHERE, 250_000, FEERATE_PER_KW, coins=[small.outpoint])
+    assert await client.locked() == {large.outpoint}
+    await client.unlock(funded.tx)
+    assert await client.locked() == frozenset()
+
+
+async def test_a_cpfp_child_enters_with_confirmed_coins_and_with_unconfirmed_ones(ledger, wallet, client):
+    """Before version 30 Core refuses the second as a package; the client then sends the two one by one."""
+    (paying,) = wallet.given(100_000)
+    for funding in confirmed(ledger, 500_000, 500_000):
+        parent = spend(funding, first=[Output(330, ANYONES)], fee=200)
+        bare = spend(parent[0], paying, fee=3_000, to=await client.new_script())
+        child = await client.sign(bare.raw, {parent[0].outpoint: UnspentOutput(330, ANYONES, 0)})
+        for _ in range(2):
+            await client.submit_package([parent.raw, child])
+        assert {parent.txid, bare.txid} <= mempool(ledger)
+        paying = bare[0]
+    with pytest.raises(RpcError, match="insufficient fee"):
+        await client.submit_package([parent.raw, spend(parent[0], parent[1]).raw])
+
+
+async def test_balances_coins_and_history(ledger, wallet, client):
+    (coin,) = wallet.given(100_000)
+    tx = wallet.send(wallet.fund(60_000)[0])
+    (gift,) = pay(ledger, await client.new_script(), 5_000)
+    assert (await client.wallet_balance(), await client.unconfirmed_balance()) == (38_470, 5_000)
+    assert sorted(each.output.sat for each in await client.wallet_coins()) == [5_000, 38_470]
+    assert [(e.txid, e.sat, e.fee_sat, e.confirmations) for e in await client.wallet_history(10)] == [
+        (gift.outpoint[0], 5_000, 0, 0),
+        (tx.parsed.txid, -61_530, 1_530, 0),
+        (coin.outpoint[0], 100_000, 0, 1),
+    ]
+    with pytest.raises(Refused, match="address"):
+        await client.script_of("nonsense")
+
+
+async def test_the_client_loads_its_wallet_after_a_restart(ledger, wallet, client):
+    wallet.given(100_000)
+    tx = send(ledger, spend(*confirmed(ledger, 50_000)))
+    ledger.restart()
+    assert wallet.name not in await client.wallets()
+    assert await client.raw_transaction(tx.parsed.txid) == tx.raw
+    assert await client.wallet_balance() == 100_000
