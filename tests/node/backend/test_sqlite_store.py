@@ -154,6 +154,7 @@ def small_disk(tmp_path):
 
 
 def test_a_full_disk_loses_nothing_and_says_what_to_do(small_disk):
+    (small_disk / "ballast").write_bytes(bytes(64 * PAGE))  # the room that the operator makes later
     store = SqliteStore(small_disk / "x.sqlite")
     number = 0
     with pytest.raises(Ended, match="disk is full"):  # noqa: PT012 - the loop is what fills it
