@@ -103,6 +103,9 @@ def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
         )
     )
     deciding = set(chain(*kept))
+    for record, waiting in place(backend, "htlcs._unconfirmed").items():
+        if record.channel is channel and channel.is_unconfirmed:
+            deciding.update(HtlcKey(channel.channel_id, False, effect.htlc.id) for effect, _ in waiting)
     invoices = place(backend, "receiving._open").values()
     deciding.update(part.key for row in invoices for part in row.state.parts)
     for htlc in channel.received.values():
