@@ -101,7 +101,9 @@ class Backend:
         self._restored = accept_older and (is_copy or not self._watermark.vouches(store.found))
         if not accept_older:
             if is_copy:
-                raise Refused(f"the database is a backup, and older than what it was taken of: {WARNING}")
+                raise Refused(
+                    f"the database is a backup, or a replica that lagged behind its primary: {WARNING}"
+                )
             self._watermark.check(store.found)
         self.chain_hash = identity.CHAIN_HASHES[config.network]
         self.invoice_network = identity.INVOICE_NETWORKS[config.network]
@@ -295,12 +297,13 @@ class Backend:
             await asyncio.sleep(0)
             if settled:  # what the end of the links has changed
                 await self._settle()
-            with suppress(Ended):  # it may be why we end; an older note does no harm
-                self._watermark.note(self.node_id, self.store.position)
         for task in self._tasks:
             task.cancel()
         self.recovery.backups.stop()
         self.store.close()
+        if self._tasks:
+            with suppress(Ended):  # it may be why we end; an older note does no harm
+                await self._note_position()
 
     @property
     def running(self) -> bool:
@@ -383,6 +386,11 @@ class Backend:
             if turn % SLOW_EVERY == 0:
                 await self.announcer.sweep()
                 await self.arrears.sweep()
-            if turn % NOTE_EVERY == 0:
-                note = partial(self._watermark.note, self.node_id, self.store.position)
-                await self.runtime.run_blocking("watermark", note)
+            # A failover can lose the last seconds without anybody restoring a backup.
+            if turn % (BEAT_EVERY if self.config.database else NOTE_EVERY) == 0:
+                await self._note_position()
+
+    async def _note_position(self) -> None:
+        """Always in one lane, so that two notes never write the file at once."""
+        note = partial(self._watermark.note, self.node_id, self.store.position)
+        await self.runtime.run_blocking("watermark", note)

@@ -140,6 +140,17 @@ async def test_a_standby_remembers_across_a_restart_what_the_promoted_replica_la
         primary.start()
 
 
+async def test_a_leader_notes_its_commits_while_it_runs(postgres, chain, tmp_path, monkeypatch):
+    """It may be killed together with the primary."""
+    monkeypatch.setattr("node.backend.backend.NOTE_EVERY", 10**6)
+    url = postgres.database()
+    bench = await Bench(tmp_path, chain, database=url).start(PostgresPlace(url).open())
+    put(bench.backend.store)
+    position = bench.backend.store.position
+    await asyncio.to_thread(wait_until, lambda: has_seen(tmp_path, position))
+    await bench.drop()
+
+
 def test_a_standbys_watermark_only_rises_and_vouches_for_no_restored_copy(tmp_path):
     watermark, node_id = Watermark(tmp_path), bytes(33)
     assert watermark.witness(node_id, Position(3, 700))
