@@ -34,7 +34,8 @@ ESTIMATE_TARGETS = (
     1_008,
 )  # blocks; a change holds for all that a node may ask
 FIRST_TIP = bytes(32)  # before any reorg
-BALANCES = ("trusted", "untrusted_pending", "immature")  # of getbalances: together, all that is not spent
+# Of getbalances: together, all that can be spent. The last came after version 31, and is negative.
+BALANCES = ("trusted", "untrusted_pending", "immature", "nonmempool")
 
 # (wallet's name, None for the chain itself; method; parameters) -> result. Raises CallFailed.
 Call = Callable[..., Awaitable[Any]]
@@ -79,7 +80,7 @@ class ChainControl:
     async def wallet_msat(self, wallet: str) -> int:
         """Immature coins included; "" is the wallet without a name."""
         mine = (await self._call(wallet, "getbalances"))["mine"]
-        return sum(1_000 * round(mine[kind] * COIN) for kind in BALANCES)
+        return sum(1_000 * round(mine.get(kind, 0) * COIN) for kind in BALANCES)
 
     async def fees_sat(self, from_height: int, to_height: int) -> int:
         """What the coinbases took above their subsidies: bitcoind's miner and ours leave nothing."""

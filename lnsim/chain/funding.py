@@ -19,7 +19,7 @@ OUTPOINT_WEIGHT = 164  # an input without script and witness
 P2WPKH_INPUT_WEIGHT = 271  # with a 71-byte signature: R is ground low
 WITNESS_MARKER_WEIGHT = 2
 CHANGE_VSIZE = 31
-MIN_CHANGE_SAT = 980  # less goes to the fee: dust at -discardfee, 10 sat/vB
+MIN_CHANGE_SAT = 980  # less goes to the fee: dust at -discardfee, the most that Core drops
 MAX_FEE_SAT = 10_000_000  # -maxtxfee
 MAX_CHOSEN = 1_000  # inputs; more would not fit a standard transaction
 
@@ -135,10 +135,13 @@ def _choose(
             "Please allow other inputs to be automatically selected or include more coins manually"
         )
     mempool, input_fee_sat = wallet.chain.mempool, _fee(P2WPKH_INPUT_WEIGHT, options)
-    pool = []
+    pool, total_sat = [], 0
     for c in wallet.spendable(options.min_depth, include_unsafe=options.include_unsafe):
         cost_sat = 0 if options.subtract_from else input_fee_sat + _bump_fee(mempool, [c.outpoint], options)
-        if c.outpoint not in taken and c.coin.sat > cost_sat and _has_room(mempool, c.outpoint[0]):
+        if c.outpoint in taken:
+            continue
+        total_sat += c.coin.sat - cost_sat  # Core's first check counts the uneconomical ones against the rest
+        if c.coin.sat > cost_sat and _has_room(mempool, c.outpoint[0]):
             pool.append((c.coin.sat - cost_sat, c))
     pool.sort(key=lambda each: (each[0], each[1].outpoint))
     chosen = (
@@ -146,7 +149,7 @@ def _choose(
         or _enough([each for each in pool if each[1].trusted], missing_sat)
         or _enough(pool, missing_sat)
     )
-    if not chosen:
+    if not chosen or total_sat < missing_sat:
         raise Refused("Insufficient funds")
     return chosen
 

@@ -108,7 +108,9 @@ async def worth(chain: Bitcoin, *nodes: ClusterNode) -> int:
     for node in nodes:
         wallet = JsonRpc(f"{chain.url}/wallet/{node.name}", USER, PASSWORD)
         balances = (await wallet.call("getbalances"))["mine"]
-        total_sat += 1e8 * (balances["trusted"] + balances["untrusted_pending"])
+        total_sat += 1e8 * (
+            balances["trusted"] + balances["untrusted_pending"] + balances.get("nonmempool", 0)
+        )
         total_sat += sum(c["local_msat"] / 1_000 for c in await node.channels() if c["usable"])
     return round(total_sat)
 

@@ -270,7 +270,8 @@ class Bitcoind:
 
     async def wallet_balance(self) -> int:
         balances = await self.rpc.call("getbalances")
-        return _sat(balances["mine"]["trusted"])
+        # After version 31, `trusted` includes UTXOs that an evicted transaction holds; `nonmempool` is minus those.
+        return max(_sat(balances["mine"]["trusted"]) + _sat(balances["mine"].get("nonmempool", 0)), 0)
 
     async def wallet_history(self, outputs: int) -> list[WalletEntry]:
         listed = await self.rpc.call("listtransactions", "*", outputs)

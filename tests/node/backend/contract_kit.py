@@ -134,5 +134,6 @@ class Wallet:
         return {(bytes.fromhex(coin["txid"])[::-1], coin["vout"]) for coin in self("listlockunspent")}
 
     def balances(self):
+        """Trusted and pending. After version 31 `trusted` includes what `nonmempool` takes off again."""
         mine = self("getbalances")["mine"]
-        return sat(mine["trusted"]), sat(mine["untrusted_pending"])
+        return sat(mine["trusted"]) + sat(mine.get("nonmempool", 0)), sat(mine["untrusted_pending"])

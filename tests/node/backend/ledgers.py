@@ -109,7 +109,7 @@ class Ledger:
 
     def balance(self, wallet=None):
         mine = self.rpc("getbalances", wallet=wallet or self.wallet)["mine"]
-        return sat(mine["trusted"]) + sat(mine["untrusted_pending"])
+        return sat(mine["trusted"]) + sat(mine["untrusted_pending"]) + sat(mine.get("nonmempool", 0))
 
     def mempool_fees(self):
         return [sat(self.rpc("getmempoolentry", name)["fees"]["base"]) for name in self.rpc("getrawmempool")]

@@ -99,6 +99,12 @@ async def test_balances_coins_and_history(ledger, wallet, client):
         await client.script_of("nonsense")
 
 
+async def test_the_balance_leaves_out_a_coin_that_an_evicted_transaction_holds(ledger, wallet, client):
+    held, _ = wallet.given(100_000, 20_000)
+    ledger.evict(wallet.send(spend(held)).txid)
+    assert await client.wallet_balance() == 20_000
+
+
 async def test_the_client_loads_its_wallet_after_a_restart(ledger, wallet, client):
     wallet.given(100_000)
     tx = send(ledger, spend(*confirmed(ledger, 50_000)))

@@ -168,9 +168,10 @@ def test_funding_pays_its_feerate_and_places_the_change(wallet):
 
 
 def test_change_below_the_discard_threshold_goes_to_the_fee(wallet):
+    """Core's threshold is 294 to 980 sat, by its long-term estimate."""
     wallet.given(100_000)
     assert wallet.fund(100_000 - 1_530 - 980)[1] == 1_530
-    assert wallet.fund(100_000 - 1_530 - 979)[1] == 1_530 + 979
+    assert wallet.fund(100_000 - 1_530 - 293)[1] == 1_530 + 293
 
 
 def test_funding_errors(ledger, wallet):
@@ -198,11 +199,12 @@ def test_funding_errors(ledger, wallet):
         wallet.fund(50_000, feeRate=btc(90_000_000))
 
 
-def test_funding_leaves_out_coins_that_cost_more_than_they_bring(wallet):
+def test_coins_that_cost_more_than_they_bring_are_left_out_yet_lower_what_can_be_funded(wallet):
     large, *_ = wallet.given(100_000, 600, 600)
-    assert wallet.fund(98_780)[0].outpoints == [large.outpoint]
+    most_sat = 100_000 - 1_220 - 2 * (680 - 600)
+    assert wallet.fund(most_sat)[0].outpoints == [large.outpoint]
     with refused(-4):
-        wallet.fund(98_790)
+        wallet.fund(most_sat + 1)
 
 
 def test_funding_prefers_confirmed_coins_and_pays_for_unconfirmed_parents(wallet):
