@@ -200,7 +200,8 @@ def test_funding_errors(ledger, wallet):
 
 
 def test_coins_that_cost_more_than_they_bring_are_left_out_yet_lower_what_can_be_funded(wallet):
-    large, *_ = wallet.given(100_000, 600, 600)
+    (large,) = wallet.given(100_000)
+    wallet.given(600, 600)  # another address: Core likes to spend an address's coins together
     most_sat = 100_000 - 1_220 - 2 * (680 - 600)
     assert wallet.fund(most_sat)[0].outpoints == [large.outpoint]
     with refused(-4):
