@@ -1,7 +1,8 @@
-"""Which fee rates make sense: what we accept of a peer, and what we let a channel of our own burn."""
+"""Which fee rates make sense: what we accept of a peer, what peers accept of us, and what we let a channel of our own burn."""
 
 from collections.abc import Sequence
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from node.bitcoin.closing import closing_weight
@@ -21,6 +22,60 @@ SPIKE_PER_KW = 250_000
 USUAL_PER_KW, USUAL_ROOM = 10_000, 2
 CLOSE_ROOM = 2  # between our wish for a mutual close and the most that we pay for agreement
 MILLION = 1_000_000
+
+FEE_CHANGE = 1.25  # an update_fee is worth its commitment when the rate is off by this factor
+ANCHOR_FEERATE_PER_KW = 2_500  # enough to be relayed; anchors bring the rest when it is needed
+# ... unless blocks take so many times more, since full mempools turn the rest away, anchor or not; up to 100 sat/vB
+ANCHOR_SHARE, MAX_ANCHOR_FEERATE_PER_KW = 8, 25_000
+FLOOR_ROOM = 2  # over our mempool's minimum feerate, which rises between two blocks
+# Core Lightning opens no channel below half of its slow estimate, anchors or not; its estimate may be half above ours.
+SLOW_PERCENT = 75
+# LND fails the link at an update that takes a commitment's fee and dust above 500,000 sat. The rest is room for its own HTLCs.
+MAX_FEE_EXPOSURE_SAT = 450_000
+
+
+class Market(Struct, frozen=True):
+    """What the chain asks for."""
+
+    normal_per_kw: int  # for a block within the hour
+    slow_per_kw: int | None = None  # within a day; None where bitcoind has no estimates
+    floor_per_kw: int = 0  # to enter our mempool
+
+
+def for_opening(market: Market, *, anchors: bool) -> int:
+    """The feerate of a first commitment that we pay for."""
+    slow_per_kw = (market.slow_per_kw or 0) * SLOW_PERCENT // 100
+    # bolt2.open_channel.our_feerate
+    return max(_needed_per_kw(market, anchors=anchors), min(slow_per_kw, market.normal_per_kw))
+
+
+def for_update(ch: Channel, market: Market, policy: Policy) -> int | None:
+    """The feerate for `update_fee` in a channel that we pay for; None where the present one will do.
+
+    Core Lightning takes a rise however small, but hangs up at a fall below its mempool's minimum. A signed update cannot be
+    withdrawn, so the channel would stall until that mempool drains. Hence we lower only to what it would open a channel at.
+    """
+    now_per_kw, anchors = ch.funded.local_commit.feerate_per_kw, ch.form.has_anchors
+    needed_per_kw, safe_per_kw = _needed_per_kw(market, anchors=anchors), for_opening(market, anchors=anchors)
+    if needed_per_kw >= now_per_kw * FEE_CHANGE or now_per_kw < market.floor_per_kw:
+        wanted_per_kw = needed_per_kw
+    elif market.slow_per_kw is not None and safe_per_kw <= now_per_kw / FEE_CHANGE:
+        wanted_per_kw = safe_per_kw
+    else:
+        return None
+    count = ch.remote_view.untrimmed_count
+    rate = capped(wanted_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count)
+    return rate if rate > now_per_kw or rate >= safe_per_kw else None
+
+
+def _needed_per_kw(market: Market, *, anchors: bool) -> int:
+    """For the commitment to be mined; with anchors, to be relayed."""
+    if not anchors:
+        return market.normal_per_kw
+    share_per_kw = min(market.normal_per_kw // ANCHOR_SHARE, MAX_ANCHOR_FEERATE_PER_KW)
+    return min(
+        market.normal_per_kw, max(ANCHOR_FEERATE_PER_KW, share_per_kw, FLOOR_ROOM * market.floor_per_kw)
+    )
 
 
 def follow_chain(policy: Policy, recent_per_kw: Sequence[int]) -> Policy:
@@ -57,7 +112,10 @@ def capped(
 ) -> int:
     """For a commitment that we pay for: this rate, or where that would burn too much of the channel a lower one."""
     weight = commitment_weight(form, untrimmed_count)
-    return max(MIN_FEERATE_PER_KW, min(feerate_per_kw, _most_per_kw(funding_sat, weight, policy)))
+    most_per_kw = _most_per_kw(funding_sat, weight, policy)
+    if form.has_anchors:  # without them the feerate is all that gets the commitment mined
+        most_per_kw = min(most_per_kw, MAX_FEE_EXPOSURE_SAT * 1_000 // weight)
+    return max(MIN_FEERATE_PER_KW, min(feerate_per_kw, most_per_kw))
 
 
 def for_close(ch: Channel, policy: Policy) -> Feerates:

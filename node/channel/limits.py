@@ -1,7 +1,7 @@
 """Whether an update may be: the limits of BOLT 2, for what we send and for what the peer sends."""
 
 from node.channel import deadlines, views
-from node.channel.feerates import burns_too_much, is_reasonable
+from node.channel.feerates import MAX_FEE_EXPOSURE_SAT, burns_too_much, is_reasonable
 from node.channel.model import SAT, Channel, Htlc, View
 from node.channel.parameters import Policy
 from node.errors import PeerFault, Refused
@@ -82,6 +82,8 @@ def check_offer(ch: Channel, htlc: Htlc, policy: Policy) -> View:
         own_view = ch.local_view if local else ch.remote_view
         if view.dust_msat > max(own_view.dust_msat, policy.max_dust_exposure_msat):  # bolt2.dust.offered
             raise Refused("too much would be lost in dust")
+        if _cost_msat(ch, view, local=local) + view.dust_msat > MAX_FEE_EXPOSURE_SAT * SAT:
+            raise Refused(f"the commitment's fee and dust would exceed {MAX_FEE_EXPOSURE_SAT:,} sat")
     return remote_view
 
 

@@ -328,8 +328,11 @@ def burning(**more):
     return pair
 
 
-def test_nor_does_a_peer_burn_it_with_htlcs():
+def test_nor_does_a_peer_burn_it_with_htlcs(monkeypatch):
     """Each adds to the weight, and so to what miners get."""
+    monkeypatch.setattr(
+        "node.channel.limits.MAX_FEE_EXPOSURE_SAT", 1_000_000
+    )  # or Alice would stop by herself
     pair = burning(push_msat=0)
     for seed in range(30):
         if pair.bob.told(fx.Disconnect):

@@ -12,7 +12,6 @@ from node.channel.commitments import published
 from node.channel.events import (
     Abandon,
     Block,
-    Connected,
     Disconnected,
     Funded,
     FundingConfirmed,
@@ -573,8 +572,9 @@ def test_every_error_leaves_a_plain_answer_to_a_later_connection():
     pair = Pair().ready()
     pair.alice.do(Received(bolt2.UpdateFee(pair.alice.channel.channel_id, 1_000)))
     assert pair.alice.channel.phase is Phase.FORCE_CLOSED  # only the opener sets the fee rate
-    pair.alice.do(Disconnected())
-    (send,) = pair.alice.do(Connected(FEATURES))
+    pair.disconnect()
+    pair.reconnect()
+    (send,) = pair.alice.do(Received(pair.bob.sent(bolt2.ChannelReestablish)[-1]))
     assert b"update_fee" in send.message.data
 
 
