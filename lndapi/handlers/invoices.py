@@ -12,14 +12,12 @@ from lndapi.messages import invoices as ln
 from lndapi.messages.invoices import InvoiceState
 from lndapi.news import Listener
 from lndapi.node import SAT, Node, View, now_s
-from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_FINAL_BLOCKS
 from node.errors import MalformedMessage
 from node.payment import invoice as bolt11
 from node.payment.custom_records import KEYSEND_PREIMAGE
-from node.payment.order import BLOCK_MARGIN
+from node.payment.order import FINAL_BLOCKS
 
 DEFAULT_EXPIRY_S = 86_400
-MAX_CLTV_EXPIRY = MAX_EXPIRY_BLOCKS - BLOCK_MARGIN
 EXPIRY_LOOK_S = 5.0  # between looks at an invoice that has expired by our clock, and not yet by the node's
 UNKNOWN_INVOICE = "unable to locate invoice"
 
@@ -50,10 +48,10 @@ async def _made(node: Node, request: ln.Invoice | ln.AddHoldInvoiceRequest, **mo
         raise wrong("value and value_msat: only one of them")
     if request.value < 0 or request.value_msat < 0:
         raise wrong("value: an invoice can't ask for less than nothing")
-    if request.cltv_expiry > MAX_CLTV_EXPIRY:
-        raise wrong(f"cltv_expiry: {request.cltv_expiry} is too large; use at most {MAX_CLTV_EXPIRY} blocks")
+    if request.cltv_expiry > FINAL_BLOCKS[-1]:
+        raise wrong(f"cltv_expiry: {request.cltv_expiry} is too large; use at most {FINAL_BLOCKS[-1]} blocks")
     if request.cltv_expiry:  # a minimum for the payer, so the node's own satisfies a lower one
-        more["min_final_cltv_expiry_delta"] = max(request.cltv_expiry, MIN_FINAL_BLOCKS)
+        more["min_final_cltv_expiry_delta"] = max(request.cltv_expiry, FINAL_BLOCKS[0])
     if request.description_hash:
         more["description_hash"] = request.description_hash.hex()
     made: View = await node.ask(

@@ -5,8 +5,8 @@ from typing import Any
 
 from lndapi.errors import wrong
 from lndapi.messages.node import OutPoint
-from node.channel.parameters import MIN_FEERATE_PER_KW
 
+MIN_FEERATE_PER_KW = 253
 KW_PER_VBYTE = 250  # thousandths of a weight unit: a rate in sat/kw is so many times that in sat/vbyte
 
 

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from node.channel.deadlines import MAX_EXPIRY_BLOCKS
+from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_FINAL_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Invalid, Refused
 from node.payment.invoice import HintHop, Invoice
@@ -12,6 +12,8 @@ from node.wire.features import Feature
 from node.wire.ids import ChannelId
 
 BLOCK_MARGIN = 3  # blocks that may come while an HTLC is under way, or that the payee may be ahead of us
+# What an invoice of ours may have as its min_final_cltv_expiry_delta; above it, we pay no invoice either.
+FINAL_BLOCKS = range(MIN_FINAL_BLOCKS, MAX_EXPIRY_BLOCKS - BLOCK_MARGIN + 1)
 KEYSEND_EXPIRY_DELTA = 40  # nobody told us the payee's: more than the defaults in use
 MAX_OVERPAYMENT = 2  # BOLT 4, failure messages: a payee refuses more than twice its amount
 
@@ -187,7 +189,7 @@ def _check_positive(amount_msat: int) -> None:
 
 
 def _expiry_delta(least: int, extra: int) -> int:
-    most = MAX_EXPIRY_BLOCKS - BLOCK_MARGIN
+    most = FINAL_BLOCKS[-1]
     if least > most:
         raise Invalid(
             f"bolt11: min_final_cltv_expiry_delta is {least} blocks, above the limit of {most}; "

@@ -12,7 +12,7 @@ from node.backend.payments.invoice_rows import InvoiceRows
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import OPEN_INVOICES, InvoiceRow
-from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_FINAL_BLOCKS
+from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.channel.model import ENDED, Channel
 from node.channel.received_on_chain import outcomes
 from node.crypto.hashes import sha256
@@ -22,7 +22,7 @@ from node.payment import receive, relay
 from node.payment.custom_records import CustomRecords
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.payment.invoice_fields import HintHop
-from node.payment.order import BLOCK_MARGIN
+from node.payment.order import FINAL_BLOCKS
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import IncorrectOrUnknownPaymentDetails, TemporaryNodeFailure
@@ -30,7 +30,6 @@ from node.wire.features import Feature, Features
 from node.wire.ids import NodeId
 
 HELD_FINAL_BLOCKS = MIN_FINAL_BLOCKS + 144  # what is held can be so for a day
-MAX_FINAL_BLOCKS = MAX_EXPIRY_BLOCKS - BLOCK_MARGIN  # no payer's HTLC could meet more
 MAX_LOOKUPS = 100  # keysends checked in one turn of the store's thread, which commits too
 HELD_UNTIL_S = 1 << 62  # as an expiry: a held set outlives its invoice's
 MAX_OPEN_INVOICES = 1_000_000  # kept in memory while they can be paid
@@ -138,10 +137,10 @@ class Receiving:
             raise Invalid(f"expiry_s: {expiry_s} is out of range; use 1 to {MAX_EXPIRY_S}")
         if final_blocks is None:
             final_blocks = HELD_FINAL_BLOCKS if sale.hold else MIN_FINAL_BLOCKS
-        if not MIN_FINAL_BLOCKS <= final_blocks <= MAX_FINAL_BLOCKS:
+        if final_blocks not in FINAL_BLOCKS:
             raise Invalid(
                 f"min_final_cltv_expiry_delta: {final_blocks} is out of range; "
-                f"use {MIN_FINAL_BLOCKS} to {MAX_FINAL_BLOCKS} blocks"
+                f"use {FINAL_BLOCKS[0]} to {FINAL_BLOCKS[-1]} blocks"
             )
         if len(self._open) >= MAX_OPEN_INVOICES:
             self._forget_expired()
