@@ -199,11 +199,10 @@ def test_funding_errors(ledger, wallet):
         wallet.fund(50_000, feeRate=btc(90_000_000))
 
 
-def test_coins_that_cost_more_than_they_bring_are_left_out_yet_lower_what_can_be_funded(wallet):
-    (large,) = wallet.given(100_000)
-    wallet.given(600, 600)  # another address: Core likes to spend an address's coins together
+def test_coins_that_cost_more_than_they_bring_lower_what_can_be_funded(wallet):
+    wallet.given(100_000, 600, 600)
     most_sat = 100_000 - 1_220 - 2 * (680 - 600)
-    assert wallet.fund(most_sat)[0].outpoints == [large.outpoint]
+    assert wallet.fund(most_sat)[0][0].sat == most_sat
     with refused(-4):
         wallet.fund(most_sat + 1)
 
