@@ -1,4 +1,4 @@
-# Peers publish revoked commitments under load: each loses all that its channel held, and nobody else loses anything.
+# Peers broadcast revoked commitments under load: each breach is penalized in full, and nobody else loses funds.
 duration_s: 25
 topology:
   cluster: {channels: {to_self_delay: 12}}

@@ -1,4 +1,4 @@
-# Payees fight for expired HTLCs in the mempool: they outbid, cycle and pin, and whoever forwarded loses nothing but fees.
+# Payees fight for expired HTLCs by outbidding, replacement cycling and pinning, and the forwarder loses only fees.
 duration_s: 30
 topology:
   cluster: {channels: {to_self_delay: 12}}

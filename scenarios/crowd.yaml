@@ -1,4 +1,4 @@
-# A crowd of strangers connects, syncs and churns, some of them rudely, and all who behave are served.
+# Many peers without channels connect, sync and churn, some of them misbehaving, and all well-behaved peers are served.
 duration_s: 30
 topology:
   peers:

@@ -1,4 +1,4 @@
-# A frontend stands still for 20 s: the backend lets it go within 5 s, and whoever was there is back through the other meanwhile.
+# A frontend freezes for 20 s: the backend drops it within 5 s, and its peers reconnect through the other.
 duration_s: 45
 topology:
   peers:

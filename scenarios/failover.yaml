@@ -1,4 +1,4 @@
-# The backend is killed, and later its successor stands still: each time the other takes over, and no idle peer notices.
+# The leader is killed, and later its successor freezes: the standby takes over each time, and no idle peer notices.
 duration_s: 30
 topology:
   cluster: {standby: true, backend: {lease_s: 2}}

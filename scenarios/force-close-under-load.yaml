@@ -1,4 +1,4 @@
-# Channels are closed by force in the middle of payments, by either side: what was pending is claimed, and only fees are lost.
+# Either side force-closes channels during payments: pending HTLCs are claimed, and only fees are lost.
 duration_s: 40
 topology:
   cluster: {channels: {to_self_delay: 12}}

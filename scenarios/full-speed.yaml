@@ -1,4 +1,4 @@
-# Of four hundred payments a second, as many are begun as the machine has room for, and all of them settle.
+# Of 400 payments offered per second, all that the machine can start settle.
 duration_s: 20
 modes: [cluster]
 topology:

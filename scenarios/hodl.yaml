@@ -1,4 +1,4 @@
-# Receivers hold HTLCs until slots run out: other payments find what is left, and every held one ends as it should.
+# Hold invoices exhaust the HTLC slots: other payments use what is left, and every hold invoice resolves correctly.
 duration_s: 50
 topology:
   peers:

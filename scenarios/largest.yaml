@@ -1,4 +1,4 @@
-# As much as two cores carry: 40 whole nodes paying, 2,000 idle peers, syncs, churn, and a frontend that dies.
+# A two-core machine carries 40 paying nodes, 2,000 idle peers, graph syncs, churn, and a frontend crash.
 duration_s: 90
 modes: [cluster]
 topology:

@@ -1,4 +1,4 @@
-# Two hundred peers come by the onion address at once; a frontend dies, tor is restarted, and all of them are back.
+# Two hundred peers connect through the onion service: after a frontend crash and a Tor restart, all are back.
 duration_s: 60
 modes: [cluster]
 topology:

@@ -1,4 +1,4 @@
-# Payees close by force, or vanish, and show preimages on the chain alone or never: whoever forwarded claims upstream in time.
+# Payees force-close or vanish, and reveal preimages only on-chain or never: the forwarder claims upstream in time.
 duration_s: 30
 topology:
   cluster: {channels: {to_self_delay: 12}}

@@ -1,4 +1,4 @@
-# Two thousand connections are cut at once, twice: all are back within seconds, and payments are not in their way.
+# Two thousand connections are cut at once, twice: all reconnect within seconds, while payments continue.
 duration_s: 50
 topology:
   cluster:

@@ -1,4 +1,4 @@
-# The chain takes blocks back and stalls: channels stay open, payments go on.
+# The chain reorgs and stalls: channels stay open, and payments continue.
 duration_s: 45
 topology:
   peers:

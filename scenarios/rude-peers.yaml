@@ -1,4 +1,4 @@
-# Peers that send garbage, stall, flood and ask for too much do no harm to those that behave.
+# Peers that send garbage, stall, flood and over-query do not harm well-behaved peers.
 duration_s: 45
 modes: [cluster]  # what a flood costs is measured, not simulated
 topology:

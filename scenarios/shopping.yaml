@@ -1,4 +1,4 @@
-# Customers go from shop to shop, as shopping.py says, and nobody has to go home without what they came for.
+# Customers scripted in shopping.py pay several shops each, and none has to give up.
 duration_s: 20
 topology:
   peers:

@@ -1,4 +1,4 @@
-# Strangers do everything that costs them nothing, all at once: payments go on, sessions hold, newcomers come in and open channels.
+# All DoS attacks that cost nothing run at once: payments continue, sessions hold, and new peers open channels.
 duration_s: 60
 modes: [cluster]  # what an attack costs is measured, not simulated
 topology:

@@ -50,7 +50,7 @@ async def findings(config: Config) -> list[Finding]:
 
 def _remedy(target: Target) -> str:
     if target.health:
-        return f"`curl {target.health}` says more; start or mend this frontend, or take it out of targets"
+        return f"`curl {target.health}` says more; start or fix this frontend, or take it out of targets"
     return "start this frontend, or take it out of targets"
 
 
@@ -69,9 +69,9 @@ async def _backends(config: Config) -> list[Finding]:
         else:
             what = "takes the address" if announce else "is told that nothing is announced"
             found.append(Finding(GOOD, about, what))
-    level, hint = BAD, "start it, or mend backend.api or the firewall"
+    level, hint = BAD, "start it, or fix backend.api or the firewall"
     if found:  # one of them is there
-        level, hint = WARNING, "right for a standby"
+        level, hint = WARNING, "expected for a standby"
     return found + [Finding(level, about, f"{why}; {hint}") for about, why in silent]
 
 

@@ -42,7 +42,7 @@ def patient(path: Path, kind: str | None) -> Patient:
     """The configuration, and what it is of: told by its fields unless said. Raises Refused."""
     name = kind or _guess(path)
     if name not in KINDS:
-        raise Refused(f'"{name}" is no kind of process; there are {", ".join(KINDS)}')
+        raise Refused(f'"{name}" is not a kind of process; use one of {", ".join(KINDS)}')
     return Patient(name, load(KINDS[name], path))
 
 
@@ -123,7 +123,7 @@ async def _frontend(config: FrontendConfig, now_s: float) -> AsyncIterator[Findi
             if why is None
             else warn(
                 f"no backend answers at {address}: {why}",
-                "right for a standby; else start it, or open its port",
+                "expected for a standby; otherwise start it, or open its port",
             )
         )
     if not reached:
@@ -136,7 +136,8 @@ def _files() -> Iterator[Finding]:
     limit = raise_file_limit()
     if limit < MIN_FILES:
         yield warn(
-            f"{limit} open files are allowed", f"raise LimitNOFILE to {MIN_FILES} or more: each peer is one"
+            f"{limit} open files are allowed",
+            f"raise LimitNOFILE to {MIN_FILES} or more: each peer needs one",
         )
     else:
         yield good(f"{limit} open files are allowed")
@@ -160,7 +161,7 @@ def _port(name: str, address: str) -> Iterator[Finding]:
         except OSError as error:
             yield warn(
                 f"{name}: {address}: {error.strerror}",
-                "right while this process runs; else find who has it (ss -ltnp), or choose another",
+                "expected while this process runs; otherwise see `ss -ltnp`, or choose another address",
             )
         else:
             yield good(f"{name}: {address} is free")
@@ -173,7 +174,7 @@ def certificates(config: TlsConfig, role: Role, now_s: float) -> Iterator[Findin
     try:
         tls.check(config, role)
     except Refused as error:
-        yield bad(f"certificates: {error}", "docs/hosts.md, certificates")
+        yield bad(f"certificates: {error}", "see docs/operate/multi-host.md, Certificates")
         return
     path = Path(config.certificate).expanduser()
     held = read_certificate(path.read_bytes(), "tls.certificate")
@@ -209,7 +210,9 @@ def _secrets(config: BackendConfig) -> Iterator[Finding]:
 
     path = config.directory / SEED_FILE
     if not path.exists():
-        yield warn(f"{path} is not there", "right before the first start; else restore it from your backup")
+        yield warn(
+            f"{path} is not there", "expected before the first start; otherwise restore it from your backup"
+        )
         return
     mode = stat.S_IMODE(path.stat().st_mode)
     if mode & 0o077:

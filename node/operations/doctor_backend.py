@@ -27,7 +27,9 @@ def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
 
     path = config.directory / DATABASE
     if not path.exists():
-        yield warn(f"database: {path} is not there", "right before the first start; else restore your backup")
+        yield warn(
+            f"database: {path} is not there", "expected before the first start; otherwise restore your backup"
+        )
         return
     try:
         db = sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=1.0)
@@ -40,12 +42,15 @@ def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
         if "locked" in str(error):
             yield good(f"database: {path} is held by a running backend; stop it to have its contents checked")
         else:
-            yield bad(f"database: {path}: {error}", "restore your backup (docs/database.md)")
+            yield bad(f"database: {path}: {error}", "restore your backup (docs/operate/backup-recovery.md)")
         return
     if answer == "ok":
         yield good(f"database: {path} is sound, term {int.from_bytes(epoch[0], 'big') if epoch else 0}")
     else:
-        yield bad(f"database: {path}: {answer}", "do not start on it: restore your backup (docs/database.md)")
+        yield bad(
+            f"database: {path}: {answer}",
+            "do not start on it: restore your backup (docs/operate/backup-recovery.md)",
+        )
 
 
 def _postgres(url: str, now_s: float) -> Iterator[Finding]:
@@ -134,9 +139,7 @@ def running(config: BackendConfig) -> Iterator[Finding]:
             f"versions: the backend that runs is {theirs}, installed is {ours}", "restart it when it suits"
         )
     if view["backend"]["chain_trouble"]:
-        yield bad(
-            f"chain: {view['backend']['chain_trouble']}", "mend bitcoind: no channel is safe without it"
-        )
+        yield bad(f"chain: {view['backend']['chain_trouble']}", "fix bitcoind: no channel is safe without it")
     for each in view["frontends"]:
         if each["version"] != theirs:
             yield warn(

@@ -44,7 +44,7 @@ def examine(url: str, now_s: float) -> Iterator[Finding]:
     except psycopg.Error as error:
         yield bad(
             f"database: {text_of(error)}",
-            "start PostgreSQL, let it listen here and this host in (docs/database.md, step 1), or mend `database`",
+            "start PostgreSQL, let it listen here and this host in (docs/operate/database.md), or correct `database`",
         )
         return
     if skew_s > MAX_DATABASE_SKEW_S:

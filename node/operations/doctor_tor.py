@@ -20,9 +20,9 @@ async def socks(field: str, address: str, *, elsewhere: bool) -> AsyncIterator[F
     if why is None:
         yield good(f"{field}: a SOCKS proxy answers at {address}")
     elif elsewhere:
-        yield warn(f"{field}: {address}: {why}", "right if frontends are on other hosts, and tor is there")
+        yield warn(f"{field}: {address}: {why}", "expected if the frontends and Tor are on other hosts")
     else:
-        yield bad(f"{field}: {address}: {why}", "start tor, or mend the address (torrc: SocksPort)")
+        yield bad(f"{field}: {address}: {why}", "start tor, or correct the address (torrc: SocksPort)")
 
 
 async def _no_proxy(address: str) -> str | None:

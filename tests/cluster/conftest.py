@@ -22,7 +22,7 @@ TOOLS = {
 
 @pytest_asyncio.fixture(scope="session", loop_scope="session")
 async def site(tmp_path_factory):
-    """The whole cluster of docs/operations.md, with LDK connected to it."""
+    """The whole cluster of docs/operate/multi-host.md, with LDK connected to it."""
     missing = sorted({package for tool, package in TOOLS.items() if shutil.which(tool) is None})
     if missing:
         give_up(f"apt-get install {' '.join(missing)}, or `make peers` as root")

@@ -1,4 +1,4 @@
-"""PostgreSQL on a host, reached over the network with a password, as docs/database.md says."""
+"""PostgreSQL on a host, reached over the network with a password, as docs/operate/database.md says."""
 
 import secrets
 import subprocess
@@ -38,7 +38,7 @@ class Database(Server):
         self._process = self._host.popen(*argv, log=log, user="postgres", cwd=self.directory)
 
     def create(self) -> None:
-        """The statements of docs/database.md; `lnnode` is the administrator's name here, so it only gets its password."""
+        """The statements of docs/operate/database.md; `lnnode` is the administrator's name here, so it only gets its password."""
         self.execute(f"ALTER ROLE {ROLE} LOGIN PASSWORD '{self.password}'")
         self.execute(f"CREATE DATABASE {DATABASE} OWNER {ROLE}")
 

@@ -1,4 +1,4 @@
-"""The cluster of docs/operations.md, on hosts of this machine: the files of deploy/ as they stand, but for what is said here."""
+"""The cluster of docs/operate/multi-host.md, on hosts of this machine: the files of deploy/ as they stand, but for what is said here."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The cluster of docs/operations.md on eight hosts, told in order: it comes up, is paid through, and is broken."""
+"""The cluster of docs/operate/multi-host.md on eight hosts, told in order: it comes up, is paid through, and is broken."""
 
 import asyncio
 import contextlib

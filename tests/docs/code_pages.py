@@ -1,9 +1,11 @@
-"""The smaller references: error codes, the Python API of workloads, feature bits, and the scenario library."""
+"""The smaller references, and the generated blocks of hand-written pages."""
 
 import inspect
 import re
+import tomllib
+from itertools import zip_longest
 
-from markup import ROOT, page, table
+from markup import ROOT, codes, page, table
 
 from lnsim.run.cashier import Outcome
 from lnsim.run.script import User
@@ -65,3 +67,18 @@ def scenario_library() -> str:
     files = sorted((ROOT / "scenarios").glob("*.yaml"))
     rows = ((f"`{path.name}`", path.read_text().partition("\n")[0].removeprefix("# ")) for path in files)
     return table(("File", "Claim"), rows)
+
+
+def layers() -> str:
+    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    columns = {each["containers"][0]: each["layers"] for each in contracts if "containers" in each}
+    rows = zip_longest(*columns.values(), fillvalue="")
+    head = tuple(f"In `{name}`" for name in columns)
+    return table(head, (tuple(codes(layer.replace("|", " ").split()) for layer in row) for row in rows))
+
+
+def decisions() -> str:
+    files = sorted((ROOT / "docs" / "decisions").glob("0*.md"))
+    return "\n".join(
+        f"- [{path.read_text().splitlines()[0].removeprefix('# ')}]({path.name})" for path in files
+    )

@@ -33,7 +33,9 @@ PAGES = {
     "scenario-fields.md": field_pages.scenario_fields,
 }
 BLOCKS = {
+    "decisions": code_pages.decisions,
     "feature bits": code_pages.feature_bits,
+    "layers": code_pages.layers,
     "scenario library": code_pages.scenario_library,
     "scenario metrics": field_pages.scenario_metrics,
 }

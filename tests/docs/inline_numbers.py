@@ -9,13 +9,21 @@ import re
 from collections import defaultdict
 from functools import cache, reduce
 
-from markup import PACKAGES, ROOT, sources
+from markup import ROOT, sources
 
 import tor.config
+from node.channel.parameters import Policy
+from node.link.messages import Limits
 from node.runtime.config import BackendConfig, FrontendConfig
 
 NUMBER = re.compile(r"(?:\d[\d,.]*)?<!--([\w.]+)(?:([/*])(\d+))?-->")
-DEFAULTS = {"backend": BackendConfig, "frontend": FrontendConfig, "lntor": tor.config.Config}
+DEFAULTS = {
+    "backend": BackendConfig,
+    "frontend": FrontendConfig,
+    "lntor": tor.config.Config,
+    "policy": Policy,
+    "link": Limits,
+}
 
 
 def with_current_numbers(text: str) -> str:
@@ -42,7 +50,7 @@ def _value(name: str) -> float:
 def _constants() -> dict[str, list[str]]:
     """The modules that define each."""
     found = defaultdict(list)
-    for path in sources(*PACKAGES):
+    for path in sources("node", "lndapi", "tor"):
         for names in re.findall(r"^([A-Z][A-Z_0-9, ]*)(?::.*)? = ", path.read_text(), re.MULTILINE):
             for name in names.split(", "):
                 found[name].append(".".join(path.relative_to(ROOT).with_suffix("").parts))

@@ -1,4 +1,4 @@
-"""The drill of docs/operations.md, "When the disk is lost": its commands as they stand there, on real processes."""
+"""The commands of docs/operate/backup-recovery.md, as they stand there, on real processes."""
 
 import asyncio
 import re
@@ -14,17 +14,16 @@ from lnsim.demo.network import Network
 
 pytestmark = pytest.mark.e2e
 
-MANUAL = Path(__file__).parents[2] / "docs" / "operate" / "single-host.md"
-COMMAND = re.compile(r"^ {7}(\S.*)$", re.MULTILINE)
+MANUAL = Path(__file__).parents[2] / "docs" / "operate" / "backup-recovery.md"
+COMMAND = re.compile(r"^ *((?:lnnode|install|systemctl) .*)$", re.MULTILINE)
 PEERS = ["alice", "bob"]
 FEES_SAT = 5_000  # of each channel
 BACK_S = 120.0
 
 
 def drill() -> list[str]:
-    """With the backup, and last the one command for those who have none."""
-    _, _, text = MANUAL.read_text().partition("## When the disk is lost\n")
-    return COMMAND.findall(text.partition("\n## ")[0])
+    """The database copy, the recovery with a static channel backup, and the one without."""
+    return COMMAND.findall(MANUAL.read_text())
 
 
 class Site(Cluster):
@@ -71,7 +70,7 @@ class Site(Cluster):
 
 
 async def test_every_balance_is_back_after_the_drill(tmp_path) -> None:
-    install, start, look, _ = drill()
+    copy, install, start, look, _ = drill()
     site = Site(tmp_path, 1, PEERS, lambda *_: None)
     try:
         await site.start()
@@ -79,6 +78,8 @@ async def test_every_balance_is_back_after_the_drill(tmp_path) -> None:
         channels = await site.api.call("channels")
         wanted_sat = await site.wallet_sat()
         wanted_sat += sum(channel["local_msat"] // 1_000 - FEES_SAT for channel in channels)
+        await site.run(copy)
+        assert (site.directory / HUB / "copy.sqlite").stat().st_size
         await site.lose_the_disk()
 
         for line in (install, start):
@@ -97,7 +98,7 @@ async def test_every_balance_is_back_after_the_drill(tmp_path) -> None:
 
 
 async def test_without_the_backup_a_peer_brings_it(tmp_path) -> None:
-    install, start, _, ask = drill()
+    _, install, start, _, ask = drill()
     site = Site(tmp_path, 1, PEERS, lambda *_: None)
     try:
         await site.start()

@@ -1,4 +1,4 @@
-"""Cases of a close by force, each by its name in `docs/onchain-cases.md`; the longer stories are told by backends."""
+"""Cases of a close by force, each by its name in `docs/develop/onchain-cases.md`; the longer stories are told by backends."""
 
 import pytest
 from channel_pair import ANCHORS, FEATURES, FEERATES, HEIGHT, ONION, SIMPLE_CLOSE, STATIC, End, Pair, preimage

@@ -69,24 +69,6 @@ def test_panels_of_the_dashboard_do_not_overlap():
         taken |= cells
 
 
-def test_every_weak_point_names_a_test_that_there_is():
-    text = (DEPLOY.parent / "docs" / "operate" / "from-eclair.md").read_text()
-    rows = re.findall(r"^\| (\d+) \|.*`(tests/[\w/]+\.py)` \|$", text, re.MULTILINE)
-    assert [int(number) for number, _ in rows] == list(range(1, 26))
-    assert [path for _, path in rows if not (DEPLOY.parent / path).is_file()] == []
-
-
-@pytest.mark.parametrize(("page", "at_least"), [("security.md", 40), ("single-host.md", 15)])
-def test_what_a_page_claims_names_tests_that_there_are(page, at_least):
-    text = (DEPLOY.parent / "docs" / "operate" / page).read_text()
-    named = re.findall(r"`(tests/[\w/]+\.py)::(test_\w+)`", text)
-    assert len(named) >= at_least
-    missing = [
-        (path, name) for path, name in named if f"def {name}(" not in (DEPLOY.parent / path).read_text()
-    ]
-    assert missing == []
-
-
 def test_the_base_is_young_and_small():
     """Python 3.11 to 3.13; a frontend's host installs neither the simulator nor anything that only it needs."""
     project = tomllib.loads((DEPLOY.parent / "pyproject.toml").read_text())["project"]
@@ -96,9 +78,3 @@ def test_the_base_is_young_and_small():
     assert not base & only_simulated
     for path in (DEPLOY.parent / "node").rglob("*.py"):
         ast.parse(path.read_text(), str(path), feature_version=(3, 11))
-
-
-def test_every_alarm_is_in_the_operators_table():
-    (group,) = yaml.safe_load((DEPLOY / "prometheus" / "alerts.yml").read_text())["groups"]
-    text = (DEPLOY.parent / "docs" / "operate" / "single-host.md").read_text()
-    assert [rule["alert"] for rule in group["rules"] if rule["alert"] not in text] == []
