@@ -12,10 +12,12 @@ import psutil
 import pytest
 
 from lnsim.cluster.process import command
+from lnsim.foreign.programs import find
 
 pytestmark = pytest.mark.e2e
 
 HOLDING = {"msat_conserved": True, "htlcs_lost": 0, "channels_closed": 0, "processes_left": 0}
+NEEDS_BITCOIND = pytest.mark.skipif(not find("bitcoind"), reason="no bitcoind in PATH or BITCOIND")
 
 
 def start(place: Path, *arguments: str) -> subprocess.Popen[str]:
@@ -82,14 +84,29 @@ def test_the_backend_killed_in_the_middle(place: Path) -> None:
     assert result["backend"]["restarts"] == 1
 
 
-def test_a_peer_that_cheats_is_punished_and_the_books_balance(place: Path) -> None:
-    demo = start(place, "--json", "--seed", "7", "--for", "30s")
+@pytest.mark.parametrize(
+    "chain", [(), pytest.param(("--bitcoind",), marks=NEEDS_BITCOIND)], ids=["embedded", "core"]
+)
+def test_a_peer_that_cheats_is_punished_and_the_books_balance(place: Path, chain: tuple[str, ...]) -> None:
+    demo = start(place, "--json", "--seed", "7", "--for", "30s", *chain)
     while (told := command_of(place, "cheat")).returncode:  # until there is an old state worth publishing
         assert demo.poll() is None, told.stderr
-    assert "by a state that it has revoked" in told.stdout
+    assert "with a revoked commitment" in told.stdout
     status, out, err = finish(demo)
     assert status == 0, f"{out}\n{err}"
-    assert json.loads(out.splitlines()[-1])["invariants"] == HOLDING
+    result = json.loads(out.splitlines()[-1])
+    assert result["invariants"] == HOLDING
+    assert ("embedded" in result["chain"]) == (not chain)
+
+
+def test_a_missing_bitcoind_is_named_before_anything_starts(
+    place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("BITCOIND", str(place / "missing"))
+    done = command_of(place, "--bitcoind")
+    assert done.returncode == 2
+    assert "BITCOIND=/path/to/bitcoind" in done.stderr
+    assert list(place.iterdir()) == []
 
 
 def test_a_kill_that_did_not_happen_is_a_complaint(place: Path) -> None:

@@ -7,6 +7,7 @@ import asyncio
 
 import pytest
 from backend_bench import Bench
+from core_node import ON_BOTH_CHAINS
 from test_crash import onion
 
 from node.bitcoin.commitment import holder_htlc_sighash, signed_htlc
@@ -20,6 +21,8 @@ from node.crypto.derivation import derive_secret, per_commitment_point
 from node.crypto.hashes import sha256
 from node.wire.bolt4 import HopPayload
 from node.wire.features import ChannelType
+
+pytestmark = ON_BOTH_CHAINS
 
 PREIMAGE, AMOUNT_MSAT, FEE_MSAT = sha256(b"a preimage"), 20_000_000, 200_000
 CLAIM_FEE_SAT = 1_000
