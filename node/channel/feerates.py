@@ -46,7 +46,7 @@ def for_opening(market: Market, *, anchors: bool) -> int:
     """The feerate of a first commitment that we pay for."""
     slow_per_kw = (market.slow_per_kw or 0) * SLOW_PERCENT // 100
     # bolt2.open_channel.our_feerate
-    return max(_needed_per_kw(market, anchors=anchors), min(slow_per_kw, market.normal_per_kw))
+    return max(_needed_per_kw(market, anchors=anchors), min(slow_per_kw, market.normal_per_kw, SPIKE_PER_KW))
 
 
 def for_update(ch: Channel, market: Market, policy: Policy) -> int | None:

@@ -1,7 +1,6 @@
 """Between the channels and the chain: funding, watching, publishing, blocks."""
 
 import asyncio
-from collections import deque
 from typing import Protocol, assert_never
 
 from node.backend.chain import trail
@@ -9,6 +8,7 @@ from node.backend.chain.chain_client import BlockId, ChainClient
 from node.backend.chain.chain_start import check_blocks_only
 from node.backend.chain.chain_watcher import ChainWatcher
 from node.backend.chain.channel_lookup import ChannelLookup
+from node.backend.chain.commitment_fees import CommitmentFees
 from node.backend.chain.fundings import Fundings
 from node.backend.chain.look_back import Unread
 from node.backend.chain.outlook import STALLED, Outlook
@@ -27,12 +27,11 @@ from node.backend.store.tables import META
 from node.bitcoin.transaction import parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.feerates import follow_chain
+from node.channel.feerates import for_opening
 from node.channel.losses import lost_sat
-from node.channel.model import ENDED, Channel, Funding, Phase
+from node.channel.model import Channel, Funding, Phase
 from node.channel.onchain import watched_outputs
 from node.channel.opening import output_script
-from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.gossip.validation import FundingOutput
 from node.runtime import logs
@@ -43,13 +42,7 @@ from node.wire.ids import ChannelId
 RETRY_S = 1.0
 # A channel may be stored a moment before its watch looks at the chain: so many blocks are looked at twice.
 WATCH_DELAY_BLOCKS = 6
-FEE_TARGET_BLOCKS = 6
-FEE_CHANGE = 1.25  # an update_fee is worth its commitment when the rate is off by this factor
-ANCHOR_FEERATE_PER_KW = 2_500  # enough to be relayed; anchors bring the rest when it is needed
-# ... unless blocks take so many times more, since full mempools turn the rest away, anchor or not; up to 100 sat/vB
-ANCHOR_SHARE, MAX_ANCHOR_FEERATE_PER_KW = 8, 25_000
 CHANNELS_A_TURN = 50  # some 5 ms
-RECENT_FEERATES = 6  # blocks: a peer may not have seen the newest estimate, and goes by one before
 
 FUNDING, SPENDING, OUTPUT = b"funding", b"spending", b"output"
 
@@ -113,9 +106,7 @@ class ChannelsOnChain:
             lambda scid: self._handler.public_spent(scid, self.height),
         )
         self.height = watcher.tip.height
-        self.feerate_per_kw = default_feerate_per_kw
-        self._recent_feerates = deque([default_feerate_per_kw], maxlen=RECENT_FEERATES)
-        self._default_feerate_per_kw = default_feerate_per_kw
+        self._commitment_fees = CommitmentFees(channels, client, default_feerate_per_kw)
         self.shutdown_script = shutdown_script  # of the wallet
 
     @property
@@ -313,34 +304,20 @@ class ChannelsOnChain:
     # fees
 
     async def _fees(self) -> None:
-        """What a commitment should pay now, and the channels that we pay for brought up to it."""
         try:
-            estimate = await self._client.fee_estimate(FEE_TARGET_BLOCKS)
+            await self._commitment_fees.follow()
         except Refused as error:
             log.debug("no_fee_estimate", error=str(error))
-            return
         await self.reserve.look()
-        self.feerate_per_kw = max(estimate or self._default_feerate_per_kw, MIN_FEERATE_PER_KW)
-        self._recent_feerates.append(self.feerate_per_kw)
-        self._channels.policy = follow_chain(self._channels.policy, self._recent_feerates)
-        async for part in in_turns(self._channels.by_id.values(), CHANNELS_A_TURN):
-            for record in part:
-                self._follow_fees(record)
 
-    def _follow_fees(self, record: Record) -> None:
-        channel = record.channel
-        if not channel.is_opener or channel.local_commit is None or channel.phase in ENDED:
-            return
-        wanted = self.commitment_feerate(anchors=channel.type.anchors)
-        now = channel.local_commit.feerate_per_kw
-        if not now / FEE_CHANGE < wanted < now * FEE_CHANGE:
-            self._channels.apply(record, ev.UpdateFee(wanted))  # bolt2.update_fee.our_rate
+    @property
+    def feerate_per_kw(self) -> int:
+        """For a block within the hour."""
+        return self._commitment_fees.market.normal_per_kw
 
     def commitment_feerate(self, *, anchors: bool) -> int:
-        if not anchors:
-            return self.feerate_per_kw
-        share = min(self.feerate_per_kw // ANCHOR_SHARE, MAX_ANCHOR_FEERATE_PER_KW)
-        return min(self.feerate_per_kw, max(ANCHOR_FEERATE_PER_KW, share))  # bolt2.open_channel.our_feerate
+        """Of a channel that we open now."""
+        return for_opening(self._commitment_fees.market, anchors=anchors)
 
     # funding
 

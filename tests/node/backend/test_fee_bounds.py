@@ -61,9 +61,19 @@ async def test_what_we_pay_for_follows_the_chain(chain, tmp_path, monkeypatch):
         opening.result()
     asked = [message.feerate_per_kw for message in bob.heard if isinstance(message, bolt2.OpenChannel)]
     # bolt2.open_channel.our_feerate
-    assert asked[1:] == [40_000, 5_000]  # with anchors, whoever is in a hurry adds the rest
+    assert asked[1:] == [40_000, 30_000]  # with anchors too, Core Lightning wants half of its slow estimate
     assert paid == [40_000, 40_000]  # bolt2.funding_created.our_fee
     await bench.drop()
+
+
+@pytest.mark.parametrize("ledger", ["core"], indirect=True)
+async def test_a_commitment_follows_the_floor_of_a_real_mempool(rig):
+    rig.ledger.give(5_000_000)
+    await rig.seen()
+    await rig.bench.open_to(rig.bob)
+    rig.ledger.restart("-minrelaytxfee=0.00015001")
+    await rig.blocks()
+    await rig.bench.until(lambda: rig.bob.channel.local_commit.feerate_per_kw >= 3_751)
 
 
 def observed(fund):

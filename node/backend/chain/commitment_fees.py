@@ -1,0 +1,48 @@
+"""Follows the chain's feerates: what we accept of peers, and `update_fee` in the channels that we pay for."""
+
+from collections import deque
+
+from node.backend.chain.chain_client import ChainClient
+from node.backend.channels.channels import Channels, Record
+from node.channel import events as ev
+from node.channel import feerates
+from node.channel.model import ENDED
+from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.runtime.in_turns import in_turns
+
+FEE_TARGET_BLOCKS = 6
+SLOW_TARGET_BLOCKS = 100  # the slowest estimate that Core Lightning asks for
+RECENT_FEERATES = 6  # blocks: a peer may not have seen the newest estimate, and goes by one before
+CHANNELS_A_TURN = 50  # some 5 ms
+
+
+class CommitmentFees:
+    """Mutable; owned by `ChannelsOnChain`."""
+
+    def __init__(self, channels: Channels, client: ChainClient, default_per_kw: int) -> None:
+        self._channels = channels
+        self._client = client
+        self._default_per_kw = default_per_kw
+        self._recent_per_kw = deque([default_per_kw], maxlen=RECENT_FEERATES)
+        self.market = feerates.Market(default_per_kw)
+
+    async def follow(self) -> None:
+        """Ask the chain, and bring the channels up to date. Raises Refused, and then has changed nothing."""
+        estimate = await self._client.fee_estimate(FEE_TARGET_BLOCKS)
+        slow_per_kw = await self._client.fee_estimate(SLOW_TARGET_BLOCKS)
+        floor_per_kw = await self._client.mempool_floor()
+        self.market = feerates.Market(
+            max(estimate or self._default_per_kw, floor_per_kw, MIN_FEERATE_PER_KW), slow_per_kw, floor_per_kw
+        )
+        self._recent_per_kw.append(self.market.normal_per_kw)
+        self._channels.policy = feerates.follow_chain(self._channels.policy, self._recent_per_kw)
+        async for part in in_turns(self._channels.by_id.values(), CHANNELS_A_TURN):
+            for record in part:
+                self._update(record)
+
+    def _update(self, record: Record) -> None:
+        channel = record.channel
+        if not channel.is_opener or channel.local_commit is None or channel.phase in ENDED:
+            return
+        if (wanted := feerates.for_update(channel, self.market, self._channels.policy)) is not None:
+            self._channels.apply(record, ev.UpdateFee(wanted))  # bolt2.update_fee.our_rate
