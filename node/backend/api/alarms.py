@@ -16,6 +16,12 @@ def alarms(node: Node) -> Iterator[View]:
     yield from _chain(node)
     yield from _blind_spots(node)
     yield from _closes(node)
+    for node_id in node.switchboard.link_resets.persistent:
+        yield _alarm(
+            f"peer {node_id.hex()} keeps sending errors for a channel that it has not closed",
+            "`peer_error` in the backend's log has their text; contact its operator, or use `lnnode close --force`",
+            urgent=False,
+        )
     if not node.switchboard.links:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
     yield from _stale(node)

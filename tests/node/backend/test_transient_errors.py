@@ -77,7 +77,7 @@ async def test_errors_that_go_on_are_retried_less_often_and_leave_other_channels
         assert (other.channel.is_usable, road.channel(bob).is_usable) == (True, False)
         await wait(road, 1)
         assert bob.place is None
-    assert switchboard.link_resets.persistent == [bob.node_id]
+    assert any(bob.node_id.hex() in alarm["text"] for alarm in await road.ask("alarms"))
 
     await come_back(road, bob)
     await wait(road, link_resets.FORGET_AFTER_S)
