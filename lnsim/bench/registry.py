@@ -18,6 +18,7 @@ from lnsim.bench import (
     history,
     idle_peer,
     link,
+    onion_replay,
     relay,
     route,
     store,
@@ -95,6 +96,12 @@ BENCHMARKS = {
             "payments through the cluster, by number in flight",
             forwards.run,
             (Goal(("1", "p50_ms"), at_most=40.0), Goal(("100", "backend_cpu_ms"), at_most=1.5)),
+        ),
+        Benchmark(
+            "onion_replay",
+            "a forward with onion replay protection, over one without",
+            onion_replay.run,
+            (Goal(("1", "ratio"), at_most=1.03), Goal(("100", "ratio"), at_most=1.03)),
         ),
         Benchmark(
             "relay",

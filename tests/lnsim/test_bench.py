@@ -120,6 +120,13 @@ def test_forwards(plan):
 
 
 @pytest.mark.e2e
+def test_onion_replay(plan):
+    figures = BENCHMARKS["onion_replay"].run(replace(plan, in_flight=(20,)))
+    assert figures["20"].keys() == {"forward_cpu_ms", "added_cpu_ms", "ratio"}
+    assert figures["20"]["forward_cpu_ms"] > 0
+
+
+@pytest.mark.e2e
 def test_more_and_more_channels(plan):
     figures = BENCHMARKS["channels"].run(plan)
     assert figures.keys() == {"2", "5"}
@@ -191,7 +198,17 @@ def test_a_relay_without_what_it_needs_is_refused(options, words):
 
 
 def test_every_benchmark_is_tested():
-    assert BENCHMARKS.keys() == {*KEYS, "channels", "crowd", "forwards", "history", "relay", "store", "tls"}
+    assert BENCHMARKS.keys() == {
+        *KEYS,
+        "channels",
+        "crowd",
+        "forwards",
+        "history",
+        "onion_replay",
+        "relay",
+        "store",
+        "tls",
+    }
 
 
 def test_json_is_the_last_line():
