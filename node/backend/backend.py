@@ -39,6 +39,7 @@ from node.backend.store import identity
 from node.backend.store.engine import check_engine, engine_of
 from node.backend.store.journal import MAX_AWAY_S, Journal
 from node.backend.store.store import COPY, Store
+from node.backend.store.tables import LIVE_CHANNELS
 from node.backend.store.watermark import WARNING, Watermark
 from node.channel.events import Event
 from node.channel.parameters import Policy
@@ -60,6 +61,7 @@ SILENT_HOLD_S = 6.0  # for frontends to try each backend once; one that does not
 TAKEOVER_PERIODS = 2  # leases, until the standby leads
 BEAT_EVERY = 2  # sweeps
 LOOK_EVERY = 10  # sweeps: how far bitcoind is
+WALLET_EVERY = 60  # sweeps: whether bitcoind's wallet can sign
 SLOW_EVERY = 20  # sweeps: announcements, peers that owe an answer
 NOTE_EVERY = 60  # sweeps: how far the database has come
 STOP_TIMEOUT_S = 5.0  # for a database that is away; what it did not confirm was not said either
@@ -211,7 +213,8 @@ class Backend:
 
     async def start(self) -> None:
         """Take up where the store left off, then let frontends in. Raises Refused."""
-        found = await ChainStart(self.client, self.config, partial(setattr, self, "waits_for")).run()
+        waits = partial(setattr, self, "waits_for")
+        found = await ChainStart(self.client, self.config, waits, self._has_channels).run()
         tip = found.state.tip
         poll_s = self.config.bitcoind.poll_interval_s
         watcher = ChainWatcher(self.client, tip, poll_s, self._hints)
@@ -228,6 +231,7 @@ class Backend:
             self.config.bitcoind.wallet,
             found.wallet_script,
             self.config.channels.feerate_per_kw,
+            self.htlcs.tied_to,
         )
         self._load()
         self.chain.fundings.load(self.store, is_older=self._restored)
@@ -246,6 +250,9 @@ class Backend:
         spawn(self.recovery.begin(), "recovery")
         self._listener = await self.runtime.listen(self.config.link_address, self._link, tls=self.tls)
         log.info("started", node_id=self.node_id.hex(), height=tip.height, channels=len(self.channels.by_id))
+
+    def _has_channels(self) -> bool:
+        return bool(LIVE_CHANNELS.read(self.store))
 
     def _load(self) -> None:
         for part in (
@@ -383,6 +390,9 @@ class Backend:
                     self.tls.sweep()
             if turn % LOOK_EVERY == 0:
                 self.runtime.spawn(self.chain.look(), "look")
+                self.chain.sweeper.retry()
+            if turn % WALLET_EVERY == 0:
+                self.runtime.spawn(self.chain.check_wallet(), "wallet")
             if turn % SLOW_EVERY == 0:
                 await self.announcer.sweep()
                 await self.arrears.sweep()

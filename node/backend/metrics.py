@@ -143,7 +143,7 @@ def _closes(node: Backend) -> Iterator[Metric]:
     yield gauge("lnnode_closes_unconfirmed", about, found.unconfirmed)
     yield gauge("lnnode_claims", "force-close outputs that can be swept now", found.claims)
     yield gauge("lnnode_claims_sat", "value of those outputs", found.sat)
-    deadline = found.deadline_height
+    deadline = min(filter(None, (found.deadline_height, found.unconfirmed_deadline_height)), default=None)
     left: Rows = [] if deadline is None else [((), float(deadline - node.chain.height))]
     yield gauges(
         "lnnode_claims_blocks_left", "blocks until a peer can claim the first unswept output", (), left
@@ -156,6 +156,8 @@ def _closes(node: Backend) -> Iterator[Metric]:
         "anchor reserve: on-chain funds kept for fee bumping",
         reserve.wanted_sat(),
     )
+    about = "1 if bitcoind's wallet is loaded and can sign"
+    yield gauge("lnnode_wallet_usable", about, node.chain.wallet.trouble is None)
     wallet: Rows = [] if reserve.wallet_sat is None else [((), float(reserve.wallet_sat))]
     yield gauges("lnnode_wallet_sat", "spendable on-chain balance", (), wallet)
 

@@ -85,6 +85,14 @@ def anchor(funding_point: bytes) -> bytes:
     )
 
 
+def is_anchor_or_htlc(script: bytes) -> bool:
+    """Whether a witness script is an anchor's or an HTLC's, of any channel."""
+    is_htlc = script[:3] == OP_DUP + OP_HASH160 + PUSH_20 and script[23:27] == (
+        OP_EQUAL + OP_IF + OP_CHECKSIG + OP_ELSE
+    )
+    return is_htlc or script == anchor(script[1:34])
+
+
 class HtlcScripts(Struct, frozen=True):
     """What all HTLC scripts of one commitment share: only payment hash and expiry are left to fill in."""
 

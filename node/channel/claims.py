@@ -4,11 +4,12 @@ Nothing here is a list that somebody edits: after a restart, a reorganisation, a
 same function is asked again. `claim_witness` signs what the sweeper has built around a claim.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
 from typing import TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from node.bitcoin import scripts
 from node.bitcoin.commitment import CommitmentPoints
@@ -109,9 +110,20 @@ def anchor(ch: Channel, commitment: bytes) -> Claim | None:
     return None
 
 
-def at_stake(ch: Channel) -> tuple[int, int | None]:
+def without_haste(ch: Channel, claim: Claim, is_forward: Callable[[int], bool]) -> Claim:
+    """A timeout has a deadline only while an upstream HTLC depends on it; `is_forward` tells that by the HTLC's id."""
+    if claim.htlc_id is None or _is_awaited(ch.offered[claim.htlc_id], is_forward):
+        return claim
+    return replace(claim, deadline_height=None)
+
+
+def _is_awaited(offered: Htlc, is_forward: Callable[[int], bool]) -> bool:
+    return not isinstance(offered.resolution, Fulfilled) and is_forward(offered.id)
+
+
+def at_stake(ch: Channel, is_forward: Callable[[int], bool]) -> tuple[int, int | None]:
     """What the commitment has to be in a block for: the HTLCs' satoshis, and the first height at which one is lost."""
-    offered = [h for h in ch.offered.values() if not isinstance(h.resolution, Fulfilled)]
+    offered = [h for h in ch.offered.values() if _is_awaited(h, is_forward)]
     received = [h for h in ch.received.values() if isinstance(h.resolution, Fulfilled)]
     deadlines = [_deadline(h, is_offered=True) for h in offered]
     deadlines += [_deadline(h, is_offered=False) for h in received]

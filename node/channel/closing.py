@@ -107,7 +107,8 @@ def receive_shutdown(ch: Channel, message: bolt2.Shutdown, policy: Policy) -> tu
         return warn(ch, "the shutdown script has no standard form")
     if ch.remote.upfront_shutdown_script not in (b"", script):  # bolt2.shutdown.promise
         return warn(ch, "the shutdown script is not the one promised")
-    closing = ch.closing or Closing(feerates.for_close(ch, policy), ch.shutdown_script)
+    ours = ch.local.upfront_shutdown_script or policy.shutdown_script or ch.shutdown_script
+    closing = ch.closing or Closing(feerates.for_close(ch, policy), ours)
     after = replace(
         ch,
         phase=ch.phase if ch.phase in NEGOTIABLE else Phase.SHUTTING_DOWN,

@@ -10,6 +10,7 @@ from msgspec.structs import fields
 
 from node.backend.books.allowance import Spent
 from node.backend.chain.fundings import Notes
+from node.backend.chain.wallet_health import KnownAddress
 from node.backend.graph.announcer import PeerTerms
 from node.backend.payments.receiving import Received
 from node.backend.store.store import SCHEMA
@@ -31,6 +32,7 @@ STORED = {
     "fees": Setting,
     "own_terms": History,
     "meta": Notes,
+    "meta wallet_address": KnownAddress,
     "meta allowance": Spent,
 }
 

@@ -9,12 +9,14 @@ from node.channel.model import ENDED, Phase
 
 LATE_BLOCKS = 12  # two hours: enough to pay more, little enough to wake somebody
 MAX_NAMED = 5  # channels in one alarm
+LATE_COMMITMENT_BLOCKS = 18  # its HTLC transactions have to confirm after it
 
 
 def alarms(node: Node) -> Iterator[View]:
     """`urgent`: money may be lost, or nothing works."""
     yield from _chain(node)
     yield from _blind_spots(node)
+    yield from _wallet(node)
     yield from _closes(node)
     for node_id in node.switchboard.link_resets.persistent:
         yield _alarm(
@@ -97,8 +99,34 @@ def _blind_spots(node: Node) -> Iterator[View]:
         )
 
 
+def _wallet(node: Node) -> Iterator[View]:
+    wallet = node.chain.wallet
+    if wallet.trouble is not None:
+        what, remedy = wallet.trouble.value
+        cost = "commitments cannot be fee-bumped by CPFP, nor HTLCs claimed from ours"
+        yield _alarm(f'the wallet "{wallet.name}" {what}: {cost}', remedy)
+    if wallet.replaced_height is not None:
+        yield _alarm(
+            f'the wallet "{wallet.name}" was replaced; closes and sweeps made before pay to the former one',
+            "keep the former wallet until they have confirmed, or correct bitcoind.wallet",
+            urgent=False,
+        )
+    if lacking_sat := node.chain.sweeper.open.lacking_sat:
+        yield _alarm(
+            f"the wallet cannot pay the {lacking_sat:,} sat of fees that force closes need at today's feerate",
+            "send on-chain funds to `lnnode address`",
+        )
+
+
 def _closes(node: Node) -> Iterator[View]:
     found = node.chain.sweeper.open
+    deadline = found.unconfirmed_deadline_height
+    if deadline is not None and deadline - node.chain.height < LATE_COMMITMENT_BLOCKS:
+        yield _alarm(
+            f"commitments with {found.unconfirmed_sat:,} sat in HTLCs are still unconfirmed; the first HTLC "
+            f"may be lost in {max(0, deadline - node.chain.height)} blocks",
+            "`lnnode closes` shows them, and `lnnode bump` raises the feerate by CPFP",
+        )
     left = None if found.deadline_height is None else found.deadline_height - node.chain.height
     if left is not None and left < LATE_BLOCKS:
         yield _alarm(

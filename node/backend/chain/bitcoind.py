@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
-from types import MappingProxyType
 from typing import Any
 
 from node.backend.chain.bitcoind_rpc import BitcoindRpc, Reply, result_of
@@ -10,11 +9,13 @@ from node.backend.chain.chain_client import (
     BlockId,
     ChainState,
     FundedTransaction,
+    MempoolEntry,
     Outpoint,
     RpcError,
     UnspentOutput,
     WalletCoin,
     WalletEntry,
+    WalletStatus,
 )
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.scripts import is_witness_program
@@ -27,6 +28,7 @@ NOT_FOUND = (-5, -8)  # no such block or transaction; a height above the tip
 ALREADY_IN_CHAIN = -27
 VERIFY_REJECTED = -26
 WALLET_ERROR = -4
+INVALID_PARAMETER = -8
 UNCONFIRMED_COINS = "package-not-child-with-unconfirmed-parents"
 WEIGHT_PER_VBYTE = 4
 ABOVE_FLOOR = 2  # times what a full mempool takes at all, to be mined and not only taken
@@ -100,6 +102,19 @@ class Bitcoind:
             spenders += [_hash(each["spendingtxid"]) if "spendingtxid" in each else None for each in found]
         return spenders
 
+    async def mempool_entry(self, txid: bytes) -> MempoolEntry | None:
+        found = await self._look("getmempoolentry", _show(txid))
+        if found is None:
+            return None
+        return MempoolEntry(
+            fee_sat=_sat(found["fees"]["base"]),
+            weight=found["weight"],
+            descendant_fee_sat=_sat(found["fees"]["descendant"]),
+            ancestors=found["ancestorcount"],
+            ancestor_fee_sat=_sat(found["fees"]["ancestor"]),
+            ancestor_weight=found["ancestorsize"] * WEIGHT_PER_VBYTE,
+        )
+
     async def send_raw_transaction(self, tx: bytes) -> bytes:
         try:
             return _hash(await self.rpc.call("sendrawtransaction", tx.hex()))
@@ -132,20 +147,15 @@ class Bitcoind:
         return bool((await self.rpc.call("getnetworkinfo"))["localrelay"])
 
     async def fee_estimate(self, target: int) -> int | None:
-        answer = await self.rpc.call("estimatesmartfee", target)
-        feerate = answer.get("feerate")
+        try:
+            feerate = (await self.rpc.call("estimatesmartfee", target)).get("feerate")
+        except RpcError:  # -blocksonly has no estimator
+            feerate = None
         if feerate is None:  # for hours after it was away for long; the mempool's floor is known at once
             mempool = await self.rpc.call("getmempoolinfo")
             if mempool["mempoolminfee"] > mempool["minrelaytxfee"]:
                 feerate = mempool["mempoolminfee"] * ABOVE_FLOOR
         return None if feerate is None else _sat(feerate) // WEIGHT_PER_VBYTE
-
-    async def draft(
-        self, script: bytes, amount_sat: int, feerate_per_kw: int, *, min_depth: int = 0
-    ) -> bytes:
-        bare = serialize_transaction(FUNDING_VERSION, [], [Output(amount_sat, script)], 0)
-        answer = await self._fund(bare, feerate_per_kw, {}, is_witness=False, min_depth=min_depth)
-        return bytes.fromhex(answer["hex"])
 
     async def fund(
         self,
@@ -157,45 +167,39 @@ class Bitcoind:
     ) -> FundedTransaction:
         bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [Output(amount_sat, script), *more], 0)
         legacy = await self._legacy_coins()
-        if legacy:  # whoever is killed now has written down what was locked before
-            await self.rpc.call("lockunspent", False, legacy)
+        await self.lock_coins(legacy)  # whoever is killed now has written down what was locked before
         try:
-            chosen = {"add_inputs": False} if coins else {}
-            answer = await self._fund(bare, feerate_per_kw, {}, is_witness=False, more=chosen)
+            answer = await self._fund(bare, feerate_per_kw, lockUnspents=True, add_inputs=not coins)
         except RpcError as error:
             raise _with_legacy(error, len(legacy)) from error
         finally:
-            if legacy:
-                await self.rpc.call("lockunspent", True, legacy)
-        signed = await self.sign(bytes.fromhex(answer["hex"]), {})
-        outputs = parse_transaction(signed).outputs
-        index = next(n for n, output in enumerate(outputs) if output.script == script)
-        return FundedTransaction(signed, index, _sat(answer["fee"]))
+            await self.unlock_coins(legacy)
+        return await self._completed(answer, script)
 
-    async def _legacy_coins(self) -> list[dict[str, Any]]:
+    async def draft_payment(
+        self, output: Output, feerate_per_kw: int, coins: Sequence[Outpoint], *, less_fee: bool, locktime: int
+    ) -> FundedTransaction:
+        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [output], locktime)
+        paying = [0] if less_fee else []
+        answer = await self._fund(bare, feerate_per_kw, add_inputs=not coins, subtractFeeFromOutputs=paying)
+        return await self._completed(answer, output.script)
+
+    async def _completed(self, funded: Any, script: bytes) -> FundedTransaction:
+        answer = await self.rpc.call("signrawtransactionwithwallet", funded["hex"], [])
+        if not answer["complete"]:  # no error to bitcoind
+            raise RpcError(WALLET_ERROR, "the wallet cannot sign for its UTXOs; it needs their private keys")
+        signed = bytes.fromhex(answer["hex"])
+        index = [output.script for output in parse_transaction(signed).outputs].index(script)
+        return FundedTransaction(signed, index, _sat(funded["fee"]))
+
+    async def _legacy_coins(self) -> list[Outpoint]:
         """Those whose spend has a signature outside of its witness, which changes the transaction's id."""
         coins = await self.rpc.call("listunspent", 0)
         return [
-            {"txid": coin["txid"], "vout": coin["vout"]}
+            (_hash(coin["txid"]), coin["vout"])
             for coin in coins
             if not is_witness_program(bytes.fromhex(coin.get("redeemScript", coin["scriptPubKey"])))
         ]
-
-    async def add_inputs(
-        self, tx: bytes, feerate_per_kw: int, input_weights: Mapping[Outpoint, int], *, min_depth: int = 0
-    ) -> bytes:
-        parsed = parse_transaction(tx)
-        is_witness = any(i.witness for i in parsed.inputs)
-        places = len(parsed.outputs)  # others may have signed them where they are: change comes behind
-        answer = await self._fund(
-            tx,
-            feerate_per_kw,
-            input_weights,
-            is_witness=is_witness,
-            change_position=places,
-            min_depth=min_depth,
-        )
-        return bytes.fromhex(answer["hex"])
 
     async def sign(self, tx: bytes, previous: Mapping[Outpoint, UnspentOutput]) -> bytes:
         known = [
@@ -212,11 +216,43 @@ class Bitcoind:
         found = await self.rpc.call("listlockunspent")
         return frozenset((_hash(coin["txid"]), coin["vout"]) for coin in found)
 
-    async def unlock_coins(self, outpoints: Iterable[Outpoint]) -> None:
-        locked = await self.locked()
-        ours = [_place(outpoint) for outpoint in outpoints if outpoint in locked]
-        if ours:
-            await self.rpc.call("lockunspent", True, ours)
+    async def lock_coins(self, outpoints: Iterable[Outpoint]) -> None:
+        if places := [_place(outpoint) for outpoint in outpoints]:
+            await self.rpc.call("lockunspent", False, places)
+
+    async def unlock_coins(self, outpoints: Iterable[Outpoint]) -> list[Outpoint]:
+        """One by one: bitcoind refuses a whole list for one entry, and takes an empty list for all."""
+        wanted = sorted(outpoints)
+        locked = await self.locked() if wanted else frozenset()
+        ours = [outpoint for outpoint in wanted if outpoint in locked]
+        replies = await self.rpc.batch([("lockunspent", [True, [_place(outpoint)]]) for outpoint in ours])
+        refused = []
+        for outpoint, reply in zip(ours, replies, strict=True):
+            if reply.error is not None and reply.error.get("code") == INVALID_PARAMETER:
+                refused.append(outpoint)
+            else:
+                result_of(reply)
+        return refused
+
+    async def unconfirmed_txids(self) -> list[bytes]:
+        tip = (await self.best_block()).hash
+        entries = (await self.rpc.call("listsinceblock", _show(tip)))["transactions"]
+        live = (each for each in entries if each["confirmations"] == 0 and not each.get("abandoned"))
+        return [_hash(name) for name in dict.fromkeys(each["txid"] for each in live)]
+
+    async def wallet_transaction(self, txid: bytes) -> bytes:
+        return bytes.fromhex((await self.rpc.call("gettransaction", _show(txid)))["hex"])
+
+    async def abandon(self, txid: bytes) -> None:
+        await self.rpc.call("abandontransaction", _show(txid))
+
+    async def is_mine(self, address: str) -> bool:
+        return bool((await self.rpc.call("getaddressinfo", address))["ismine"])
+
+    async def wallet_status(self) -> WalletStatus:
+        info = await self.rpc.call("getwalletinfo")
+        # unlocked_until is absent where it has no passphrase
+        return WalletStatus(info.get("unlocked_until") == 0, info["private_keys_enabled"])
 
     async def new_address(self) -> str:
         return str(await self.rpc.call("getnewaddress", "", "bech32"))
@@ -241,28 +277,8 @@ class Bitcoind:
             raise Refused(f"address: {found.get('error') or 'none of this network'}")
         return bytes.fromhex(found["scriptPubKey"])
 
-    async def spend(
-        self,
-        coins: Sequence[Outpoint],
-        script: bytes,
-        amount_sat: int,
-        feerate_per_kw: int,
-        *,
-        less_fee: bool,
-    ) -> bytes:
-        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [Output(amount_sat, script)], 0)
-        # not locked: whoever is killed now has nothing to unlock, and a coin that somebody else takes is refused below
-        more = {
-            "add_inputs": False,
-            "lockUnspents": False,
-            "subtractFeeFromOutputs": [0] if less_fee else [],
-        }
-        answer = await self._fund(bare, feerate_per_kw, {}, is_witness=False, more=more)
-        return await self.send_raw_transaction(await self.sign(bytes.fromhex(answer["hex"]), {}))
-
     async def is_wallet_locked(self) -> bool:
-        info = await self.rpc.call("getwalletinfo")
-        return bool(info.get("unlocked_until") == 0)  # absent where it has no passphrase
+        return (await self.wallet_status()).is_locked
 
     async def unconfirmed_balance(self) -> int:
         balances = await self.rpc.call("getbalances")
@@ -294,30 +310,10 @@ class Bitcoind:
             for coin in await self.rpc.call("listunspent", 0)
         ]
 
-    async def _fund(
-        self,
-        tx: bytes,
-        feerate_per_kw: int,
-        weights: Mapping[Outpoint, int],
-        *,
-        is_witness: bool,
-        change_position: int | None = None,
-        min_depth: int = 0,
-        more: Mapping[str, Any] = MappingProxyType({}),
-    ) -> Any:
-        """`is_witness` tells how to read the bytes: without inputs they fit both forms."""
-        options: dict[str, Any] = {
-            "lockUnspents": True,
-            "feeRate": _btc(feerate_per_kw * WEIGHT_PER_VBYTE),
-            "change_type": "bech32",
-            "minconf": min_depth,
-            **more,
-        }
-        if change_position is not None:  # else anywhere
-            options["changePosition"] = change_position
-        if weights:
-            options["input_weights"] = [{**_place(o), "weight": weight} for o, weight in weights.items()]
-        return await self.rpc.call("fundrawtransaction", tx.hex(), options, is_witness)
+    async def _fund(self, tx: bytes, feerate_per_kw: int, **options: Any) -> Any:
+        options |= {"feeRate": _btc(feerate_per_kw * WEIGHT_PER_VBYTE), "change_type": "bech32"}
+        # the last says how to read the bytes: without inputs they could be taken for the witness form
+        return await self.rpc.call("fundrawtransaction", tx.hex(), options, False)
 
     async def _look(self, method: str, *params: Any) -> Any:
         return _found((await self.rpc.batch([(method, list(params))]))[0])

@@ -67,6 +67,26 @@ class WalletCoin(Struct, frozen=True):
     output: UnspentOutput
 
 
+class WalletStatus(Struct, frozen=True):
+    is_locked: bool  # it signs nothing before it is given its passphrase
+    has_private_keys: bool
+
+
+class MempoolEntry(Struct, frozen=True, kw_only=True):
+    """Ancestors and descendants include the transaction itself."""
+
+    fee_sat: int
+    weight: int
+    descendant_fee_sat: int
+    ancestors: int
+    ancestor_fee_sat: int
+    ancestor_weight: int
+
+    @property
+    def feerate_per_kw(self) -> int:
+        return self.fee_sat * 1_000 // self.weight
+
+
 class FundedTransaction(Struct, frozen=True):
     """A signed transaction whose inputs are locked in the wallet until it is sent or unlocked."""
 
@@ -110,6 +130,10 @@ class ChainClient(Protocol):
         """For each outpoint the txid of the mempool that spends it."""
         ...
 
+    async def mempool_entry(self, txid: bytes) -> MempoolEntry | None:
+        """None where the mempool does not hold it."""
+        ...
+
     async def send_raw_transaction(self, tx: bytes) -> bytes:
         """The txid; sending again what is known is no error. Raises RpcError."""
         ...
@@ -148,19 +172,10 @@ class ChainClient(Protocol):
         """
         ...
 
-    async def draft(
-        self, script: bytes, amount_sat: int, feerate_per_kw: int, *, min_depth: int = 0
-    ) -> bytes:
-        """As `fund`, without the signatures; `min_depth`: of its coins."""
-        ...
-
-    async def add_inputs(
-        self, tx: bytes, feerate_per_kw: int, input_weights: Mapping[Outpoint, int], *, min_depth: int = 0
-    ) -> bytes:
-        """Add wallet coins (locked) and change to a transaction; the weights are of inputs not the wallet's.
-
-        `min_depth`: of added coins; a transaction that is to replace another can't spend the change of that one.
-        """
+    async def draft_payment(
+        self, output: Output, feerate_per_kw: int, coins: Sequence[Outpoint], *, less_fee: bool, locktime: int
+    ) -> FundedTransaction:
+        """Signed, neither locked nor sent. `coins`: as for `fund`. `less_fee`: the fee comes out of the amount."""
         ...
 
     async def sign(self, tx: bytes, previous: Mapping[Outpoint, UnspentOutput]) -> bytes:
@@ -168,16 +183,34 @@ class ChainClient(Protocol):
         ...
 
     async def unlock(self, tx: bytes) -> None:
-        """Give back the coins that `fund` or `add_inputs` locked for a transaction that will not be sent."""
+        """Give back the coins that `fund` locked for a transaction that will not be sent."""
         ...
 
     async def locked(self) -> frozenset[Outpoint]:
         """The wallet's coins that are kept from being spent, by whomever."""
         ...
 
-    async def unlock_coins(self, outpoints: Iterable[Outpoint]) -> None:
-        """Give back those of them that are locked."""
+    async def lock_coins(self, outpoints: Iterable[Outpoint]) -> None:
+        """Keep the wallet from choosing them, until bitcoind restarts. Raises RpcError, and then locks none."""
         ...
+
+    async def unlock_coins(self, outpoints: Iterable[Outpoint]) -> list[Outpoint]:
+        """Give back those of them that are locked. Returns those that bitcoind will not: spent, or not the wallet's."""
+        ...
+
+    async def unconfirmed_txids(self) -> list[bytes]:
+        """The wallet's transactions that are neither confirmed, nor conflicted by a block, nor abandoned."""
+        ...
+
+    async def wallet_transaction(self, txid: bytes) -> bytes: ...
+
+    async def abandon(self, txid: bytes) -> None:
+        """Have the wallet count its inputs as unspent. Raises RpcError where it is in the mempool or a block."""
+        ...
+
+    async def is_mine(self, address: str) -> bool: ...
+
+    async def wallet_status(self) -> WalletStatus: ...
 
     async def new_address(self) -> str: ...
 
@@ -189,18 +222,6 @@ class ChainClient(Protocol):
 
     async def script_of(self, address: str) -> bytes:
         """Raises Refused where it is none of this network."""
-        ...
-
-    async def spend(
-        self,
-        coins: Sequence[Outpoint],
-        script: bytes,
-        amount_sat: int,
-        feerate_per_kw: int,
-        *,
-        less_fee: bool,
-    ) -> bytes:
-        """Pay with these coins and no others; the txid. `less_fee`: the fee comes out of the amount."""
         ...
 
     async def send_to_address(

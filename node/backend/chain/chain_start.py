@@ -15,6 +15,7 @@ from node.backend.chain.chain_client import (
 )
 from node.backend.chain.chain_watcher import ChainWatcher
 from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S, Outlook, download_matters
+from node.backend.chain.wallet_health import WHICH_WALLET
 from node.backend.store.identity import CHAIN_HASHES
 from node.errors import Misconfigured, Refused
 from node.runtime import logs
@@ -23,7 +24,6 @@ from node.runtime.runtime import Runtime
 
 RETRY_S = 1.0
 SAY_EVERY = 60  # tries: what is waited for is said again, so that it is in the log of today
-WHICH_WALLET = -19
 # A peer can replace what takes an expired HTLC back by its own claim, and that a moment later by something else: then
 # its preimage was in the mempool for no longer than that.
 UNSEEN = "bitcoind tells nothing of its mempool: a preimage that a peer shows there for a moment is missed, and its HTLC lost"
@@ -44,7 +44,7 @@ log = logs.get("chain_start")
 
 class Found(Struct, frozen=True):
     state: ChainState
-    wallet_script: bytes  # where closes pay to
+    wallet_script: bytes  # where closes pay to; empty where the wallet gave none
     sees_mempool: bool  # as it changes
     is_blocks_only: bool = False
 
@@ -84,8 +84,15 @@ async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
 class ChainStart:
     """`run` returns once bitcoind is there, on our network, at its tip, with our wallet."""
 
-    def __init__(self, client: ChainClient, config: BackendConfig, waits: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        client: ChainClient,
+        config: BackendConfig,
+        waits: Callable[[str], None],
+        has_channels: Callable[[], bool] = bool,
+    ) -> None:
         """`waits` hears what is waited for, for the health report."""
+        self._has_channels = has_channels
         self._client = client
         self._config = config
         self._waits = waits
@@ -171,6 +178,8 @@ class ChainStart:
                 log.warning("wallet", name=name, why=LOCKED_WALLET)
             return await self._client.new_script()
         except RpcError as error:
+            if self._has_channels():  # they have to be defended all the same; an alarm names the remedy
+                return b""
             remedy = f"`bitcoin-cli createwallet {name}`"
             if error.code == WHICH_WALLET:
                 loaded = ", ".join(each or '""' for each in sorted(await self._client.wallets()))

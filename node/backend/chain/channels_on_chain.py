@@ -1,6 +1,7 @@
 """Between the channels and the chain: funding, watching, publishing, blocks."""
 
 import asyncio
+from collections.abc import Callable
 from typing import Protocol, assert_never
 
 from node.backend.chain import trail
@@ -18,6 +19,7 @@ from node.backend.chain.recall import undone
 from node.backend.chain.reserve import Reserve
 from node.backend.chain.sweeper import Sweeper
 from node.backend.chain.trail import NOWHERE, Trail
+from node.backend.chain.wallet_health import WalletHealth
 from node.backend.chain.watches import Confirmed, News, NewTip, Spent, Unconfirmed, Unspent
 from node.backend.channels.batch import Purse, Wants
 from node.backend.channels.channels import Channels, Record
@@ -34,6 +36,7 @@ from node.channel.onchain import watched_outputs
 from node.channel.opening import output_script
 from node.errors import Refused
 from node.gossip.validation import FundingOutput
+from node.payment.htlc import HtlcKey
 from node.runtime import logs
 from node.runtime.in_turns import in_turns
 from node.runtime.runtime import Runtime
@@ -79,6 +82,7 @@ class ChannelsOnChain:
         wallet: str,
         shutdown_script: bytes,
         default_feerate_per_kw: int,
+        tied_to: Callable[[HtlcKey], HtlcKey | None],
     ) -> None:
         self._runtime = runtime
         self._journal = journal
@@ -88,10 +92,12 @@ class ChannelsOnChain:
         self._handler = handler
         self.outlook = outlook
         self.reserve = Reserve(channels, client)
-        self.fundings = Fundings(runtime, journal, channels, client, wallet)
+        self.fundings = Fundings(runtime, journal, channels, client, self.reserve, wallet)
         self.publisher = Publisher(runtime, journal, channels, client)
+        self.wallet = WalletHealth(journal, channels, client, wallet, shutdown_script)
         self.sweeper = Sweeper(
-            runtime, journal, channels, store, client, self.fundings, self.publisher, watcher.tip.height
+            *(runtime, journal, channels, store, client),
+            *(self.fundings, self.publisher, self.wallet, tied_to, watcher.tip.height),
         )
         self.lost_sat = 0  # in this life: what others took from closed channels that was ours
         self._looking = False
@@ -107,7 +113,11 @@ class ChannelsOnChain:
         )
         self.height = watcher.tip.height
         self._commitment_fees = CommitmentFees(channels, client, default_feerate_per_kw)
-        self.shutdown_script = shutdown_script  # of the wallet
+
+    @property
+    def shutdown_script(self) -> bytes:
+        """Of the wallet."""
+        return self.wallet.script
 
     @property
     def tip(self) -> BlockId:
@@ -146,6 +156,7 @@ class ChannelsOnChain:
 
     def load(self, store: Store) -> None:
         self.publisher.load(store)
+        self.wallet.load(store)
         self.public.load(store)
         self._trail = trail.load(store)
 
@@ -179,6 +190,7 @@ class ChannelsOnChain:
         self.publisher.block()
         self.fundings.sweep()
         self.sweeper.look()
+        self._runtime.spawn(self.check_wallet(), "wallet")
         self._runtime.spawn(self._fees(), "fees")
         async for news in self._watcher.events():
             try:
@@ -203,6 +215,13 @@ class ChannelsOnChain:
             self.outlook.is_blocks_only = await check_blocks_only(self._client, before=before)
         finally:
             self._looking = False
+
+    async def check_wallet(self) -> None:
+        """Claims that waited for the wallet go out as soon as it is usable again."""
+        before = self.wallet.trouble
+        await self.wallet.look(self.height)
+        if before is not None and self.wallet.trouble is None:
+            self.sweeper.look()
 
     # news
 
@@ -252,6 +271,7 @@ class ChannelsOnChain:
         self.fundings.sweep()
         self.public.look_up()
         self.sweeper.block(height)
+        self._runtime.spawn(self.check_wallet(), "wallet")
         self._runtime.spawn(self._fees(), "fees")
 
     async def _tell_height(self, height: int) -> None:

@@ -6,13 +6,15 @@ tell which locks are ours, and those of its user are left alone. One funding at 
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 
 import msgspec
 from msgspec.structs import replace
 
-from node.backend.chain.chain_client import ChainClient, Outpoint
+from node.backend.chain.chain_client import ChainClient, ChainUnavailable, FundedTransaction, Outpoint
 from node.backend.chain.publisher import CLAIM
+from node.backend.chain.reserve import Reserve
 from node.backend.channels.batch import Wants
 from node.backend.channels.channels import Channels
 from node.backend.store.journal import Journal
@@ -46,13 +48,26 @@ class Notes(msgspec.Struct, frozen=True, kw_only=True):
 
 class Fundings:
     def __init__(
-        self, runtime: Runtime, journal: Journal, channels: Channels, client: ChainClient, wallet: str
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        channels: Channels,
+        client: ChainClient,
+        reserve: Reserve,
+        wallet: str,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
         self._client = client
+        self._reserve = reserve
         self._notes = Notes(wallet=wallet)
+        self._unpublished: dict[
+            bytes, int
+        ] = {}  # fundings that are being signed, and what each takes of the wallet
+        self._unaccepted: frozenset[Outpoint] = (
+            frozenset()
+        )  # of published ones, until the wallet has them as spent
         self._needed: frozenset[Outpoint] = frozenset()  # by what will be published
         self._claiming: frozenset[Outpoint] = frozenset()  # by what is out for a closed channel's outputs
         self._one = asyncio.Lock()
@@ -63,7 +78,7 @@ class Fundings:
             if why == CLAIM:
                 self._claiming |= _coins(raw)
             else:
-                self._needed |= _coins(raw)
+                self._unaccepted |= _coins(raw)
         data = store.meta(KEY)
         if data is None:
             return
@@ -74,9 +89,13 @@ class Fundings:
         self._notes = notes
 
     @property
+    def _reserved(self) -> frozenset[Outpoint]:
+        return self._needed | self._unaccepted | self._claiming
+
+    @property
     def _is_due(self) -> bool:
         """Whether coins may be locked that nobody needs."""
-        return self._notes.before is not None or not self._notes.ours <= self._needed | self._claiming
+        return self._notes.before is not None or not self._notes.ours <= self._reserved
 
     def sweep(self) -> None:
         """At the start and with every block: give back what could not be given back before."""
@@ -90,14 +109,13 @@ class Fundings:
     async def _fund(self, wants: Wants, feerate_per_kw: int, coins: Sequence[Outpoint]) -> None:
         (_, first), *others = wants
         more = [Output(effect.amount_sat, effect.script) for _, effect in others]
+        amount_sat = sum(effect.amount_sat for _, effect in wants)
         async with self._one:
             try:
-                if self._is_due:
-                    await self._unlock_ours()
-                await self._note(replace(self._notes, before=await self._client.locked()))
-                await self._check_free(coins)
+                relocked = await self._prepare(coins)
                 made = await self._client.fund(first.script, first.amount_sat, feerate_per_kw, more, coins)
-                _check_fee(made.fee_sat, sum(effect.amount_sat for _, effect in wants))
+                _check_fee(made.fee_sat, amount_sat)
+                await self._check_reserve(amount_sat, made.fee_sat)
             except Refused as error:
                 log.warning("not_funded", error=str(error))
                 self._abandon(wants, f"the wallet: {error}")
@@ -109,55 +127,75 @@ class Fundings:
                 return
             spent = _coins(made.tx)
             self._needed |= spent
-            self._write(replace(self._notes, before=None, ours=self._notes.ours | spent))
+            self._unpublished[made.tx] = amount_sat + made.fee_sat
+            self._write(replace(self._notes, before=None, ours=self._notes.ours | spent | relocked))
             scripts = [output.script for output in parse(made.tx).outputs]
             for record, effect in wants:
                 self._channels.apply(record, ev.Funded(made.tx, scripts.index(effect.script)))
             if any(record.channel.phase is Phase.FUNDING_TX for record, _ in wants):
                 self._abandon(wants, "the wallet: its transaction can't fund a channel")
                 self._needed -= spent
+                self._unpublished.pop(made.tx, None)
                 await self._try_to_unlock()
 
-    async def spend(
-        self,
-        coins: Sequence[Outpoint],
-        script: bytes,
-        amount_sat: int,
-        feerate_per_kw: int,
-        *,
-        less_fee: bool,
+    async def withdraw(
+        self, output: Output, feerate_per_kw: int, coins: Sequence[Outpoint], *, less_fee: bool, height: int
     ) -> bytes:
-        """As the client's, but for coins that channels need. Raises Refused."""
+        """The txid. Raises Refused; ChainUnavailable alone means that it may have been sent."""
         async with self._one:
-            await self._check_free(coins)
-            return await self._client.spend(coins, script, amount_sat, feerate_per_kw, less_fee=less_fee)
+            try:
+                await self._prepare(coins)
+                made = await self._client.draft_payment(
+                    output, feerate_per_kw, coins, less_fee=less_fee, locktime=height
+                )
+                await self._check_reserve(_paid_sat(made), made.fee_sat)
+            except ChainUnavailable as error:
+                raise Refused(f"{error}; nothing was sent") from error
+            finally:
+                await self._try_to_unlock()
+            return await self._client.send_raw_transaction(made.tx)
 
-    async def _check_free(self, coins: Sequence[Outpoint]) -> None:
-        """Locks bind bitcoind where it chooses, and not where it is told. Raises Refused."""
-        if coins and not (self._needed | self._claiming | await self._client.locked()).isdisjoint(coins):
-            raise Refused("coins: one of them is needed by another transaction")
+    async def _prepare(self, chosen: Sequence[Outpoint]) -> frozenset[Outpoint]:
+        """Before the wallet selects coins: lock what is reserved, since bitcoind forgets its locks when it restarts.
+
+        Returns what that locked. Raises Refused where `chosen` are not free: bitcoind would take them even if spent.
+        """
+        if self._is_due:
+            await self._unlock_ours()
+        locked = await self._client.locked()
+        await self._note(replace(self._notes, before=locked))
+        if not chosen and not self._reserved:
+            return frozenset()
+        listed = frozenset(coin.outpoint for coin in await self._client.wallet_coins())
+        self._unaccepted &= listed | locked
+        for txid, index in chosen:
+            if (txid, index) in self._reserved | locked:
+                raise Refused(f"coins: {txid[::-1].hex()}:{index} is needed by another transaction")
+            if (txid, index) not in listed:
+                raise Refused(f"coins: {txid[::-1].hex()}:{index} is not an unspent output of the wallet")
+        await self._client.lock_coins(sorted(self._reserved & listed))
+        return self._reserved & listed
+
+    async def _check_reserve(self, amount_sat: int, fee_sat: int) -> None:
+        """Only now is the fee known. Raises Refused."""
+        wanted_sat = self._reserve.wanted_sat()
+        free_sat = await self._client.wallet_balance() - sum(self._unpublished.values()) - wanted_sat
+        if amount_sat + fee_sat > free_sat:
+            raise Refused(
+                f"{amount_sat} sat and a fee of {fee_sat} sat would cut into the anchor reserve of {wanted_sat} sat; "
+                f"at this feerate at most {max(0, free_sat - fee_sat)} sat are free"
+            )
 
     def _abandon(self, wants: Wants, why: str) -> None:
         for record, _ in wants:
             if record.channel.phase in OPENING:
                 self._channels.apply(record, ev.Abandon(why, NOT_FUNDED))
 
-    async def lock(self, ask: Callable[[ChainClient], Awaitable[bytes]]) -> bytes:
-        """Have the wallet add coins to a bid of ours. Raises Refused: then none stays locked."""
+    @asynccontextmanager
+    async def exclusive(self) -> AsyncIterator[frozenset[Outpoint]]:
+        """No funding or withdrawal selects coins meanwhile. Yields those that fundings need."""
         async with self._one:
-            if self._is_due:
-                await self._unlock_ours()
-            locked = await self._client.locked()
-            await self._note(replace(self._notes, before=locked))
-            try:
-                made = await ask(self._client)
-            except Refused:
-                await self._try_to_unlock()
-                raise
-            coins = _coins(made) & (await self._client.locked() - locked)
-            self._claiming |= coins
-            self._write(replace(self._notes, before=None, ours=self._notes.ours | coins))
-            return made
+            yield self._needed | self._unaccepted
 
     def claiming(self, coins: frozenset[Outpoint]) -> None:
         """What bids for closed channels' outputs use now; coins of those that were replaced or mined are free."""
@@ -167,13 +205,16 @@ class Fundings:
     def release(self, tx: bytes) -> None:
         """A transaction of ours that will never be published."""
         self._needed -= _coins(tx)
+        self._unaccepted -= _coins(tx)
+        self._unpublished.pop(tx, None)
         self._runtime.spawn(self._tidy(), "unlock")
 
     def published(self, tx: bytes) -> None:
         """From now on its row in the store speaks for its coins."""
         coins = _coins(tx)
-        if coins & self._notes.ours:
+        if self._unpublished.pop(tx, None) is not None:
             self._needed -= coins
+            self._unaccepted |= coins
             self._write(replace(self._notes, ours=self._notes.ours - coins))
 
     async def _tidy(self) -> None:
@@ -191,12 +232,18 @@ class Fundings:
         notes = self._notes
         locked = await self._client.locked()
         ours = notes.ours if notes.before is None else notes.ours | (locked - notes.before)
-        needed = self._needed | self._claiming
-        free = (ours & locked) - needed
-        if free:
-            await self._client.unlock_coins(free)
-            log.info("coins_unlocked", coins=len(free))
-        self._write(replace(self._notes, before=None, ours=self._notes.ours & needed))
+        reserved = self._reserved
+        free = (ours & locked) - reserved
+        refused = await self._client.unlock_coins(free)
+        if len(free) > len(refused):
+            log.info("coins_unlocked", coins=len(free) - len(refused))
+        # Release 0.2.0 locked coins that a fee bump had spent. They can be unlocked once that is abandoned.
+        later = {
+            each
+            for each, is_unspent in zip(refused, await self._client.unspent(refused), strict=True)
+            if is_unspent
+        }
+        self._write(replace(self._notes, before=None, ours=(ours | self._notes.ours) & reserved | later))
 
     def _write(self, notes: Notes) -> None:
         if notes != self._notes:
@@ -212,6 +259,10 @@ class Fundings:
 def _check_fee(fee_sat: int, amount_sat: int) -> None:
     if fee_sat > amount_sat // MAX_FEE_SHARE:
         raise Refused(f"{fee_sat} sat of fees for a channel of {amount_sat}")
+
+
+def _paid_sat(made: FundedTransaction) -> int:
+    return parse(made.tx).outputs[made.output_index].sat
 
 
 def _coins(tx: bytes) -> frozenset[Outpoint]:

@@ -2,7 +2,7 @@
 
 What has to be sent follows from what the channel knows of the chain: its funding while no block holds that, a close
 while none spends it. So a reorganisation has them sent again, and a restart sends nothing that was mined. They are
-dropped once their block is too deep to be undone, or with the channel. Claims are wanted while the sweeper says so.
+dropped once their block is too deep to be undone, or with the channel. Claims are sent, and kept, as the sweeper says.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from node.backend.chain.chain_client import ChainClient, ChainUnavailable, Outpo
 from node.backend.channels.channels import Channels
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import PUBLISHES
+from node.backend.store.tables import PUBLISHES, PublishRow
 from node.bitcoin.transaction import parse, txid
 from node.channel.model import Channel
 from node.channel.onchain import IRREVOCABLE_BLOCKS
@@ -104,6 +104,39 @@ class Publisher:
         waiting = self._waiting.get(name)
         return waiting.tx if waiting is not None and waiting.why == CLAIM else None
 
+    def claims_of(self, outpoint: Outpoint) -> list[bytes]:
+        """The stored claims of an output; more than one where bitcoind's answer to a replacement was lost."""
+        return sorted(name for name in self._spenders.get(outpoint, ()) if self._waiting[name].why == CLAIM)
+
+    def drop_claims(self, names: Iterable[bytes]) -> None:
+        self._drop(list(names))
+
+    async def send_claim(self, tx: bytes) -> None:
+        """Store it, then broadcast it in place of the claims that it conflicts with. Raises Refused."""
+        name, new = txid(tx), _Waiting(tx, CLAIM)
+        is_new = name not in self._waiting
+        self._journal.write(PUBLISHES.add, *PublishRow(name, tx, CLAIM))
+        await self._journal.stored()  # with the preimage that it reveals
+        self._keep(name, new)
+        try:
+            await self._client.send_raw_transaction(tx)
+        except RpcError:
+            if is_new:  # sent again later, it could double-spend a UTXO that is used otherwise by then
+                self._drop([name])
+            raise
+        self.drop_claims(
+            other for each in sorted(new.spends) for other in self.claims_of(each) if other != name
+        )
+
+    async def resend_claim(self, name: bytes) -> bool:
+        """Whether the mempool has it now. Raises ChainUnavailable."""
+        try:
+            await self._client.send_raw_transaction(self._waiting[name].tx)
+        except RpcError as error:
+            log.info("claim_evicted", txid=name[::-1].hex(), error=str(error))
+            return False
+        return True
+
     def claimed(self, outpoints: frozenset[Outpoint]) -> None:
         """What is to be had now: a claim of anything else was mined, or lost."""
         self._claimed = outpoints
@@ -161,7 +194,7 @@ class Publisher:
         needs = {name: self._need(name) for name in self._waiting}
         self._drop([name for name, each in needs.items() if each is Need.DROP])
         for name, waiting in self._waiting.items():
-            if needs[name] is Need.KEEP:
+            if needs[name] is Need.KEEP or waiting.why == CLAIM:  # the sweeper sends those again
                 continue
             waiting.blocks += 1
             if is_reorg or waiting.blocks >= waiting.next_try:

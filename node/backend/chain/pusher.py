@@ -1,156 +1,201 @@
-"""Commitments that are in no block yet, pushed there by a child that spends our anchor (BOLT 3, anchors).
+"""CPFP for unconfirmed commitments: a child spends our anchor, and pays what the commitment lacks (BOLT 3, anchors).
 
-Their fee was agreed long ago. What the child adds comes from the wallet, is measured by what is at stake, and brings the
-commitment past a mempool that would not have it alone. Nothing of it has to survive us: the next life pushes anew.
+The fee comes from the wallet and is bounded by what is at stake. Nothing is stored: after a restart the child is found
+in the mempool.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 
 from msgspec import Struct
 
-from node.backend.chain.chain_client import ChainClient, Outpoint, UnspentOutput
-from node.backend.chain.fundings import Fundings
-from node.backend.channels.channels import Channels, Record
-from node.bitcoin.fees import DUST_P2WPKH_SAT
-from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output, Transaction, parse, weight
-from node.channel.claim_fees import push_feerate_per_kw
+from node.backend.chain.bidder import VERSION
+from node.backend.chain.bids import Bid, Bids
+from node.backend.chain.chain_client import ChainClient, MempoolEntry, Outpoint, RpcError
+from node.backend.chain.fee_wallet import FeeWallet, added
+from node.backend.channels.channels import Record
+from node.backend.store.journal import Journal
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Transaction, parse, txid, weight
+from node.channel.claim_fees import (
+    BARE_WEIGHT,
+    BUDGET_PERCENT,
+    INCREMENT_PER_KW,
+    fee_sat,
+    input_weight,
+    is_worth_bumping,
+    push_feerate_per_kw,
+    push_market_per_kw,
+)
 from node.channel.claim_witness import signed
-from node.channel.claims import Claim, anchor, at_stake
+from node.channel.claims import Claim, anchor
 from node.channel.commitments import published
-from node.channel.model import SAT, Phase
+from node.channel.fee_inputs import CHANGE_WEIGHT, P2WPKH_INPUT_WEIGHT, Need, Selection, select
+from node.channel.model import SAT, Channel, Phase
 from node.errors import Refused
 from node.runtime import logs
 
-VERSION = 2
-ANCHOR_WEIGHT = 282  # with its witness
-CHILD_WEIGHT = 564 + ANCHOR_WEIGHT  # and a coin, two outputs
-BUMP = 1.25  # a new child pays so much more than the one before
-# Where only our balance waits, pushing is a matter of patience, and worth little:
+CHILD_WEIGHT = BARE_WEIGHT + 279 + P2WPKH_INPUT_WEIGHT + CHANGE_WEIGHT  # with the anchor and one UTXO
+HTLC_TX_WEIGHT = 706 + P2WPKH_INPUT_WEIGHT + CHANGE_WEIGHT  # with its fee input
+# Where only our balance waits, CPFP saves time and nothing else:
 CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT = 5, 10_000
 
 log = logs.get("push")
 
 
-class Push(Struct, frozen=True):
-    spends: frozenset[Outpoint]  # by the child
-    feerate_per_kw: int
+class Stuck(Struct, frozen=True):
+    """A commitment that waits for a block."""
+
+    record: Record
+    tx: bytes  # the one that was seen, or else ours
+    anchor: Claim | None  # ours
+    sat: int  # in HTLCs with a deadline
+    deadline_height: int | None
+
+    @property
+    def fee_sat(self) -> int:
+        return self.record.channel.funding_sat - sum(output.sat for output in parse(self.tx).outputs)
+
+    def needs_sat(self, height: int, estimates: Mapping[int, int]) -> int:
+        """What others should leave in the wallet for it."""
+        if self.deadline_height is None:
+            return 0
+        market = push_market_per_kw(self.deadline_height, height, estimates)
+        return max(0, fee_sat(market, weight(self.tx) + CHILD_WEIGHT) - self.fee_sat)
 
 
 class Pusher:
-    def __init__(self, channels: Channels, client: ChainClient, fundings: Fundings) -> None:
-        self._channels = channels
+    def __init__(self, journal: Journal, client: ChainClient, bids: Bids, wallet: FeeWallet) -> None:
+        self._journal = journal
         self._client = client
-        self._fundings = fundings
-        self._pushes: dict[bytes, Push] = {}  # by the commitment
-
-    def unconfirmed(self) -> list[Record]:
-        """Channels closed by force, by us or by the peer, that wait for a block."""
-        records = list(self._unconfirmed())
-        waiting = {_commitment(record) for record in records}
-        self._pushes = {tx: push for tx, push in self._pushes.items() if tx in waiting}
-        return records
+        self._bids = bids
+        self._wallet = wallet
+        self._children: dict[Outpoint, frozenset[Outpoint]] = {}  # what each spends, by its anchor
 
     @property
     def coins(self) -> frozenset[Outpoint]:
         """What the children that are out spend."""
-        return frozenset().union(*(push.spends for push in self._pushes.values()))
+        return frozenset().union(*self._children.values())
 
-    def _unconfirmed(self) -> Iterator[Record]:
-        for record in self._channels.closing.values():
-            channel, spent = record.channel, record.channel.spent
-            if spent is None:
-                waits = channel.phase is Phase.FORCE_CLOSED and not channel.is_doubted
-            else:
-                waits = spent.kind != "mutual" and not spent.height
-            if waits and channel.form.has_anchors:
-                yield record
+    def keep(self, anchors: frozenset[Outpoint]) -> None:
+        self._children = {each: spends for each, spends in self._children.items() if each in anchors}
 
-    async def push(self, record: Record, height: int, estimates: Mapping[int, int], wished: int) -> None:
-        """Raise what the commitment brings its miner to what its HTLCs ask for. Nothing where that is enough already.
+    async def push(self, stuck: Stuck, height: int, estimates: Mapping[int, int], kept_sat: int) -> None:
+        """Raise the package's feerate to what its HTLCs or the operator ask for. Raises Refused.
 
-        `wished`: an operator's word, at least so much a 1000 weight, whatever is at stake.
+        `kept_sat`: what other transactions need of the wallet.
         """
-        channel = record.channel
-        tx = _commitment(record)
-        ours = anchor(channel, tx)
+        ours, channel = stuck.anchor, stuck.record.channel
         if ours is None:
             return
-        sat, deadline = at_stake(channel)
-        parent_weight = weight(tx)
-        parent_fee_sat = channel.funding_sat - sum(output.sat for output in parse(tx).outputs)
-        both_weight = parent_weight + CHILD_WEIGHT
-        wanted = max(push_feerate_per_kw(sat, deadline, both_weight, height, estimates), wished)
-        if parent_fee_sat * 1_000 >= wanted * parent_weight:
-            return  # a child would pay for nothing but itself
-        known = self._pushes.get(tx)
-        if known is not None and wanted < known.feerate_per_kw * BUMP:  # bolt5.failing.raise_fee
-            (child_id,) = await self._client.mempool_spenders([ours.outpoint])
-            if child_id is not None:
-                return  # else the mempool has forgotten it, and the commitment may have gone with it
-        fee_sat = wanted * both_weight // 1_000 - parent_fee_sat  # bolt5.failing.anchor
-        budget_sat = (
-            sat // 2
-            if deadline
-            else min(channel.local_msat // SAT * CALM_BUDGET_PERCENT // 100, MAX_CALM_FEE_SAT)
-        )
-        if not wished:  # after a loss of data we don't know what is at stake; the peer does
-            fee_sat = min(fee_sat, budget_sat)
-        if not fee_sat:
+        bare_weight = weight(stuck.tx) + BARE_WEIGHT + input_weight(ours)
+        size = weight(stuck.tx) + CHILD_WEIGHT
+        curve = push_feerate_per_kw(stuck.sat, stuck.deadline_height, size, height, estimates)
+        wished = self._bids.wished(stuck.record)
+        wanted = max(self._bids.paced(ours.outpoint, curve, height, estimates), wished)
+        if stuck.fee_sat * 1_000 >= wanted * weight(stuck.tx):  # a child would pay for nothing but itself
+            self._bids.offered(ours.outpoint, stuck.fee_sat * 1_000 // weight(stuck.tx), height)
             return
-        try:
-            child = await self._child(record, ours, fee_sat, wanted)
-            await self._client.submit_package([tx, child])
-        except Refused as error:
-            log.warning("not_pushed", channel=channel.channel_id.hex(), error=str(error))
+        child, entry = await self._child_in_mempool(stuck, ours)
+        known = self._bids.get(ours.outpoint) if child else None
+        if known and not is_worth_bumping(known.feerate_per_kw, wanted):  # bolt5.failing.raise_fee
             return
-        self._pushes[tx] = Push(frozenset(each.outpoint for each in parse(child).inputs), wanted)
-        log.info("pushed", channel=channel.channel_id.hex(), fee_sat=fee_sat, feerate_per_kw=wanted)
-
-    async def _child(self, record: Record, ours: Claim, fee_sat: int, wanted: int) -> bytes:
-        """Coins of the wallet that pay the fee, with the anchor added to them: bitcoind may not know that yet.
-
-        The wallet pays for what it knows. The rest, of the anchor and the commitment, is asked for as an output's money.
-        """
-        rate = min(wanted, fee_sat * 1_000 // CHILD_WEIGHT)
-        rest_sat = fee_sat - rate * (CHILD_WEIGHT - ANCHOR_WEIGHT) // 1_000
-        asked = Output(DUST_P2WPKH_SAT + rest_sat, await self._client.new_script())
-        drafted = parse(await self._draft(asked, rate, await self._former(record, ours)))
-        inputs = (*drafted.inputs, Input(ours.txid, ours.output_index, REPLACEABLE_SEQUENCE))
-        left = Output(DUST_P2WPKH_SAT, asked.script)
-        outputs = tuple(left if output == asked else output for output in drafted.outputs)
-        bare = Transaction(drafted.version, inputs, outputs, drafted.locktime).serialize()
-        place = {ours.outpoint: UnspentOutput(ours.sat, p2wsh(ours.script), 0)}
-        complete = await self._client.sign(bare, place)
-        return signed(record.channel, record.keys, ours, complete, len(inputs) - 1)
-
-    async def _former(self, record: Record, ours: Claim) -> list[Outpoint]:
-        """Coins of the child that is out, perhaps since an earlier life: the dearer one spends them again."""
-        known = self._pushes.get(_commitment(record))
-        if known is not None:
-            return sorted(known.spends - {ours.outpoint})
-        (spender,) = await self._client.mempool_spenders([ours.outpoint])
-        child = None if spender is None else await self._client.raw_transaction(spender)
-        return [] if child is None else sorted({i.outpoint for i in parse(child).inputs} - {ours.outpoint})
-
-    async def _draft(self, paid: Output, feerate: int, former: list[Outpoint]) -> bytes:
-        """Raises Refused where the wallet has too little."""
-        if former:
-            inputs = tuple(Input(*coin, REPLACEABLE_SEQUENCE) for coin in former)
-            bare = Transaction(VERSION, inputs, (paid,), 0).serialize()
-            with suppress(Refused):  # a block may have spent one of them
-                return await self._fundings.lock(
-                    lambda wallet: wallet.add_inputs(bare, feerate, {}, min_depth=1)
-                )
-        with suppress(Refused):  # in a package the child's coins have to be in blocks
-            return await self._fundings.lock(
-                lambda wallet: wallet.draft(paid.script, paid.sat, feerate, min_depth=1)
+        budget_sat = max(fee_sat(wished, size), _budget_sat(stuck))
+        if not budget_sat or not await self._is_unconfirmed(channel):
+            return
+        market = min(wanted, push_market_per_kw(stuck.deadline_height, height, estimates))
+        kept_sat += fee_sat(market, HTLC_TX_WEIGHT) * (len(channel.offered) + len(channel.received))
+        async with self._wallet.lend(child, {ours.outpoint}) as lent:
+            need = Need(
+                weight=bare_weight,
+                feerate_per_kw=wanted,  # bolt5.failing.anchor
+                max_fee_sat=min(budget_sat, max(lent.sat - kept_sat, lent.sat // 2)),
+                paid_sat=stuck.fee_sat + ours.sat,
+                needs_change=True,
+                change_outputs=lent.change_outputs,
             )
-        return await self._fundings.lock(lambda wallet: wallet.draft(paid.script, paid.sat, feerate))
+            chosen = select(need, lent.kept, lent.free)
+            is_short = chosen is None or (chosen.feerate_per_kw < market and chosen.fee_sat < budget_sat)
+            if is_short and stuck.deadline_height is not None:
+                self._wallet.lacks(fee_sat(market, size) - stuck.fee_sat)
+            if chosen is not None and _improves(stuck, ours, chosen, entry):
+                self._bids.offered(ours.outpoint, chosen.feerate_per_kw, height)
+                await self._broadcast(stuck, ours, chosen)
+
+    async def _child_in_mempool(self, stuck: Stuck, ours: Claim) -> tuple[bytes | None, MempoolEntry | None]:
+        """Only we can spend our anchor while the commitment is unconfirmed."""
+        known = self._bids.get(ours.outpoint)
+        try:
+            (child,) = await self._client.mempool_spenders([ours.outpoint])
+        except Refused:
+            child = known.txid if known else None
+        if child is None:
+            self._children.pop(ours.outpoint, None)
+            return None, None
+        entry = await self._bids.entry(child)
+        if entry is not None and not self._bids.is_ours(ours.outpoint, child):
+            feerate = (stuck.fee_sat + entry.fee_sat) * 1_000 // (weight(stuck.tx) + entry.weight)
+            self._bids.adopt(ours.outpoint, Bid(child, feerate))
+        return child, entry
+
+    async def _is_unconfirmed(self, channel: Channel) -> bool:
+        """A block that we are yet to process may hold it, and a child would then be accepted for nothing."""
+        assert channel.funding is not None, "a commitment spends it"
+        with suppress(Refused):
+            outpoint = channel.funding.txid, channel.funding.output_index
+            return not channel.funding.height or (await self._client.unspent([outpoint]))[0]
+        return True
+
+    async def _broadcast(self, stuck: Stuck, ours: Claim, chosen: Selection) -> None:
+        record = stuck.record
+        inputs, change = added(chosen, await self._wallet.change_script(ours.outpoint))
+        inputs.append(Input(*ours.outpoint, REPLACEABLE_SEQUENCE))
+        bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
+        complete = await self._wallet.sign(bare, [ours], chosen)
+        child = signed(record.channel, record.keys, ours, complete, len(inputs) - 1)
+        # a commitment that left before its close was durable could be revoked later
+        await self._journal.stored()
+        if not is_waiting(record.channel):
+            return
+        try:  # one by one, bitcoind returns only once its wallet knows the child
+            await self._client.send_raw_transaction(stuck.tx)
+            await self._client.send_raw_transaction(child)
+        except RpcError:
+            await self._client.submit_package([stuck.tx, child])
+        self._children[ours.outpoint] = frozenset(each.outpoint for each in inputs)
+        self._bids.adopt(ours.outpoint, Bid(txid(child), chosen.feerate_per_kw))
+        log.info(
+            "pushed",
+            channel=record.channel.channel_id.hex(),
+            fee_sat=chosen.fee_sat + ours.sat,
+            feerate_per_kw=chosen.feerate_per_kw,
+        )
 
 
-def _commitment(record: Record) -> bytes:
-    """The one that waits: whichever was seen, or ours."""
-    spent = record.channel.spent
-    return published(record.channel, record.keys) if spent is None else spent.tx
+def is_waiting(channel: Channel) -> bool:
+    """Whether it was force-closed, by us or by the peer, and no block holds the commitment."""
+    if channel.spent is None:
+        return channel.phase is Phase.FORCE_CLOSED and not channel.is_doubted
+    return channel.spent.kind != "mutual" and not channel.spent.height
+
+
+def stuck_of(record: Record, sat: int, deadline_height: int | None) -> Stuck:
+    channel = record.channel
+    tx = published(channel, record.keys) if channel.spent is None else channel.spent.tx
+    return Stuck(record, tx, anchor(channel, tx), sat, deadline_height)
+
+
+def _budget_sat(stuck: Stuck) -> int:
+    """Zero after a loss of data: only the peer knows what is at stake."""
+    channel = stuck.record.channel
+    ours_msat = channel.local_msat + sum(htlc.amount_msat for htlc in channel.offered.values())
+    calm_sat = min(ours_msat // SAT * CALM_BUDGET_PERCENT // 100, MAX_CALM_FEE_SAT)
+    return max(calm_sat, stuck.sat * BUDGET_PERCENT // 100)
+
+
+def _improves(stuck: Stuck, ours: Claim, chosen: Selection, replaced: MempoolEntry | None) -> bool:
+    """Whether the child raises the commitment's feerate, and pays enough to replace the one before."""
+    child_weight, child_fee_sat = chosen.weight - weight(stuck.tx), chosen.fee_sat + ours.sat
+    if replaced is not None:
+        pays_for_it = child_fee_sat >= replaced.descendant_fee_sat + fee_sat(INCREMENT_PER_KW, child_weight)
+        return pays_for_it and child_fee_sat * 1_000 > replaced.feerate_per_kw * child_weight
+    return child_fee_sat * weight(stuck.tx) > stuck.fee_sat * child_weight

@@ -1,36 +1,46 @@
-"""Takes from the chain what closed channels leave to us, and bids for it until a block has it (`bidder`).
+"""Sweeps what closed channels leave to us, and bumps the fees until a block has it.
 
-What is to be taken is asked of each channel anew (`node.channel.claims`), at every block and whenever a channel tells
-something new. So a restart, a reorganisation or a foreign spend needs no care here: at worst a bid is made twice.
-Written down first: a transaction is in the store before it goes out, and so is what it reveals.
+What is to be claimed is derived anew in each round (`node.channel.claims`): at every block, and whenever a channel
+changes. So a restart, a reorg or a foreign spend needs no care here. No failure of one claim, of the wallet or of a
+lookup keeps another claim from being broadcast.
 """
 
 import asyncio
 import math
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from msgspec import Struct
 
-from node.backend.chain.bidder import Bidder, Lot
-from node.backend.chain.chain_client import ChainClient
+from node.backend.chain.bidder import Bidder, batches
+from node.backend.chain.bids import Bids, Due
+from node.backend.chain.chain_client import ChainClient, ChainUnavailable, Outpoint, RpcError
+from node.backend.chain.fee_wallet import FeeWallet
 from node.backend.chain.fundings import Fundings
+from node.backend.chain.htlc_bidder import Batch, HtlcBidder
 from node.backend.chain.publisher import Publisher
-from node.backend.chain.pusher import Pusher
+from node.backend.chain.pusher import Pusher, Stuck, is_waiting, stuck_of
+from node.backend.chain.wallet_health import WalletHealth
 from node.backend.channels.channels import Channels, Record
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import GONE_HTLCS_OF_NUMBER, REVOKED_OF_NUMBER
 from node.channel import events as ev
-from node.channel.claim_fees import TARGETS
-from node.channel.claims import Claim, claims
+from node.channel.claim_fees import TARGETS, is_urgent
+from node.channel.claims import Claim, Signer, at_stake, claims, without_haste
+from node.channel.model import Channel
 from node.channel.onchain import revoked_unread
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
+from node.payment.htlc import HtlcKey
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
+
+AT_ONCE = 8  # sweeps that share one commit of the database
+MAX_RETRY_PAUSE = 12  # calls of `retry`: a round derives the claims of every closed channel
+REJECTED = (-25, -26, -27)  # by the mempool's rules: the same bid will fare no better before the next block
 
 log = logs.get("claim")
 
@@ -38,7 +48,10 @@ log = logs.get("claim")
 class OpenClaims(Struct, frozen=True, kw_only=True):
     """What the last round found, for those who watch the node."""
 
-    unconfirmed: int = 0  # commitments with anchors that no block holds yet
+    unconfirmed: int = 0  # commitments that no block holds yet
+    unconfirmed_sat: int = 0  # in their HTLCs with a deadline
+    unconfirmed_deadline_height: int | None = None  # the first of those
+    lacking_sat: int = 0  # fees of urgent transactions that the wallet could not pay in full
     claims: int = 0  # outputs that the next block may give us
     sat: int = 0  # in them
     deadline_height: int | None = None  # the first: from there on it may be somebody else's
@@ -54,8 +67,11 @@ class Sweeper:
         client: ChainClient,
         fundings: Fundings,
         publisher: Publisher,
+        wallet: WalletHealth,
+        tied_to: Callable[[HtlcKey], HtlcKey | None],
         height: int,
     ) -> None:
+        """`tied_to`: the incoming HTLC that an outgoing one was forwarded for."""
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
@@ -64,8 +80,17 @@ class Sweeper:
         self._fundings = fundings
         self._publisher = publisher
         self._height = height
-        self._pusher = Pusher(channels, client, fundings)
-        self._bidder = Bidder(journal, client, fundings, publisher)
+        self._wallet = wallet
+        self._tied_to = tied_to
+        self._bids = Bids(client, publisher)
+        self._fee_wallet = FeeWallet(client, fundings, publisher, wallet, self._coins_in_use)
+        self._bidder = Bidder(self._bids, wallet)
+        self._htlc_bidder = HtlcBidder(self._bids, self._fee_wallet)
+        self._pusher = Pusher(journal, client, self._bids, self._fee_wallet)
+        self._estimates = dict[int, int]()  # by target: the last that bitcoind gave
+        self._tidied_height = 0
+        self._retries = 0  # since the last block
+        self._is_incomplete = False  # the last round met a failure that may pass before the next block
         self.open = OpenClaims()
         self.cheated = 0  # revoked commitments seen in this life
         self._is_running = self._is_asked = False
@@ -73,21 +98,29 @@ class Sweeper:
 
     def bump(self, record: Record, feerate_per_kw: int) -> None:
         """Pay at least this for what is to be had of a channel, and for its commitment where that waits."""
-        self._bidder.wish(record, feerate_per_kw)
+        self._bids.wish(record, feerate_per_kw)
         self.look()
 
     def overview(self, record: Record) -> list[dict[str, Any]]:
         """For people: what there is to be had of a closed channel, until when, and what is out for it."""
-        return [self._shown(claim) for claim in claims(record.channel, record.keys)]
+        return [self._shown(claim) for claim in self._claims(record)]
+
+    def _claims(self, record: Record) -> list[Claim]:
+        channel = record.channel
+        is_forward = partial(self._is_forward, channel)
+        return [without_haste(channel, claim, is_forward) for claim in claims(channel, record.keys)]
+
+    def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
+        return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
     def _shown(self, claim: Claim) -> dict[str, Any]:
-        bid = self._bidder.bid(claim)
+        bid = self._bids.get(claim.outpoint)
         if claim.from_height > self._height + 1:
             state = f"waits for block {claim.from_height}"
         elif bid is not None:
             state = "waits for a block"
         else:
-            state = "not worth its fee now" if self._bidder.is_too_dear(claim) else "not bid for yet"
+            state = self._bids.obstacles.get(claim.outpoint, "not bid for yet")
         return {
             "what": claim.what,
             "sat": claim.sat,
@@ -128,7 +161,7 @@ class Sweeper:
     # rounds
 
     def block(self, height: int) -> None:
-        self._height = height
+        self._height, self._retries = height, 0
         self.look()
 
     def look(self) -> None:
@@ -138,34 +171,71 @@ class Sweeper:
             self._is_running = True
             self._runtime.spawn(self._run(), "claims")
 
+    def retry(self) -> None:
+        """Every few seconds: bitcoind may be back, or the wallet unlocked or funded."""
+        self._retries += 1
+        is_time = self._retries in (1, 2, 4, 8) or self._retries % MAX_RETRY_PAUSE == 0
+        if self._is_incomplete and is_time:
+            self.look()
+
     async def _run(self) -> None:
         try:
             while self._is_asked:
                 self._is_asked = False
-                try:
-                    await self._round()
-                except Refused as error:  # with the next block, then
-                    log.warning("no_claims_now", error=str(error))
+                await self._round()
         finally:
             self._is_running = False
 
     async def _round(self) -> None:
+        self._is_incomplete = False
         await self._tell_height()
         await self._look_up_revoked()
-        due, stuck = await self._due(), self._pusher.unconfirmed()
+        due, stuck = await self._wanted()
         outpoints = frozenset(claim.outpoint for _, claim in due)
-        self._bidder.keep(outpoints)
+        anchors = frozenset(each.anchor.outpoint for each in stuck if each.anchor)
+        self._bids.keep(outpoints | anchors)
+        self._wallet.keep(outpoints | anchors)
+        self._pusher.keep(anchors)
         self._publisher.claimed(outpoints)
+        self._fee_wallet.begin(self._demand())
+        self._report(due, stuck, self.open.lacking_sat)
         if due or stuck:
-            await self._bid_for(due, stuck)
-        self._fundings.claiming(self._publisher.claim_coins | self._bidder.coins | self._pusher.coins)
+            try:
+                await self._bid_for(due, stuck)
+            except ChainUnavailable as error:
+                log.warning("no_claims_now", error=str(error))
+                self._is_incomplete = True
+        self._report(due, stuck, self._fee_wallet.lacking_sat)
+        self._is_incomplete |= self._fee_wallet.lacking_sat > 0
+        if self._tidied_height != self._height and self._wallet.trouble is None:
+            self._tidied_height = self._height
+            await self._fee_wallet.abandon_dead()
+        self._fundings.claiming(self._coins_in_use())
+
+    def _report(self, due: Sequence[tuple[Record, Claim]], stuck: Sequence[Stuck], lacking_sat: int) -> None:
         self.open = OpenClaims(
             unconfirmed=len(stuck),
+            unconfirmed_sat=sum(each.sat for each in stuck),
+            unconfirmed_deadline_height=min(
+                filter(None, (each.deadline_height for each in stuck)), default=None
+            ),
+            lacking_sat=lacking_sat,
             claims=len(due),
             sat=sum(claim.sat for _, claim in due),
-            deadline_height=min(
-                (each.deadline_height for _, each in due if each.deadline_height), default=None
-            ),
+            deadline_height=min(filter(None, (claim.deadline_height for _, claim in due)), default=None),
+        )
+
+    def _coins_in_use(self) -> frozenset[Outpoint]:
+        return self._publisher.claim_coins | self._pusher.coins
+
+    def _demand(self) -> int:
+        """How many transactions may need a UTXO of the wallet: each commitment, its HTLC-successes, each expiry."""
+        channels = (record.channel for record in self._channels.closing.values())
+        return sum(
+            is_waiting(each) + bool(each.received) + len({htlc.cltv_expiry for htlc in each.offered.values()})
+            for each in channels
+            if each.form.has_anchors
+            and (each.spent is None or each.spent.kind == "local" or is_waiting(each))
         )
 
     async def _tell_height(self) -> None:
@@ -175,61 +245,103 @@ class Sweeper:
                 self._channels.apply_all([record], ev.Block(self._height))
                 await asyncio.sleep(0)
 
-    async def _bid_for(self, due: list[tuple[Record, Claim]], stuck: list[Record]) -> None:
-        estimates = await self._estimates()
-        for record in stuck:
-            await self._pusher.push(record, self._height, estimates, self._bidder.wished(record))
-        spenders = await self._client.mempool_spenders([claim.outpoint for _, claim in due])
-        calm = list[tuple[Record, Claim, bytes | None]]()
-        for (record, claim), spender in zip(due, spenders, strict=True):
-            await asyncio.sleep(0)  # what is out already may need nothing else to be waited for
-            if claim.deadline_height is None:
-                calm.append((record, claim, spender))
+    async def _bid_for(self, wanted: Sequence[tuple[Record, Claim]], stuck: Sequence[Stuck]) -> None:
+        """Penalties and the like go first, since the wallet cannot hold them up. Raises ChainUnavailable."""
+        height, estimates = self._height, await self._estimate()
+        alone, with_wallet = list[Due](), list[Due]()
+        for due in await self._bids.refresh([each for each in wanted if not _is_calm(each[1])]):
+            needs_wallet = due.claim.pays is not None and due.record.channel.form.has_anchors
+            (with_wallet if needs_wallet else alone).append(due)
+        for at in range(0, len(alone), AT_ONCE):
+            part = alone[at : at + AT_ONCE]
+            tries = (self._tried(due.claim, self._bidder.sweep_alone(due, height, estimates)) for due in part)
+            errors = await asyncio.gather(*tries)
+            if all(isinstance(error, ChainUnavailable) for error in errors) and len(part) == AT_ONCE:
+                raise ChainUnavailable(str(errors[0]))
+        await self._bid_with_wallet(with_wallet, stuck, height, estimates)
+        if self._may_wait():
+            return
+        for batch in batches(await self._bids.refresh([each for each in wanted if _is_calm(each[1])])):
+            error = await self._tried(batch[0].claim, self._bidder.sweep_together(batch, height, estimates))
+            if isinstance(error, ChainUnavailable):
+                raise error
+            if error is not None and len(batch) > 1 and batch[0].spender is None:
+                for due in batch:  # what ails one of them is not to keep us from the others
+                    await self._tried(due.claim, self._bidder.sweep_together([due], height, estimates))
+
+    async def _bid_with_wallet(
+        self, dues: Sequence[Due], stuck: Sequence[Stuck], height: int, estimates: Mapping[int, int]
+    ) -> None:
+        """HTLC transactions and CPFP, by urgency. A wallet that hangs costs one timeout, not one for each."""
+        jobs: list[Batch | Stuck] = [
+            *self._htlc_bidder.batches(dues, height, estimates),
+            *sorted((each for each in stuck if each.anchor), key=lambda each: -each.sat),
+        ]
+        jobs.sort(key=lambda job: not is_urgent(job.deadline_height, height))
+        needs = [job.needs_sat(height, estimates) for job in jobs]
+        kept_sat = sum(needs)
+        for job, needs_sat in zip(jobs, needs, strict=True):
+            kept_sat -= needs_sat
+            if isinstance(job, Batch):
+                error = await self._tried(job.dues[0].claim, self._htlc_bidder.sweep(job, height, kept_sat))
             else:
-                await _tried(claim, self._bidder.look(record, claim, self._height, estimates, spender))
-        for lot in () if self._may_wait() else await self._bidder.lots(calm):
-            if await _tried(lot.claims[0][1], self._bidder.take(lot, estimates)) or len(lot.claims) == 1:
-                continue
-            for each in lot.claims:  # what ails one of them is not to keep us from the others
-                await _tried(each[1], self._bidder.take(Lot((each,), lot.spender), estimates))
+                assert job.anchor is not None, "the others were left out"
+                error = await self._tried(job.anchor, self._pusher.push(job, height, estimates, kept_sat))
+            if isinstance(error, ChainUnavailable):
+                return
 
     def _may_wait(self) -> bool:
         """More news has come meanwhile, perhaps of more to be taken together. The next block ends the waiting."""
         self._put_off = (self._put_off or self._height) if self._is_asked else 0
         return self._put_off == self._height
 
-    async def _due(self) -> list[tuple[Record, Claim]]:
+    async def _wanted(self) -> tuple[list[tuple[Record, Claim]], list[Stuck]]:
         """What the next block may hold, the most urgent first; the loop has its turn between any two channels."""
-        found = []
+        due, stuck = list[tuple[Record, Claim]](), list[Stuck]()
         for record in list(self._channels.closing.values()):
-            if record.channel.spent is None:
-                continue
             await asyncio.sleep(0)
+            channel = record.channel
             try:
-                each = claims(record.channel, record.keys)
+                if is_waiting(channel):
+                    stuck.append(stuck_of(record, *at_stake(channel, partial(self._is_forward, channel))))
+                due += [
+                    (record, each) for each in self._claims(record) if each.from_height <= self._height + 1
+                ]
             except Exception:  # the others do not wait for it
-                log.exception("internal_error", channel=record.channel.channel_id.hex())
-                continue
-            found += [(record, claim) for claim in each if claim.from_height <= self._height + 1]
-        return sorted(found, key=lambda each: each[1].deadline_height or math.inf)
+                log.exception("internal_error", channel=channel.channel_id.hex())
+        return sorted(due, key=lambda each: each[1].deadline_height or math.inf), stuck
 
-    async def _estimates(self) -> dict[int, int]:
-        """By target; what the chain can't tell, the next shorter one does."""
-        found, last = {}, MIN_FEERATE_PER_KW
+    async def _estimate(self) -> dict[int, int]:
+        """By target. Where bitcoind has none, the next shorter target's does; where it fails, the last it gave."""
+        last = MIN_FEERATE_PER_KW
         for target in TARGETS:
-            last = await self._client.fee_estimate(target) or last
-            found[target] = max(last, MIN_FEERATE_PER_KW)
-        return found
+            try:
+                last = await self._client.fee_estimate(target) or last
+            except Refused as error:
+                log.warning("no_fee_estimate", error=str(error))
+                self._is_incomplete = True
+                break
+            self._estimates[target] = max(last, MIN_FEERATE_PER_KW)
+        return {target: self._estimates.get(target, max(last, MIN_FEERATE_PER_KW)) for target in TARGETS}
+
+    async def _tried(self, claim: Claim, bidding: Awaitable[None]) -> Exception | None:
+        """What kept it from being bid for; whatever that is, the others do not wait."""
+        try:
+            await bidding
+        except Refused as error:
+            if claim.signer is Signer.FUNDING:
+                log.warning("not_pushed", txid=claim.txid[::-1].hex(), error=str(error))
+            else:
+                log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(error))
+            self._bids.obstacles.setdefault(claim.outpoint, str(error))
+            self._is_incomplete |= not (isinstance(error, RpcError) and error.code in REJECTED)
+            return error
+        except Exception as error:
+            log.exception("internal_error", what=claim.what, txid=claim.txid[::-1].hex())
+            return error
+        return None
 
 
-async def _tried(claim: Claim, bidding: Awaitable[None]) -> bool:
-    """Whether it could be bid for; whatever is wrong with it, the others do not wait."""
-    try:
-        await bidding
-    except Refused as error:
-        log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(error))
-        return False
-    except Exception:
-        log.exception("internal_error", what=claim.what, txid=claim.txid[::-1].hex())
-        return False
-    return True
+def _is_calm(claim: Claim) -> bool:
+    """Whether only we can spend it."""
+    return claim.deadline_height is None and claim.htlc_id is None

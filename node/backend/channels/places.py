@@ -45,7 +45,9 @@ class Chain(Protocol):
     """What openings ask of it."""
 
     height: int
-    shutdown_script: bytes  # of the wallet
+
+    @property
+    def shutdown_script(self) -> bytes: ...
 
     @property
     def outlook(self) -> Outlook: ...

@@ -96,31 +96,6 @@ async def test_refusals_are_typed(bitcoind):
     assert caught.value.code == -25
 
 
-async def test_add_inputs_pays_for_a_parent(server, bitcoind):
-    """An anchor output, anyone's to spend, lifts a parent that pays nothing."""
-    coin = next(c for c in server.node.wallets.loaded[""].spendable())
-    bare = serialize_transaction(
-        3, [Input(*coin.outpoint)], [Output(coin.coin.sat - 240, P2WSH), Output(240, ANCHOR)], 0
-    )
-    parent = await bitcoind.sign(bare, {})
-    txid = parse_transaction(parent).txid
-    with pytest.raises(RpcError, match="min relay fee not met"):
-        await bitcoind.send_raw_transaction(parent)
-
-    change = Output(1_000, await bitcoind.new_script())
-    draft = serialize_transaction(3, [Input(txid, 1)], [change], 0)
-    with pytest.raises(RpcError, match="Unable to find UTXO"):  # nobody knows the parent yet
-        await bitcoind.add_inputs(draft, FEERATE, {(txid, 1): 165})
-    for_child = next(c for c in server.node.wallets.loaded[""].spendable() if c != coin)
-    child_inputs = [Input(txid, 1), Input(*for_child.outpoint)]
-    paying = serialize_transaction(3, child_inputs, [Output(for_child.coin.sat - 2_000, change.script)], 0)
-    child = await bitcoind.sign(paying, {(txid, 1): UnspentOutput(240, ANCHOR, 0)})
-    await bitcoind.submit_package([parent, child])
-    server.node.mine()
-    assert await bitcoind.txout(txid, 0)
-    await bitcoind.submit_package([parent, child])  # as with one alone: known is known
-
-
 async def test_fee_estimates_follow_the_chain(server, bitcoind):
     assert await bitcoind.fee_estimate(6) == 250
     server.node.chain.fee_estimates[6] = 40_000

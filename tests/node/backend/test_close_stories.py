@@ -19,7 +19,6 @@ from node.bitcoin.transaction import Input, Output, Transaction, parse, txid
 from node.channel import deadlines
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.claim_fees import MAX_FEERATE_PER_KW
 from node.channel.claim_witness import signed
 from node.channel.claims import anchor, claims
 from node.channel.commitments import published
@@ -168,11 +167,11 @@ async def test_an_empty_wallet_holds_up_what_it_pays_for_and_nothing_else(road):
     await road.forward(SECRET, ahead=20)
     await close(bench, road.bob)
     await send(bench, published(road.alice.channel, road.alice.half.keys))
-    core.errors["fundrawtransaction"] = (-4, "Insufficient funds")
+    core.changes["listunspent"] = lambda _: []
     await road.mine(20)
     await empty(road, 1)
     assert (out(road.bob, "htlc_timeout"), out(road.alice, "to_remote")) == ([False], [True])
-    del core.errors["fundrawtransaction"]
+    del core.changes["listunspent"]
     await empty(road, 1)
     assert out(road.bob, "htlc_timeout") == [True]
 
@@ -355,25 +354,27 @@ async def test_killed_between_a_preimage_and_its_commit_it_learns_it_again(chain
 
 
 async def test_bids_against_us_do_not_have_us_pay_all_to_miners(road):
-    """Somebody replaces our claim again and again, with what he never means to have mined."""
-    bench, core = road.bench, road.bench.chain
+    """A rival is outbid by what RBF asks for, and not beyond half of the value."""
+    bench, mempool = road.bench, road.bench.chain.chain.mempool
     revoked = published(road.bob.channel, road.bob.half.keys)
     await road.forward(SECRET)
     road.bob.do(road.bob.half, ev.Fulfill(0, SECRET))
     await bench.settle()
     await block(road, revoked)
-    (claim,) = [c for c in claims(road.channel(road.bob), bench.record(road.bob).keys) if c.what == "penalty"]
-    core.changes["gettxspendingprevout"] = lambda asked: [
-        each | ({"spendingtxid": "11" * 32} if each["txid"] == claim.txid[::-1].hex() else {})
-        for each in asked
-    ]
-    for _ in range(60):
-        bench.backend.chain.sweeper.look()
-        await rest(bench)
-    shown = bench.backend.chain.sweeper.overview(bench.record(road.bob))
-    (penalty,) = [each for each in shown if each["what"] == "penalty"]
-    paid_sat = penalty["feerate_per_kw"] * 483 // 1_000
-    assert claim.sat // 3 < paid_sat <= claim.sat // 2 or penalty["feerate_per_kw"] == MAX_FEERATE_PER_KW
+    record = bench.record(road.bob)
+    (claim,) = [c for c in claims(record.channel, record.keys) if c.what == "penalty"]
+
+    async def fee_after_a_rival_of(fee_sat: int) -> int:
+        paid = Output(claim.sat - fee_sat, b"\0\x14" + bytes(20))
+        bare = Transaction(2, (Input(*claim.outpoint, claim.sequence),), (paid,), 0).serialize()
+        await send(bench, signed(record.channel, record.keys, claim, bare, 0))
+        for _ in range(3):
+            bench.backend.chain.sweeper.look()
+            await rest(bench)
+        return mempool.entries[mempool.spenders[claim.outpoint]].fee_sat
+
+    assert 20_000 < await fee_after_a_rival_of(20_000) < 20_300
+    assert await fee_after_a_rival_of(claim.sat * 6 // 10) == claim.sat * 6 // 10
 
 
 async def test_many_closes_in_one_block_leave_the_loop_its_turns(road):

@@ -67,9 +67,11 @@ async def test_a_commitment_is_pushed_with_change_that_no_block_has_yet(bench) -
     """bitcoind before version 30 takes no package whose child spends such coins, and takes them one by one."""
     wallet = bench.chain.client("")
     await wallet.send_to_address(await wallet.new_address(), await wallet.wallet_balance() - 100_000, 1_000)
-    known = set(bench.chain.chain.mempool.entries)
     await push(bench, 20_000)
-    assert 19_000 <= feerate_of_new(bench, known) <= 21_000
+    entries = list(bench.chain.chain.mempool)
+    assert len(entries) == 3, "the child pays for the parent of its UTXO too"
+    assert 19_000 <= sum(e.fee_sat for e in entries) * 1_000 // sum(e.tx.weight for e in entries) <= 21_000
+    bench.chain.mine(1)
 
 
 async def test_a_commitment_is_pushed_past_a_full_mempool(bench) -> None:

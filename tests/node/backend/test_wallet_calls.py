@@ -66,13 +66,13 @@ async def test_a_refusal_is_an_answer_too(bench):
 async def test_where_bitcoind_fell_silent_nobody_is_told_that_nothing_was_sent(bench):
     """It may have been: who believes the refusal and takes another key sends twice."""
     client = bench.backend.client
-    send = client.send_to_address
+    send = client.send_raw_transaction
 
     async def silent(*given, **more):
         await send(*given, **more)
         raise ChainUnavailable("bitcoind does not answer")
 
-    client.send_to_address = silent
+    client.send_raw_transaction = silent
     address = (await ask(bench, "newaddress"))["address"]
     for _ in range(2):
         with pytest.raises(Refused, match="may have been sent"):

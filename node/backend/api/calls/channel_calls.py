@@ -14,6 +14,7 @@ from node.backend.api.views import View
 from node.backend.channels.batch import Batch, Purse
 from node.backend.channels.channels import Record
 from node.channel import events as ev
+from node.channel.claim_fees import MAX_FEERATE_PER_KW
 from node.channel.closing_model import Feerates
 from node.channel.feerates import for_close
 from node.channel.model import ENDED
@@ -182,9 +183,8 @@ class ChannelCalls(Calls):
         if feerate_per_kw is None:
             feerates = for_close(record.channel, self._node.channels.policy)
         else:
-            feerates = Feerates(
-                feerate_per_kw, max(MIN_FEERATE_PER_KW, feerate_per_kw // 2), 2 * feerate_per_kw
-            )
+            rate = given.feerate(feerate_per_kw)
+            feerates = Feerates(rate, max(MIN_FEERATE_PER_KW, rate // 2), min(2 * rate, MAX_FEERATE_PER_KW))
         if max_feerate_per_kw is not None:
             if max_feerate_per_kw < (least := max(MIN_FEERATE_PER_KW, feerate_per_kw or 0)):
                 raise Invalid(

@@ -1,5 +1,7 @@
 """Calls about the node as a whole, its frontends and its database."""
 
+import asyncio
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -9,6 +11,7 @@ from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
 from node.errors import Invalid, Refused
 
+WALLET_CHECK_S = 1.0
 MAX_NOTE = 200
 
 
@@ -97,6 +100,9 @@ class ClusterCalls(Calls):
 
     async def alarms(self) -> list[View]:
         """List conditions that need the operator's attention, each with a remedy."""
+        with suppress(TimeoutError):  # a wallet may have been locked since the last check
+            async with asyncio.timeout(WALLET_CHECK_S):
+                await self._node.chain.check_wallet()
         return list(alarms(self._node))
 
     async def note(self, *, text: str) -> View:

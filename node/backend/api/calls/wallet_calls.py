@@ -4,6 +4,7 @@ from node.backend.api import given
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
 from node.backend.chain.chain_client import ChainUnavailable, Outpoint
+from node.bitcoin.transaction import Output
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.spoken import speaker
 from node.errors import Refused
@@ -79,12 +80,11 @@ class WalletCalls(Calls):
             )
         chain = self._node.chain
         rate = given.feerate(feerate_per_kw) if feerate_per_kw is not None else chain.feerate_per_kw
+        output = Output(sent_sat, await client.script_of(address))
         try:
-            if coins:
-                script = await client.script_of(address)
-                txid = await chain.fundings.spend(coins, script, sent_sat, rate, less_fee=amount_sat is None)
-            else:
-                txid = await client.send_to_address(address, sent_sat, rate, less_fee=amount_sat is None)
+            txid = await chain.fundings.withdraw(
+                output, rate, coins, less_fee=amount_sat is None, height=chain.height
+            )
         except ChainUnavailable as error:
             raise Refused(
                 f"{error}; it may have been sent all the same: look at `transactions` before you ask anew"
