@@ -99,7 +99,10 @@ class Pusher:
         known = self._bids.get(ours.outpoint) if child else None
         if known and not is_worth_bumping(known.feerate_per_kw, wanted):  # bolt5.failing.raise_fee
             return
-        budget_sat = max(fee_sat(wished, size), _budget_sat(stuck))
+        # an operator's feerate is paid whatever is at stake
+        budget_sat = (
+            channel.funding_sat if wished >= wanted else max(fee_sat(wished, size), _budget_sat(stuck))
+        )
         if not budget_sat or not await self._is_unconfirmed(channel):
             return
         market = min(wanted, push_market_per_kw(stuck.deadline_height, height, estimates))
