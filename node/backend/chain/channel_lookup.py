@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Iterable
 
 from msgspec import Struct
 
@@ -49,14 +50,13 @@ class ChannelLookup:
                 return FundingOutput(txid, vout, found.sat, found.script, unspent=True)
             return await self._spent(block_hash, txid, vout) if or_spent else None
 
-    async def funding_txid(self, short_channel_id: int) -> bytes | None:
-        """Of a channel whose block we have seen; None if it has no such transaction. Raises Refused."""
-        height, tx_index, _ = _place(short_channel_id)
+    async def funding_txids(self, height: int, short_channel_ids: Iterable[int]) -> dict[int, bytes | None]:
+        """Of channels in one block that we have seen; None where it has no such transaction. Raises Refused."""
         async with self._room:
             (block_hash,) = await self._client.block_hashes([height])
             if block_hash is None:  # as while it reindexes
                 raise ChainUnavailable(f"bitcoind has no block at height {height}")
-            return await self._txid(block_hash, tx_index)
+            return {each: await self._txid(block_hash, _place(each)[1]) for each in short_channel_ids}
 
     async def _txid(self, block_hash: bytes, tx_index: int) -> bytes | None:
         txids = await self._block_txids(block_hash)

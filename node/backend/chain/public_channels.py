@@ -5,8 +5,9 @@ stored txid a restart only asks the UTXO set.
 """
 
 from collections.abc import Callable
+from itertools import groupby
 
-from node.backend.chain.chain_client import ChainUnavailable, RpcError
+from node.backend.chain.chain_client import RpcError
 from node.backend.chain.chain_watcher import ChainWatcher
 from node.backend.chain.channel_lookup import ChannelLookup
 from node.backend.store.journal import Journal
@@ -93,33 +94,32 @@ class PublicChannels:
             self._runtime.spawn(self._look_up(), "watch")
 
     async def _look_up(self) -> None:
-        """One at a time, so that new announcements are not queued behind them. What fails waits for the next block."""
+        """One block at a time, so that new announcements are not queued behind them. What fails waits for the next block."""
         tried = set[int]()
         try:
             while left := sorted(self._unknown - tried):
                 tried.update(left)
-                for short_channel_id in left:
-                    await self._look_up_one(short_channel_id)
-        except ChainUnavailable as error:
+                for height, in_block in groupby(left, key=block_height):
+                    await self._look_up_block(height, list(in_block))
+        except Refused as error:
             log.warning("not_looked_up", error=str(error))
         finally:
             self._is_looking = False
 
-    async def _look_up_one(self, short_channel_id: int) -> None:
+    async def _look_up_block(self, height: int, short_channel_ids: list[int]) -> None:
         try:
-            txid = await self._lookup.funding_txid(short_channel_id)
-        except ChainUnavailable:
-            raise
-        except Refused as error:
+            txids = await self._lookup.funding_txids(height, short_channel_ids)
+        except RpcError as error:  # of this block alone
             log.warning("not_looked_up", error=str(error))
             return
-        if short_channel_id not in self._unknown:  # forgotten or watched meanwhile
-            return
-        if txid is None:
-            self._unknown.remove(short_channel_id)
-            self._absent(short_channel_id)
-        else:
-            self._keep(short_channel_id, txid)
+        for short_channel_id, txid in txids.items():
+            if short_channel_id not in self._unknown:  # forgotten or watched meanwhile
+                continue
+            if txid is None:
+                self._unknown.remove(short_channel_id)
+                self._absent(short_channel_id)
+            else:
+                self._keep(short_channel_id, txid)
 
     def _keep(self, short_channel_id: int, txid: bytes) -> None:
         self._unknown.discard(short_channel_id)
