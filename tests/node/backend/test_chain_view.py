@@ -93,6 +93,22 @@ async def test_no_new_htlcs_once_bitcoind_has_failed_for_long(two):
     await assert_no_new_htlcs(two)
 
 
+@on_embedded
+async def test_an_htlc_held_before_a_restart_is_settled_while_catching_up(two):
+    invoice = await two.ask("invoice", amount_msat=5_000_000, hold=True)
+    two.ledger.height += 200
+    await two.pay_us(two.alice, invoice["bolt11"])
+    two.ledger.moved()
+    await two.restart()
+    backend = two.bench.backend
+    backend.client.block = lambda _: asyncio.Event().wait()
+    two.ledger.mine(30)
+    await two.bench.until(lambda: backend.chain.outlook.blindness)
+    await two.meet(two.alice)  # now her HTLC is decided again
+    await two.ask("settle", preimage=invoice["preimage"])
+    assert (len(two.alice.told(fx.HtlcFulfilled)), two.alice.told(fx.HtlcFailed)) == (1, [])
+
+
 @on_core
 async def test_headers_without_blocks_count_towards_the_height(two):
     ledger, backend, old = two.ledger, two.bench.backend, two.height
@@ -114,31 +130,38 @@ async def test_headers_without_blocks_count_towards_the_height(two):
 @pytest.mark.parametrize("code", [MISC_ERROR, NOT_FOUND])
 @pytest.mark.parametrize("method", READS)
 async def test_each_read_fails_in_turn_and_the_watcher_recovers(two, method, code):
-    """Alice closes while we are down, and Bob while the call fails. Only blocks are needed to see either."""
+    """While we are down, Alice's close confirms and Bob's is broadcast. It confirms, after a reorg, as the call fails."""
     bench, ledger = two.bench, two.ledger
     await bench.drop()
     ledger.mine_only(two.commitment_of(two.alice))
     first = two.height
+    ledger.rpc("sendrawtransaction", two.commitment_of(two.bob).hex())
     await bench.start()
+    chain = bench.backend.chain
     ledger.failing[method] = code  # before the watcher's first call
     ledger.calls.clear()
-    ledger.rpc("sendrawtransaction", two.commitment_of(two.bob).hex())
-    await bench.until(lambda: ledger.calls.count("getblockhash") > 6)
-    ledger.mine(2)
-    ledger.calls.clear()
+
+    async def some_rounds():
+        count = ledger.calls.count("getblockhash")
+        await bench.until(lambda: ledger.calls.count("getblockhash") > count + 10)
 
     def closes():
         return [(spent := two.channel(peer).spent) and spent.height for peer in (two.alice, two.bob)]
 
-    if method in ("getblock", "getblockhash"):
-        await bench.until(lambda: ledger.calls.count(method) > 10)
+    await chain.look()
+    ledger.mine_only()
+    await some_rounds()
+    ledger.rpc("invalidateblock", ledger.rpc("getbestblockhash"))
+    ledger.mine(2)
+    await some_rounds()
+    assert method in ledger.calls
+    if method in ("getblock", "getblockhash", "getblockheader"):  # no block can be followed without them
         assert await alarms(two, "can't be followed")
         assert all(two.channel(peer).funding.height for peer in (two.alice, two.bob)), "no reorg is made up"
         ledger.failing.clear()
     await bench.until(lambda: closes() == [first, first + 1])
     ledger.failing.clear()
     await two.blocks()
-    chain = bench.backend.chain
     await bench.until(lambda: not (chain.failure or chain.mempool_failure or chain.unread))
 
 
