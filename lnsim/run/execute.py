@@ -48,17 +48,17 @@ class Where(Struct, frozen=True, kw_only=True):
     ) -> "Where":
         """Raises Refused for what makes no sense, or not together."""
         if world and ray:
-            raise Refused("--world: a world is one process; leave --ray out")
+            raise Refused("--world: runs in one process; leave --ray out")
         if listen and (world or target):
-            raise Refused("--listen: is where a cluster of ours is reached")
+            raise Refused("--listen: applies only to a cluster that lnsim starts as real processes")
         if web and (world or target):
-            raise Refused("--web: is the page of a cluster of ours, in processes")
+            raise Refused("--web: applies only to a cluster that lnsim starts as real processes")
         if world and target:
-            raise Refused("--world: a world has its own node; leave --target out")
+            raise Refused("--world: simulates its own node; leave --target out")
         if (chain or chain_cookie) and not target:
-            raise Refused("--chain: is the chain of a --target; a cluster of ours brings its own")
+            raise Refused("--chain: needs --target; otherwise lnsim starts its own chain")
         if chain_cookie and not chain:
-            raise Refused("--chain-cookie: is for --chain http://HOST:PORT")
+            raise Refused("--chain-cookie: needs --chain http://HOST:PORT")
         return Where(
             world=world,
             target=Target.parse(target) if target else None,

@@ -98,7 +98,7 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
     for name, spec in topology.peers.items():
         path = f"topology.peers.{name}"
         if not name.isidentifier() or name in (wl.HUB, wl.BACKEND, wl.ANY_FRONTEND, *frontends(scenario)):
-            yield path, "a name of letters, digits and _ that is no process of the cluster"
+            yield path, "use letters, digits and _, and not the name of a process"
         if spec.channels is not None and spec.channels.type not in CHANNEL_TYPES:
             yield f"{path}.channels.type", f"one of {', '.join(CHANNEL_TYPES)}"
         if spec.through not in (DIRECT, ONION):
@@ -108,7 +108,7 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
         if spec.channels is not None and spec.count > MAX_PEERS_WITH_CHANNELS:
             yield (
                 f"{path}.count",
-                f"at most {MAX_PEERS_WITH_CHANNELS} for peers with channels: each is a whole node",
+                f"at most {MAX_PEERS_WITH_CHANNELS} for peers with channels: each is a full node",
             )
         if spec.implementation != OURS:
             yield from _neighbour(path, spec, scenario)
@@ -128,7 +128,7 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
     yield from _settings("topology.cluster.backend", cluster.backend, BackendConfig, SET_BY_THE_RUN)
     if cluster.tor is not None:
         if scenario.modes != ("cluster",):
-            yield "modes", "[cluster] where topology.cluster.tor is set: there is no tor in the world"
+            yield "modes", "[cluster] where topology.cluster.tor is set: world mode has no Tor"
         yield from _settings("topology.cluster.tor.service", cluster.tor.service, Service, OURS_OF_TOR)
         yield from _settings("topology.cluster.tor.check", cluster.tor.check, Check)
 
@@ -161,15 +161,18 @@ def _neighbour(path: str, spec: PeersSpec, scenario: Scenario) -> Iterator[tuple
     if spec.channels is None:
         yield f"{path}.channels", "{} for channels with the hub, or name the group in topology.channels"
     if spec.through != DIRECT:
-        yield f"{path}.through", "nodes of other implementations come directly"
+        yield f"{path}.through", "other implementations cannot connect through Tor"
     if scenario.modes != ("cluster",):
-        yield "modes", f"[cluster] where there is {spec.implementation}: in the world are only nodes of ours"
+        yield (
+            "modes",
+            f"[cluster] where there is {spec.implementation}: world mode runs only this implementation",
+        )
 
 
 def _bitcoind(scenario: Scenario) -> Iterator[tuple[str, str]]:
     """What a real one can't be told."""
     if scenario.modes != ("cluster",):
-        yield "modes", "[cluster] where topology.chain.bitcoind is set: there is none in the world"
+        yield "modes", "[cluster] where topology.chain.bitcoind is set: world mode has no real bitcoind"
     if scenario.topology.chain.min_feerate_per_kw is not None:
         yield "topology.chain.min_feerate_per_kw", "a real bitcoind fills its blocks by itself"
     for number, workload in enumerate(scenario.workloads):
@@ -180,7 +183,7 @@ def _bitcoind(scenario: Scenario) -> Iterator[tuple[str, str]]:
 def _between(spec: BetweenSpec, scenario: Scenario) -> Iterator[tuple[str, str]]:
     known = (wl.HUB, *scenario.topology.peers)
     if strangers := [name for name in spec.of if name not in known]:
-        yield "of", f'"{strangers[0]}" is no group; one of {", ".join(known)}'
+        yield "of", f'"{strangers[0]}" is not a group; use one of {", ".join(known)}'
         return
     if spec.shape not in SHAPES:
         yield "shape", f"one of {', '.join(SHAPES)}"
@@ -324,9 +327,9 @@ def _simulated(field: str, groups: tuple[str, ...], scenario: Scenario) -> Itera
 
 def _stages(workload: wl.Payments, scenario: Scenario) -> Iterator[tuple[str, str]]:
     if workload.users is not None:
-        yield "users", "stages are of a rate: leave users out"
+        yield "users", "stages set a rate; leave users out"
     if workload.duration_s is not None or workload.ramp_s:
-        yield "stages", "they say how long and how it rises: leave duration_s and ramp_s out"
+        yield "stages", "stages set the duration and the ramp; leave duration_s and ramp_s out"
     if (until_s := end_s(workload, scenario)) > scenario.duration_s:
         yield "stages", f"they end at {until_s:g} s, and the scenario at {scenario.duration_s:g} s"
 
@@ -339,7 +342,7 @@ def _names(workload: wl.Workload, taken: set[str]) -> Iterator[tuple[str, str]]:
     others = ((f"stages[{number}].name", stage.name) for number, stage in stages)
     for field, name in (("name", name_of(workload)), *others):
         if name and (name in taken or not name.isidentifier()):
-            yield field, "letters, digits and _, another one each time: metrics begin with it"
+            yield field, "use a unique name of letters, digits and _; metrics begin with it"
         taken.add(name)
 
 
@@ -350,7 +353,10 @@ def _ours(
     for name in groups:
         spec = scenario.topology.peers.get(name)
         if spec is not None and spec.implementation not in able:
-            yield field, f"nodes of ours; {name} runs {spec.implementation}, which is not told to do this"
+            yield (
+                field,
+                f"nodes of ours; {name} runs {spec.implementation}, which does not support this workload",
+            )
 
 
 def _by_force(workload: wl.ByForce, scenario: Scenario) -> Iterator[tuple[str, str]]:
@@ -376,7 +382,7 @@ def _by_force(workload: wl.ByForce, scenario: Scenario) -> Iterator[tuple[str, s
         ):
             yield (
                 "ways",
-                f"blocks take what pins, without topology.chain.min_feerate_per_kw: {MIN_FULL_PER_KW}",
+                f"the next block would confirm the pin; set topology.chain.min_feerate_per_kw: {MIN_FULL_PER_KW}",
             )
     if isinstance(workload, wl.Withhold | wl.Contest):
         yield from _ends(
@@ -404,7 +410,7 @@ def _payments(workload: wl.Payments, scenario: Scenario) -> Iterator[tuple[str, 
     if workload.amounts not in AMOUNTS:
         yield "amounts", f"one of {', '.join(AMOUNTS)}"
     if workload.keysend + workload.multipart > 1:
-        yield "multipart", "keysend and multipart together are at most 1: parts pay invoices"
+        yield "multipart", "keysend and multipart together are at most 1: MPP payments need invoices"
     if workload.prepared and (workload.multipart or wl.HUB in (*workload.payers, *workload.payees)):
         yield "prepared", f"for payments between peers in one part: without {wl.HUB} and multipart"
     if workload.prepared:
@@ -440,12 +446,12 @@ def _group(name: str, scenario: Scenario, *, light: bool | None) -> Iterator[tup
     fitting = [each for each, spec in peers.items() if light is None or (spec.channels is None) == light]
     if name not in fitting:
         kind = {True: "without channels", False: "with channels", None: "of peers"}[light]
-        yield "group", f'"{name}" is no group {kind}; there {_are(fitting)}'
+        yield "group", f'"{name}" is not a group {kind}; there {_are(fitting)}'
 
 
 def _process(what: str, known: Iterable[str]) -> Iterator[tuple[str, str]]:
     if what not in known:
-        yield "what", f'"{what}" is no process of this scenario; one of {", ".join(known)}'
+        yield "what", f'"{what}" is not a process of this scenario; use one of {", ".join(known)}'
 
 
 def _are(names: list[str]) -> str:

@@ -43,7 +43,7 @@ def cluster_complaints(scenario: Scenario) -> Iterator[tuple[str, str]]:
         if spec.channels is None:
             yield f"{path}.channels", "{} for channels with the hub, or name the group in topology.channels"
         if spec.through != DIRECT:
-            yield f"{path}.through", "clusters come directly"
+            yield f"{path}.through", "clusters cannot connect through Tor"
     if sum(spec.count for spec in groups.values()) > MAX_CLUSTERS:
         yield "topology.peers", f"at most {MAX_CLUSTERS} peers with frontends: each is several processes"
     for number, workload in enumerate(scenario.workloads):

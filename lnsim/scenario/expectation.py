@@ -41,7 +41,7 @@ def parse(text: str) -> Expectation:
     found = LINE.fullmatch(text)
     if found is None:
         raise Refused(
-            f"{text!r} is no expectation; write METRIC, one of {' '.join(COMPARISONS)}, and a number, as in "
+            f"{text!r} is not an expectation; write METRIC, one of {' '.join(COMPARISONS)}, and a number, as in "
             '"payments.p95_s < 300ms"; "between 10s and 20s" after it for a part of the run'
         )
     metric, comparison, bound, unit, from_s, until_s = found.groups()

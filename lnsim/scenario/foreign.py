@@ -55,7 +55,7 @@ def _topology(topology: Topology, written: Written) -> Complaints:
     names = leaves(topology)
     neighbours: dict[str, str] = {}
     if topology.graph is not None:
-        yield "topology.graph", "Electrum would pay before it knows its ways in that; leave graph out"
+        yield "topology.graph", "Electrum would pay before it has synced this graph; leave graph out"
     for group in _groups(topology):
         spec = topology.peers[group]
         if spec.channels is not None and spec.channels.each:
@@ -79,13 +79,13 @@ def _topology(topology: Topology, written: Written) -> Complaints:
 
 def _terms(path: str, spec: Terms, written: Written, *, opens: bool) -> Complaints:
     if written.get("type", CHANNEL_TYPE) != CHANNEL_TYPE:
-        yield f"{path}.type", f"Electrum has no {spec.type}; say {CHANNEL_TYPE}, or leave type out"
+        yield f"{path}.type", f"Electrum has no {spec.type}; use {CHANNEL_TYPE}, or leave type out"
     if written.get("announce"):
-        yield f"{path}.announce", "Electrum announces no channel; say false, or leave announce out"
+        yield f"{path}.announce", "Electrum announces no channel; use false, or leave announce out"
     yield from _capacity(path, spec.capacity_sat)
     kept_sat = OPENER_FEE_SAT + spec.capacity_sat // RESERVE_SHARE
     if opens and spec.capacity_sat * (1 - spec.balance) < kept_sat:
-        yield f"{path}.balance", f"Electrum needs {kept_sat:,} sat for fee and reserve; say a smaller share"
+        yield f"{path}.balance", f"Electrum needs {kept_sat:,} sat for fee and reserve; use a smaller share"
 
 
 def _capacity(path: str, capacity_sat: int) -> Complaints:
@@ -100,14 +100,17 @@ def _workloads(scenario: Scenario, written: Written) -> Complaints:
         path = f"workloads[{number}]"
         if isinstance(workload, wl.Payments) and groups & {*workload.payers, *workload.payees}:
             if written["workloads"][number].get("keysend"):
-                yield f"{path}.keysend", "Electrum knows invoices alone; say 0, or leave keysend out"
+                yield f"{path}.keysend", "Electrum supports only invoices; use 0, or leave keysend out"
             least_msat, most_msat = workload.amount_msat
             if groups & set(workload.payees) and rounded_msat(least_msat) > most_msat:
                 yield f"{path}.amount_msat", "Electrum asks for whole satoshis; include a multiple of 1,000"
         if isinstance(workload, wl.ChannelChurn) and workload.group in groups:
             yield from _capacity(path, workload.capacity_sat)
             if workload.group in paid:  # it hangs up, and again each time that the HTLC is sent anew
-                yield f"{path}.group", "Electrum bears no HTLC that crosses its shutdown; pay another group"
+                yield (
+                    f"{path}.group",
+                    "Electrum cannot handle an HTLC that crosses its shutdown; pay another group",
+                )
         if isinstance(workload, wl.ForceClose) and workload.group in groups:
             # its output of a commitment is a coin of its wallet as it is: the books would call it left behind
             yield f"{path}.group", "a run can't account for Electrum's forced closes; name another group"

@@ -120,7 +120,7 @@ def _exact(error: msgspec.ValidationError, raw: dict[str, Any]) -> msgspec.Valid
 def _read(path: Path) -> str:
     try:
         if path.stat().st_size > MAX_FILE_BYTES:
-            raise Refused(f"{path}: larger than {MAX_FILE_BYTES} bytes: this is no scenario")
+            raise Refused(f"{path}: larger than {MAX_FILE_BYTES} bytes, the limit for a scenario")
         return path.read_text()
     except OSError as error:
         raise Refused(f"{path}: {error.strerror}; name a scenario file") from error
@@ -134,9 +134,9 @@ def _parsed(text: str, path: Path) -> dict[str, Any]:
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         where = f", line {mark.line + 1}" if mark else ""
-        raise Refused(f"{path}{where}: is not YAML: {getattr(error, 'problem', error)}") from error
+        raise Refused(f"{path}{where}: invalid YAML: {getattr(error, 'problem', error)}") from error
     if not isinstance(raw, dict):
-        raise Refused(f"{path}: holds no mapping; a scenario begins with duration_s")
+        raise Refused(f"{path}: expected a YAML mapping; a scenario begins with duration_s")
     for name in ("name", "claim"):
         if name in raw:
             raise Refused(f"{path}: {name}: comes from the file itself; leave it out")

@@ -57,7 +57,7 @@ class Target(Struct, frozen=True):
             raise Refused(f"--target {text}: write NODE_ID@HOST:PORT, the id as 66 hex digits")
         node_id, address = found[1].lower(), found[2]
         if not is_valid_point(bytes.fromhex(node_id)):
-            raise Refused(f"--target {text}: {node_id} is no node's id: not a point of the curve")
+            raise Refused(f"--target {text}: {node_id} is not a node id: it is not a point on the curve")
         try:
             kind, _, _ = split_address(address)
         except Refused as error:
@@ -125,10 +125,10 @@ def _complaints(scenario: Scenario, *, has_chain: bool) -> Iterator[tuple[str, s
         if wl.HUB in between.of[:-1] or (wl.HUB in between.of and between.shape != "layers"):
             yield (
                 f"topology.channels[{number}].of",
-                f"{wl.HUB} is a target here, and opens no channels at our command: name it last, in layers",
+                f"{wl.HUB} is a target here, and lnsim cannot make it open channels; name it last, in layers",
             )
     if scenario.topology.chain.min_feerate_per_kw is not None:
-        yield "topology.chain.min_feerate_per_kw", "what a target's chain takes into blocks is its own affair"
+        yield "topology.chain.min_feerate_per_kw", "cannot be set on a target's chain; leave it out"
     if scenario.topology.chain.bitcoind:
         yield "topology.chain.bitcoind", "a target has its chain already: name its RPC by --chain"
     for number, workload in enumerate(scenario.workloads):
@@ -144,14 +144,14 @@ def _complaints(scenario: Scenario, *, has_chain: bool) -> Iterator[tuple[str, s
         if OF_OUR_PROCESSES.fullmatch(metric) and not (has_chain and metric.startswith(HEIGHT)):
             yield (
                 f"expect[{number}]",
-                f"{metric} is of processes that a run starts itself; of a target it can't be had",
+                f"{metric} is measured only for processes that the run starts, not for a target",
             )
 
 
 def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterator[tuple[str, str]]:
     run = workload.__struct_config__.tag
     if isinstance(workload, FAULTS):
-        yield f"{path}.run", f"{run} is for processes that a run starts itself; a target is somebody else's"
+        yield f"{path}.run", f"{run} is for processes that a run starts itself, not for a target"
     if isinstance(workload, wl.ByForce):
         yield f"{path}.run", f"{run} is for a node that can be asked whether it has claimed what is its own"
     if isinstance(workload, wl.InvalidHtlcs | wl.Withdraw):
@@ -159,11 +159,11 @@ def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterat
     if not has_chain and isinstance(workload, ON_CHAIN | wl.Payments | wl.Script | wl.Hodl):
         yield f"{path}.run", f"{run} needs a chain: name its RPC by --chain"
     if isinstance(workload, wl.Payments | wl.Script | wl.Hodl) and wl.HUB in workload.payers:
-        yield f"{path}.payers", f"{wl.HUB} is a target here, and pays nobody at our command"
+        yield f"{path}.payers", f"{wl.HUB} is a target here, and lnsim cannot make it pay"
     if isinstance(workload, wl.Hodl) and wl.HUB in workload.payees:
-        yield f"{path}.payees", f"{wl.HUB} is a target here, and holds nothing at our command"
+        yield f"{path}.payees", f"{wl.HUB} is a target here, and lnsim cannot create hold invoices on it"
     if isinstance(workload, wl.Payments) and wl.HUB in workload.payees and workload.keysend < 1:
-        yield f"{path}.keysend", f"1 where {wl.HUB} is paid: a target makes no invoices at our command"
+        yield f"{path}.keysend", f"1 where {wl.HUB} is paid: lnsim cannot create invoices on a target"
 
 
 # is it there?
@@ -198,7 +198,7 @@ async def _init(target: Target, entropy: Entropy) -> bolt1.Init:
         init = decode(messages[0])
     except (MalformedMessage, EOFError, ConnectionError) as error:
         raise Refused(
-            f"{target.address}: who listens there is not {target.node_id}, or takes in nobody"
+            f"{target.address}: the node there is not {target.node_id}, or it refuses connections"
         ) from error
     finally:
         writer.close()

@@ -8,6 +8,6 @@ def complaints(node: Backend) -> list[str]:
     if not node.running:
         return [node.waits_for or "not started, or its journal has ended"]
     if node.store.lease_left_s == 0:
-        return ["the lease ran out: the database is away, or another backend leads"]
+        return ["the lease expired: the database is unreachable, or another backend leads"]
     failure = node.chain.failure
     return [f"the chain can't be followed: {failure}"] if failure else []

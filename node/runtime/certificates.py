@@ -71,7 +71,9 @@ def new_shared(now: dt.datetime, days: int) -> Issued:
 def issue(authority: Issued, name: str, role: Role, now: dt.datetime, days: int) -> Issued:
     """A member's certificate. Raises Refused for a name that no certificate can carry."""
     if not 1 <= len(name) <= MAX_NAME or not name.isprintable() or set(name) & set("/\\ "):
-        raise Refused(f'"{name}" is no name for a member: 1 to {MAX_NAME} letters, no spaces, no slashes')
+        raise Refused(
+            f'"{name}" is not a valid member name; use 1 to {MAX_NAME} letters, no spaces, no slashes'
+        )
     key = ec.generate_private_key(ec.SECP256R1())
     issuer = read_certificate(authority.certificate, "the authority")
     builder = _leaf(_builder(_subject(name, role.value), issuer.subject, key, now, days), role)
@@ -119,7 +121,7 @@ def read_key(pem: bytes, what: str) -> Key:
     except (ValueError, TypeError) as error:
         raise Refused(f"{what}: holds no private key in PEM without a password") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise Refused(f"{what}: is no key on an elliptic curve; `lnnode certs` makes them")
+        raise Refused(f"{what}: is not an elliptic curve key; `lnnode certs` makes them")
     return key
 
 
@@ -132,7 +134,9 @@ def read_revocations(pem: bytes, authority: x509.Certificate, what: str) -> dict
     public = authority.public_key()
     assert isinstance(public, ec.EllipticCurvePublicKey)
     if not listed.is_signature_valid(public):
-        raise Refused(f"{what}: is not signed by the authority; copy that of the directory of `lnnode certs`")
+        raise Refused(
+            f"{what}: is not signed by the CA; copy revoked.pem from the directory of `lnnode certs`"
+        )
     return {each.serial_number: each.revocation_date_utc for each in listed}
 
 

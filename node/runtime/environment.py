@@ -21,14 +21,16 @@ def override(raw: dict[str, Any], kind: type[Section], keys: Sequence[str], text
     for key in keys[:-1]:
         raw = raw.setdefault(key, {})
         if not isinstance(raw, dict):
-            raise Refused(f"{name}: {key} is no section; its fields can't be set")
+            raise Refused(f"{name}: {key} is not a section; its fields can't be set")
     if _is_text(kind, keys) and not text.startswith(QUOTES):
         raw[keys[-1]] = text
         return
     try:
         raw[keys[-1]] = yaml.safe_load(text)
     except yaml.YAMLError as error:
-        raise Refused(f"{name}: is not YAML: {getattr(error, 'problem', error)}; put it in quotes") from error
+        raise Refused(
+            f"{name}: invalid YAML: {getattr(error, 'problem', error)}; put it in quotes"
+        ) from error
 
 
 def _is_text(kind: type[Section], keys: Sequence[str]) -> bool:

@@ -54,7 +54,7 @@ class Material:
                 "name the two files that were issued together"
             )
         if not isinstance(authority.public_key(), ec.EllipticCurvePublicKey):
-            raise Refused(f"{_named(config, 'authority')}: is no authority of `lnnode certs`")
+            raise Refused(f"{_named(config, 'authority')}: is not a CA certificate from `lnnode certs`")
         _check_dates(certificate, now_s, _named(config, "certificate"))
         _check_dates(authority, now_s, _named(config, "authority"))
         try:
@@ -213,7 +213,7 @@ def peer_of(transport: asyncio.Transport) -> Member | None:
 def explain(error: BaseException) -> str:
     """What went wrong with a TLS handshake, in words."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate is no good: {error.verify_message}"
+        return f"its certificate is invalid: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
         return (error.reason or str(error)).lower().replace("_", " ")
     return str(error) or type(error).__name__
@@ -239,6 +239,6 @@ def _read(name: str, field: str) -> bytes:
 def _check_dates(certificate: x509.Certificate, now_s: float, what: str) -> None:
     now = dt.datetime.fromtimestamp(now_s, dt.UTC)
     if now > certificate.not_valid_after_utc:
-        raise Refused(f"{what}: expired on {certificate.not_valid_after_utc:%Y-%m-%d}; issue it anew")
+        raise Refused(f"{what}: expired on {certificate.not_valid_after_utc:%Y-%m-%d}; issue a new one")
     if now < certificate.not_valid_before_utc:
         raise Refused(f"{what}: begins on {certificate.not_valid_before_utc:%Y-%m-%d %H:%M}; check the clock")

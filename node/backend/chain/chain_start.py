@@ -26,9 +26,9 @@ RETRY_S = 1.0
 SAY_EVERY = 60  # tries: what is waited for is said again, so that it is in the log of today
 # A peer can replace what takes an expired HTLC back by its own claim, and that a moment later by something else: then
 # its preimage was in the mempool for no longer than that.
-UNSEEN = "bitcoind tells nothing of its mempool: a preimage that a peer shows there for a moment is missed, and its HTLC lost"
+UNSEEN = "bitcoind does not publish transactions over ZMQ, so a replacement cycling attack can steal an HTLC"
 TELL_TRANSACTIONS = (
-    "let zmqpubrawtx in bitcoin.conf have the endpoint of zmqpubhashblock, and name it in bitcoind.zmq"
+    "set zmqpubrawtx in bitcoin.conf to the endpoint of zmqpubhashblock, and name it in bitcoind.zmq"
 )
 BLOCKS_ONLY = (
     "bitcoind runs with -blocksonly: it has no fee estimates, and shows a peer's commitment or preimage only once it "

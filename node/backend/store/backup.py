@@ -17,7 +17,7 @@ def take(config: BackendConfig, target: Path) -> str:
     except NobodyAnswers:
         _copy(config, target)
         return f"{target}: copied; no backend was running"
-    return f"{target}: holds term {done['epoch']} up to transaction {done['commits']} or later"
+    return f"{target}: holds epoch {done['epoch']} up to transaction {done['commits']} or later"
 
 
 def _copy(config: BackendConfig, target: Path) -> None:

@@ -56,8 +56,8 @@ class Watermark:
         if mark is not None and _is_older(found, mark):
             raise Refused(
                 f"{'' if found.commits else EMPTY}"
-                f"the database is an older copy: it ends with term {found.epoch} and transaction {found.commits}, "
-                f"{self._path} knows of term {mark.epoch} and transaction {mark.commits}; {WARNING}"
+                f"the database is an older copy: it ends with epoch {found.epoch} and transaction {found.commits}, "
+                f"{self._path} knows of epoch {mark.epoch} and transaction {mark.commits}; {WARNING}"
             )
 
     def _read(self) -> Mark | None:

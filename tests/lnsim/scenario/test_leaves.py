@@ -38,12 +38,12 @@ def path(tmp_path):
 @pytest.mark.parametrize(
     ("field", "value", "remedy"),
     [
-        ("topology.peers.near.channels.type", "anchors", "say static_remotekey"),
+        ("topology.peers.near.channels.type", "anchors", "use static_remotekey"),
         ("topology.peers.near.channels.announce", "true", "leave announce out"),
         ("topology.peers.near.channels.capacity_sat", "199_999", "from 200,000"),
         ("topology.peers.near.channels.balance", "0.99", "a smaller share"),
         ("topology.channels[0].type", "anchors", "leave type out"),
-        ("topology.channels[0].announce", "true", "say false"),
+        ("topology.channels[0].announce", "true", "use false"),
         ("topology.channels[0].capacity_sat", "16_777_216", "to 16,777,215"),
         ("topology.channels[0].of", "[hub, far, shops]", "first or last"),
         ("topology.channels[0].of", "[near, shops, far]", "near1 has one neighbour"),

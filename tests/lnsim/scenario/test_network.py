@@ -98,7 +98,7 @@ def test_whoever_has_channels_is_a_whole_node_and_need_not_say_so(scenario):
         (
             "[people, hub, lnds]",
             "[people, shops]",
-            'topology.channels[0].of: "shops" is no group; one of hub, people',
+            'topology.channels[0].of: "shops" is not a group; use one of hub, people',
         ),
         ("[people, hub, lnds]", "[people]", "topology.channels[0].of: two groups or more for layers"),
         ("[people, hub, lnds]", "[people, people, lnds]", "topology.channels[0].of: two groups or more"),
@@ -116,7 +116,7 @@ def test_whoever_has_channels_is_a_whole_node_and_need_not_say_so(scenario):
         (
             "modes: [cluster]\n",
             "",
-            "modes: [cluster] where there is lnd: in the world are only nodes of ours",
+            "modes: [cluster] where there is lnd: world mode runs only this implementation",
         ),
         (
             "people, hub, lnds]",
@@ -126,17 +126,17 @@ def test_whoever_has_channels_is_a_whole_node_and_need_not_say_so(scenario):
         (
             "{run: payments, payers: [people], payees: [lnds], rate_per_s: 5}",
             "{run: cheat, group: lnds}",
-            "workloads[0].group: nodes of ours; lnds runs lnd, which is not told to do this",
+            "workloads[0].group: nodes of ours; lnds runs lnd, which does not support this workload",
         ),
         (
             "{run: payments, payers: [people], payees: [lnds], rate_per_s: 5}",
             "{run: hodl, payers: [people], payees: [lnds]}",
-            "workloads[0].payees: nodes of ours; lnds runs lnd, which is not told to do this",
+            "workloads[0].payees: nodes of ours; lnds runs lnd, which does not support this workload",
         ),
         (
             "{run: payments, payers: [people], payees: [lnds], rate_per_s: 5}",
             "{run: kill, what: people1}",
-            'workloads[0].what: "people1" is no process of this scenario; one of frontend, backend, f1, f2, lnds1',
+            'workloads[0].what: "people1" is not a process of this scenario; use one of frontend, backend, f1, f2, lnds1',
         ),
         (
             "{run: payments, payers: [people], payees: [lnds], rate_per_s: 5}",

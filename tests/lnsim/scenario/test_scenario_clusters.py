@@ -13,7 +13,7 @@ PAIR = "{cluster: {standby: true}}"
     ("topology", "workload", "words"),
     [
         (BANKS, "{run: kill, what: banks1}", "one of .* banks1.backend, banks1.f1, banks1.f2"),
-        (BANKS, "{run: kill, what: standby}", '"standby" is no process'),
+        (BANKS, "{run: kill, what: standby}", '"standby" is not a process'),
         (BANKS, "{run: cheat, group: banks}", "group: groups without `frontends`"),
         (BANKS, "{run: database_away, leader_alone: true}", "needs topology.cluster.standby"),
         (PAIR, "{run: database_away, leader_alone: true}", r"modes: \[world\]"),

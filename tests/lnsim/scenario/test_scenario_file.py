@@ -86,12 +86,12 @@ def test_set_reaches_every_field(tmp_path):
         (
             "what: frontend",
             "what: f9",
-            'workloads[1].what: "f9" is no process of this scenario; one of frontend,',
+            'workloads[1].what: "f9" is not a process of this scenario; use one of frontend,',
         ),
         (
             "payers: [payers]",
             "payers: [idle]",
-            'workloads[0].payers: "idle" is no group with channels; there are payers',
+            'workloads[0].payers: "idle" is not a group with channels; there are payers',
         ),
         (
             "start_s: 5",
@@ -113,11 +113,19 @@ def test_set_reaches_every_field(tmp_path):
             "sucess_ratio",
             "expect[0]: no run measures payments.sucess_ratio; is it payments.success_ratio?",
         ),
-        ("0.99", "soon", "expect[0]: 'payments.success_ratio >= soon' is no expectation; write"),
+        ("0.99", "soon", "expect[0]: 'payments.success_ratio >= soon' is not an expectation; write"),
         ("0.99", "0.99 between 10s and 30s", "expect[0]: between: two moments in order, within the"),
-        ("0.99", "0.99 from 10s", "expect[0]: 'payments.success_ratio >= 0.99 from 10s' is no expectation"),
+        (
+            "0.99",
+            "0.99 from 10s",
+            "expect[0]: 'payments.success_ratio >= 0.99 from 10s' is not an expectation",
+        ),
         ("payments.succ", "burst.payments.succ", "expect[0]: no run measures burst.payments.success_ratio"),
-        ("rate_per_s: 5", "rate_per_s: 5, name: a-b", "workloads[0].name: letters, digits and _"),
+        (
+            "rate_per_s: 5",
+            "rate_per_s: 5, name: a-b",
+            "workloads[0].name: use a unique name of letters, digits and _",
+        ),
         (
             "rate_per_s: 5",
             "stages: [{duration_s: 5, target: 9}]",
@@ -131,7 +139,7 @@ def test_set_reaches_every_field(tmp_path):
         (
             "rate_per_s: 5",
             "name: peak, stages: [{name: peak, duration_s: 5, rate_per_s: 9}]",
-            "workloads[0].stages[0].name: letters, digits and _, another one each time",
+            "workloads[0].stages[0].name: use a unique name",
         ),
         ("rate_per_s: 5", "rate_per_s: 5, users: 2", "workloads[0].rate_per_s: either rate_per_s or users"),
         (
@@ -187,8 +195,8 @@ def test_a_number_may_have_its_unit(text, bound):
 
 
 def test_what_is_no_scenario_is_refused(tmp_path):
-    assert "is not YAML" in refusal(tmp_path, "a: [")
-    assert "holds no mapping" in refusal(tmp_path, "- 1")
+    assert "invalid YAML" in refusal(tmp_path, "a: [")
+    assert "expected a YAML mapping" in refusal(tmp_path, "- 1")
     with pytest.raises(Refused, match="No such file"):
         load(tmp_path / "missing.yaml")
 
@@ -215,7 +223,11 @@ def test_an_onion_service_and_what_happens_to_it(tmp_path):
 @pytest.mark.parametrize(
     ("old", "new", "words"),
     [
-        ("modes: [cluster]\n", "", "modes: [cluster] where topology.cluster.tor is set: there is no tor in"),
+        (
+            "modes: [cluster]\n",
+            "",
+            "modes: [cluster] where topology.cluster.tor is set: world mode has no Tor",
+        ),
         ("{tor: {check: {fall: 3}}}", "{}", "topology.peers.idle.through: there is no onion service"),
         (
             "{tor: {check: {fall: 3}}}\n  peers: {idle: {count: 5, through: onion}}",

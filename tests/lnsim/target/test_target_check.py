@@ -83,7 +83,7 @@ def test_keysend_to_the_target_and_light_peers_pass():
 def test_modes_and_metrics():
     with pytest.raises(Refused, match=r"modes: .* world mode only"):
         check(scenario(peers={}, modes=("world",)), has_chain=False)
-    with pytest.raises(Refused, match=r"expect\[1\]: frontend.rss_mb.max is of processes"):
+    with pytest.raises(Refused, match=r"expect\[1\]: frontend.rss_mb.max is measured only for processes"):
         check(scenario(expect=("sync.count > 0", "frontend.rss_mb.max < 1")), has_chain=True)
     check(scenario(expect=("chain.height.last > 0",)), has_chain=True)
     with pytest.raises(Refused, match=r"expect\[0\]: chain.height.last"):
@@ -94,7 +94,7 @@ def test_modes_and_metrics():
     ("text", "words"),
     [
         ("127.0.0.1:9735", "write NODE_ID@HOST:PORT"),
-        (f"{'02' + 'ff' * 32}@127.0.0.1:9735", "not a point of the curve"),
+        (f"{'02' + 'ff' * 32}@127.0.0.1:9735", "not a point on the curve"),
         (f"{NODE_ID}@127.0.0.1", "is not an address"),
         (f"{NODE_ID}@unix:/tmp/socket", "nodes listen at HOST:PORT"),
     ],

@@ -38,7 +38,7 @@ async def test_a_running_backend_makes_the_copy_itself(chain, tmp_path, config):
     await server.stop()
     await bench.drop()
 
-    assert said.startswith(f"{tmp_path / 'copy'}: holds term 1 up to transaction")
+    assert said.startswith(f"{tmp_path / 'copy'}: holds epoch 1 up to transaction")
     copy = SqliteStore(tmp_path / "copy")
     assert copy.meta("node_id") == bench.backend.node_id
     assert copy.meta(COPY) is not None

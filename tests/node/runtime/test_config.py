@@ -93,7 +93,7 @@ def test_what_is_no_text_is_yaml_in_the_environment_and_quotes_go(file) -> None:
 def test_a_mistake_in_the_environment_names_the_variable(file) -> None:
     with pytest.raises(Refused, match=r"LNNODE_FEES__PPM.*fees\.ppm"):
         load(BackendConfig, file(""), {"LNNODE_FEES__PPM": "many"})
-    with pytest.raises(Refused, match="LNNODE_ALIAS__X: alias is no section"):
+    with pytest.raises(Refused, match="LNNODE_ALIAS__X: alias is not a section"):
         load(BackendConfig, file("alias: a"), {"LNNODE_ALIAS__X": "1"})
 
 

@@ -277,9 +277,9 @@ def bad_context(kind: str, place: Path, elsewhere: Path, tmp_path: Path) -> ssl.
 @pytest.mark.parametrize(
     ("kind", "says"),
     [
-        ("unknown", "no good: unable to get local issuer|signature failure|self"),
-        ("expired", "no good: certificate has expired"),
-        ("wrong role", "no good: un.* purpose"),
+        ("unknown", "invalid: unable to get local issuer|signature failure|self"),
+        ("expired", "invalid: certificate has expired"),
+        ("wrong role", "invalid: un.* purpose"),
     ],
 )
 @pytest.mark.parametrize("new_loop", LOOPS)
@@ -309,7 +309,7 @@ def test_a_frontend_refuses_a_backend_that_is_none(place, new_loop) -> None:
         server = await loop.create_server(End, "127.0.0.1", 0, ssl=context)
         host, number = server.sockets[0].getsockname()
         runtime = SystemRuntime(lambda *_: None)
-        with pytest.raises(ConnectionRefusedError, match=r"TLS: its certificate is no good: un.* purpose"):
+        with pytest.raises(ConnectionRefusedError, match=r"TLS: its certificate is invalid: un.* purpose"):
             await runtime.connect(f"{host}:{number}", End, tls=frontend(place))
         server.close()
         await asyncio.sleep(0)
@@ -367,7 +367,7 @@ def test_one_certificate_for_all(tmp_path, place, new_loop) -> None:
         async with Port(Tls(shared, Role.BACKEND, time.time)) as port:
             end = await port.connect(Tls(shared, Role.FRONTEND, time.time))
             assert peer_of(end.transport).speaks_for("any name")
-            with pytest.raises(ConnectionRefusedError, match=r"TLS: its certificate is no good"):
+            with pytest.raises(ConnectionRefusedError, match=r"TLS: its certificate is invalid"):
                 await port.connect(frontend(place))
 
     run(new_loop, work)
@@ -389,8 +389,8 @@ def test_show_lists_who_has_what(place) -> None:
     ("arguments", "says"),
     [
         (["init"], "already exists"),
-        (["issue", "a b"], "is no name"),
-        (["issue", "../f1"], "is no name"),
+        (["issue", "a b"], "is not a valid member name"),
+        (["issue", "../f1"], "is not a valid member name"),
         (["issue", "authority"], "are reserved"),
         (["revoke", "nobody"], 'nothing was issued to "nobody"'),
     ],
@@ -447,7 +447,7 @@ def test_a_certificate_out_of_its_time_is_named(place) -> None:
 
 
 def test_a_list_of_another_authority_is_refused(place, elsewhere) -> None:
-    with pytest.raises(Refused, match="is not signed by the authority"):
+    with pytest.raises(Refused, match="is not signed by the CA"):
         Tls(config(place, "main", revoked=str(elsewhere / "revoked.pem")), Role.BACKEND, time.time)
 
 
