@@ -29,6 +29,7 @@ ALREADY_IN_CHAIN = -27
 VERIFY_REJECTED = -26
 WALLET_ERROR = -4
 INVALID_PARAMETER = -8
+TRANSACTION_FAILED = "transaction failed"
 UNCONFIRMED_COINS = "package-not-child-with-unconfirmed-parents"
 WEIGHT_PER_VBYTE = 4
 ABOVE_FLOOR = 2  # times what a full mempool takes at all, to be mined and not only taken
@@ -132,7 +133,9 @@ class Bitcoind:
                 await self.send_raw_transaction(tx)
             return
         reasons = [entry["error"] for entry in answer["tx-results"].values() if "error" in entry]
-        raise RpcError(VERIFY_REJECTED, reasons[0] if reasons else answer["package_msg"])
+        # Where the package as a whole is at fault, each transaction has only the error that it had alone.
+        is_one = reasons and answer["package_msg"] == TRANSACTION_FAILED
+        raise RpcError(VERIFY_REJECTED, reasons[0] if is_one else answer["package_msg"])
 
     async def notices(self, endpoint: str) -> frozenset[str]:
         found = await self.rpc.call("getzmqnotifications")
@@ -346,11 +349,11 @@ def _show(digest: bytes) -> str:
 def _wallet_entry(entries: list[dict[str, Any]]) -> WalletEntry:
     """Of the outputs of one transaction; each has the whole fee, where we paid it."""
     first = entries[0]
-    fee_sat = max(-_sat(entry.get("fee", 0)) for entry in entries)
+    fee_sat = next((-_sat(entry["fee"]) for entry in entries if "fee" in entry), 0)
     return WalletEntry(
         txid=_hash(first["txid"]),
         sat=sum(_sat(entry["amount"]) for entry in entries) - fee_sat,
-        fee_sat=fee_sat,
+        fee_sat=max(fee_sat, 0),  # bitcoind leaves foreign inputs out of it, such as an HTLC output
         addresses=tuple(dict.fromkeys(entry["address"] for entry in entries if entry.get("address"))),
         time_s=first["time"],
         confirmations=first["confirmations"],

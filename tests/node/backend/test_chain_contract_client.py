@@ -105,6 +105,49 @@ async def test_the_balance_leaves_out_a_coin_that_an_evicted_transaction_holds(l
     assert await client.wallet_balance() == 20_000
 
 
+async def test_a_failed_package_replacement_is_reported_with_its_own_reason(ledger, client):
+    (funding,) = confirmed(ledger, 500_000)
+    send(ledger, spend(funding, fee=9_000, to=ELSEWHERE))
+    ours = spend(funding)
+    with pytest.raises(RpcError, match="package RBF failed"):
+        await client.submit_package([ours.raw, spend(ours[0]).raw])
+
+
+async def test_the_history_shows_what_a_claim_with_a_wallet_input_brought(ledger, wallet, client):
+    (coin,) = wallet.given(100_000)
+    wallet.send(spend(*confirmed(ledger, 50_000), coin, to=wallet.script()))
+    claim, _ = await client.wallet_history(10)
+    assert (claim.sat, claim.fee_sat) == (49_000, 0)
+
+
+async def test_a_stranded_child_is_found_and_abandoned(ledger, wallet, client):
+    (coin,) = wallet.given(100_000)
+    (funding,) = confirmed(ledger, 500_000)
+    parent = send(ledger, spend(funding, first=[Output(330, ANYONES)], fee=200))
+    child = wallet.send(spend(parent[0], coin, to=await client.new_script())).parsed
+    entry = await client.mempool_entry(child.txid)
+    assert (entry.fee_sat, entry.weight, entry.ancestors, entry.ancestor_fee_sat) == (
+        1_000,
+        child.weight,
+        2,
+        1_200,
+    )
+    ledger.mine_only(spend(funding, to=ELSEWHERE).raw)
+    assert await client.mempool_entry(child.txid) is None
+    assert await client.unconfirmed_txids() == [child.txid]
+    assert await client.wallet_transaction(child.txid) == child.raw
+    await client.abandon(child.txid)
+    assert (await client.unconfirmed_txids(), await client.wallet_balance()) == ([], 100_000)
+
+
+async def test_a_lock_that_cannot_be_released_holds_up_no_other(ledger, wallet, client):
+    (own,) = wallet.given(100_000)
+    (foreign,) = confirmed(ledger, 5_000)
+    wallet.fund(50_000, foreign, lockUnspents=True, input_weights=[foreign.place | {"weight": 168}])
+    assert await client.unlock_coins([foreign.outpoint, own.outpoint]) == [foreign.outpoint]
+    assert await client.locked() == {foreign.outpoint}
+
+
 async def test_the_client_loads_its_wallet_after_a_restart(ledger, wallet, client):
     wallet.given(100_000)
     tx = send(ledger, spend(*confirmed(ledger, 50_000)))
