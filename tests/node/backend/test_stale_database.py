@@ -282,7 +282,7 @@ async def test_an_htlc_that_is_unsigned_in_the_copy_is_dropped_only_on_the_peers
         (b"\1" * 32, SECRET)
     ):  # Bob hears nothing yet: the second can't be signed
         paying.append(keysend(rig, secret))
-        while number not in record.channel.offered or not backend.journal.is_settled:  # noqa: ASYNC110 - `until` would let Bob hear
+        while number not in record.channel.offered or not backend.journal.is_settled:  # noqa: ASYNC110 - until() would let Bob hear
             await asyncio.sleep(0)
     assert record.channel.offered[1].state is State.ADD_SENT
     backend.store.backup(rig.bench.directory.with_name("copy"))
