@@ -257,6 +257,9 @@ class Courier:
         else:
             self._payee.part_arrived(htlc, final)
 
+    def holds(self, htlc: relay.IncomingHtlc) -> bool:
+        return self._payee.holds(htlc)
+
     def part_removed(self, record: Record, key: HtlcKey) -> None:
         self._payee.part_removed(record, key)
 
