@@ -98,14 +98,16 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
 
 
 async def _mempool(client: "ChainClient", endpoint: str) -> Finding:
-    from node.backend.chain.chain_start import TELL_TRANSACTIONS, UNSEEN  # noqa: PLC0415 - only here
+    from node.backend.chain import chain_start  # noqa: PLC0415 - only here
 
+    if await chain_start.is_blocks_only(client):
+        return bad(f"chain: {chain_start.BLOCKS_ONLY}", chain_start.RELAY_TRANSACTIONS)
     try:
         topics = await client.notices(endpoint) if endpoint else frozenset()
     except Refused as error:  # an rpcwhitelist may lack the call: what follows is asked all the same
-        return warn(f"chain: no word of what bitcoind tells by ZMQ: {error}", TELL_TRANSACTIONS)
+        return warn(f"chain: no word of what bitcoind tells by ZMQ: {error}", chain_start.TELL_TRANSACTIONS)
     if "pubrawtx" not in topics:
-        return warn(f"chain: {UNSEEN}", TELL_TRANSACTIONS)
+        return warn(f"chain: {chain_start.UNSEEN}", chain_start.TELL_TRANSACTIONS)
     return good(f"chain: bitcoind tells of blocks and transactions at {endpoint}")
 
 

@@ -66,19 +66,21 @@ def outlook_of(runtime: Runtime, config: BackendConfig, found: Found, watcher: C
     )
 
 
-async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
-    """Whether bitcoind runs with -blocksonly; as `before` where it does not say.
-
-    That is an alarm and no refusal: a node that does not start defends no channel.
-    """
+async def is_blocks_only(client: ChainClient) -> bool | None:
+    """Whether bitcoind runs with -blocksonly; None where it does not say, as with an rpcwhitelist that lacks the call."""
     try:
-        is_blocks_only = not await client.relays_transactions()
+        return not await client.relays_transactions()
     except Refused as error:
         log.debug("not_seen", error=str(error))
-        return before
-    if is_blocks_only and not before:
+        return None
+
+
+async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
+    """Log it once. It is an alarm and no refusal: a node that does not start defends no channel."""
+    found = await is_blocks_only(client)
+    if found and not before:
         log.error("bitcoind_blocks_only", why=BLOCKS_ONLY, remedy=RELAY_TRANSACTIONS)
-    return is_blocks_only
+    return before if found is None else found
 
 
 class ChainStart:
@@ -140,8 +142,8 @@ class ChainStart:
                 "where that is usual, set bitcoind.max_block_gap_s"
             )
         self._check_pruning(state)
-        is_blocks_only = await check_blocks_only(self._client, before=False)
-        return Found(state, await self._wallet_script(), await self._sees_mempool(), is_blocks_only)
+        blocks_only = await check_blocks_only(self._client, before=False)
+        return Found(state, await self._wallet_script(), await self._sees_mempool(), blocks_only)
 
     def _check_pruning(self, state: ChainState) -> None:
         if state.pruned_below is None:

@@ -14,6 +14,7 @@ from node.channel.model import Phase
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.gossip.graph import ChannelAdded, ChannelRemoved
+from node.operations import doctor_backend
 from node.runtime.config import BitcoindConfig
 
 on_core = pytest.mark.parametrize("ledger", ["core"], indirect=True)
@@ -196,6 +197,7 @@ async def test_blocksonly_raises_an_alarm_and_closes_are_seen(two):
     assert await alarms(two, "-blocksonly")
     await two.restart()
     assert await alarms(two, "-blocksonly")
+    assert "-blocksonly" in str(await doctor_backend._mempool(two.ledger.client(), ""))
     two.ledger.mine_only(commitment := two.commitment_of(two.alice))
     await two.seen()
     assert two.channel(two.alice).spent.txid == txid(commitment)
