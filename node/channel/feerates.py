@@ -30,6 +30,7 @@ ANCHOR_SHARE, MAX_ANCHOR_FEERATE_PER_KW = 8, 25_000
 FLOOR_ROOM = 2  # over our mempool's minimum feerate, which rises between two blocks
 # Core Lightning opens no channel below half of its slow estimate, anchors or not; its estimate may be half above ours.
 SLOW_PERCENT = 75
+MAX_SLOW_PER_KW = 100_000  # 400 sat/vB, or 112,000 sat for an empty commitment
 # LND fails the link at an update that takes a commitment's fee and dust above 500,000 sat. The rest is room for its own HTLCs.
 MAX_FEE_EXPOSURE_SAT = 450_000
 
@@ -45,8 +46,8 @@ class Market(Struct, frozen=True):
 def for_opening(market: Market, *, anchors: bool) -> int:
     """The feerate of a first commitment that we pay for."""
     slow_per_kw = (market.slow_per_kw or 0) * SLOW_PERCENT // 100
-    # bolt2.open_channel.our_feerate
-    return max(_needed_per_kw(market, anchors=anchors), min(slow_per_kw, market.normal_per_kw, SPIKE_PER_KW))
+    agreeable_per_kw = min(slow_per_kw, market.normal_per_kw, MAX_SLOW_PER_KW)
+    return max(_needed_per_kw(market, anchors=anchors), agreeable_per_kw)  # bolt2.open_channel.our_feerate
 
 
 def for_update(ch: Channel, market: Market, policy: Policy) -> int | None:
