@@ -3,13 +3,25 @@
 import signal
 from typing import Any
 
+import pytest
 from bitcoin import Bitcoin
 from processes import Child, until
-from programs import find
+from programs import VARIABLES, find
 
+from lnsim.foreign.core_lightning import CoreLightning
 from lnsim.foreign.driver import COINS, Driver
+from lnsim.foreign.eclair import Eclair
+from lnsim.foreign.lnd import Lnd
 
 SYNC_S = 240  # Core Lightning starts two processes for a block
+NEIGHBOURS = {"lnd": Lnd, "core-lightning": CoreLightning, "eclair": Eclair}
+
+
+def installed(name: str):
+    """The stories with this neighbour, skipped before anything starts where its program is missing."""
+    program = NEIGHBOURS[name].program
+    why = f"{program} is neither in PATH nor named by {VARIABLES[program]}"
+    return pytest.param(name, marks=[pytest.mark.skip(reason=why)] if find(program) is None else ())
 
 
 class Neighbour:

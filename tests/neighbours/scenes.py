@@ -123,3 +123,24 @@ async def all_know(friend: Neighbour, nodes: Sequence[ClusterNode], channels: in
         return ours and await friend.graph_size() >= 2 * channels
 
     await until(complete, GRAPH_S, f"{channels} channels in everyone's graph")
+
+
+async def reconnect(node: ClusterNode, friend: Neighbour) -> None:
+    """The friend hangs up; whoever dials, all channels go on."""
+    before = await session_of(node, friend)
+    await friend.disconnect(node.node_id)
+
+    async def again() -> bool:
+        return await session_of(node, friend) not in (None, before) and await is_usable(node, friend)
+
+    await until(again, 60, "connected again, all channels usable")
+
+
+async def is_usable(node: ClusterNode, friend: Neighbour) -> bool:
+    ours = await node.channels(node_id=friend.node_id)
+    theirs = [c for c in await friend.channels() if c.node_id == node.node_id and c.usable]
+    return len(theirs) == sum(c["usable"] for c in ours) > 0
+
+
+async def session_of(node: ClusterNode, friend: Neighbour) -> str | None:
+    return next(p["session"] for p in await node.peers() if p["node_id"] == friend.node_id)

@@ -8,7 +8,18 @@ import aiohttp
 import pytest
 from peers import PaymentFailed
 from processes import until
-from scenes import all_know, at_rest, attach, closed, meet, open_channel, pay_both_ways, pays
+from scenes import (
+    all_know,
+    at_rest,
+    attach,
+    closed,
+    meet,
+    open_channel,
+    pay_both_ways,
+    pays,
+    reconnect,
+    session_of,
+)
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 
@@ -142,27 +153,6 @@ async def test_a_neighbour_that_learned_channels_out_of_order_stays_connected(ch
     await chain.mine(1, node, friend)
     await pay_both_ways(node, friend)
     assert await session_of(node, friend) == session
-
-
-async def reconnect(node, friend) -> None:
-    """The friend hangs up; whoever dials, all channels go on."""
-    before = await session_of(node, friend)
-    await friend.disconnect(node.node_id)
-
-    async def again() -> bool:
-        return await session_of(node, friend) not in (None, before) and await is_usable(node, friend)
-
-    await until(again, 60, "connected again, all channels usable")
-
-
-async def is_usable(node, friend) -> bool:
-    ours = await node.channels(node_id=friend.node_id)
-    theirs = [c for c in await friend.channels() if c.node_id == node.node_id and c.usable]
-    return len(theirs) == sum(c["usable"] for c in ours) > 0
-
-
-async def session_of(node, friend) -> str | None:
-    return next(p["session"] for p in await node.peers() if p["node_id"] == friend.node_id)
 
 
 @pytest.mark.parametrize("closer", ["us", "them"])
