@@ -93,6 +93,13 @@ groups:
         annotations:
           summary: "The wallet balance is below the anchor reserve"
           description: "Fund the wallet: an HTLC that can't pay its fee is lost at its expiry."
+      - alert: WalletUnusable
+        expr: lnnode_wallet_usable == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "bitcoind's wallet cannot sign"
+          description: "CPFP and HTLC transactions cannot be funded. `lnnode alarms` has the cause and the remedy."
       - alert: NoFrontend
         expr: lnnode_frontends < 1
         for: 30s
