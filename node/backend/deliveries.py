@@ -1,6 +1,6 @@
 """Who hears what from the channels and from the chain."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from node.backend.books.events import Events
 from node.backend.chain.channels_on_chain import ChannelsOnChain
@@ -95,8 +95,8 @@ class ChainNews:
         self._keeper.look_again()
         self._keeper.prune(height, time_s)
 
-    def caught_up(self) -> None:
-        self._htlcs.caught_up()
+    def caught_up(self, unread: Collection[object]) -> None:
+        self._htlcs.caught_up(unread)
 
     def public_spent(self, short_channel_id: int, height: int | None) -> None:
         self._keeper.spent(short_channel_id, height)

@@ -1,7 +1,7 @@
 """Between the channels and the chain: funding, watching, publishing, blocks."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Protocol, assert_never
 
 from node.backend.chain import trail
@@ -59,8 +59,8 @@ class ChainHandler(Protocol):
         """The last block, and when it was made; None after a step back."""
         ...
 
-    def caught_up(self) -> None:
-        """Everything that the blocks up to the tip hold for us has been reported."""
+    def caught_up(self, unread: Collection[object]) -> None:
+        """Everything that the blocks up to the tip hold for us has been reported, except for these channel ids."""
         ...
 
     def public_spent(self, short_channel_id: int, height: int | None) -> None: ...
@@ -230,7 +230,8 @@ class ChannelsOnChain:
             case Trail():  # with the rows of what it led to, or after them
                 if self._is_told:
                     self._journal.write(META.put, trail.KEY, trail.encode(news))
-                self._handler.caught_up()
+                keys = () if (unread := self.unread) is None else unread.keys
+                self._handler.caught_up({key[1] for key in keys if isinstance(key, tuple)})
             case NewTip(height, _, time_s):
                 await self._tip(height, time_s)
             case Confirmed((kind, channel_id), height, tx_index, tx) if kind == FUNDING:

@@ -4,7 +4,7 @@ Everything here happens between two transactions of the journal, so a forward's 
 adds the downstream HTLC, and a preimage in the one that settles upstream.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import cached_property
 from typing import Protocol, assert_never
 
@@ -172,19 +172,21 @@ class Htlcs:
     def reach(self, height: int) -> None:
         """A new height; its block has not been read yet."""
         self.height = height
+        self.replay_log.expire(height)
 
-    def caught_up(self) -> None:
-        """Every block up to `height` has been read for closes and preimages."""
-        self._fail_stuck_forwards()
+    def caught_up(self, unread: Collection[object]) -> None:
+        """Every block up to `height` has been read for closes and preimages, except for the channels in `unread`."""
+        self._fail_stuck_forwards(unread)
         for record in list(self._channels.closing.values()):
             self.payee.follow_claims(record)
 
-    def _fail_stuck_forwards(self) -> None:
+    def _fail_stuck_forwards(self, unread: Collection[object]) -> None:
         """What hangs downstream must not have our channel upstream closed as well."""
         height = self.height
-        self.replay_log.expire(height)
         for key, tie in self._ties:
             if height < tie.cltv_expiry_in - LAST_FAILURE_BLOCKS or tie.preimage is not None or tie.failed:
+                continue
+            if key.channel_id in unread:  # a block that bitcoind did not serve may hold the preimage
                 continue
             is_late = height >= tie.cltv_expiry_in - STUCK_FAILURE_BLOCKS
             is_left = self._is_open(key.channel_id)  # to a silent peer's return

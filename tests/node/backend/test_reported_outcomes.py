@@ -347,7 +347,9 @@ async def test_a_late_preimage_corrects_a_dust_payment_written_off_in_a_force_cl
 # forwards and closes
 
 
-@pytest.mark.parametrize("when", ["after the commitment", "with the commitment", "while down"])
+@pytest.mark.parametrize(
+    "when", ["after the commitment", "with the commitment", "while down", "in an unreadable block"]
+)
 async def test_blocks_are_read_for_preimages_before_a_forward_is_failed(rig, when):
     alice, bob = rig.alice, rig.bob
     for peer in (alice, bob):
@@ -362,15 +364,21 @@ async def test_blocks_are_read_for_preimages_before_a_forward_is_failed(rig, whe
     while rig.height < last - 2:
         rig.ledger.mine_only()
     await rig.seen()
-    if when == "while down":
+    is_down = when in ("while down", "in an unreadable block")
+    if is_down:
         await rig.bench.drop()
     rig.ledger.mine_only(*([] if when == "after the commitment" else [commitment]))
     rig.ledger.mine_only(claim)
-    if when == "while down":
+    if is_down:
         await rig.bench.start()
-        rig.ledger.mine_only()
+        if when == "in an unreadable block":
+            rig.ledger.failing["getblock"] = -1
+            await rig.bench.until(lambda: rig.bench.backend.chain.unread is not None)
+            await rig.bench.settle()
+            rig.ledger.failing.clear()
         await rig.meet(alice)
     await rig.seen()
+    await rig.bench.until(lambda: bool(alice.told(fx.HtlcFulfilled) or alice.told(fx.HtlcFailed)))
     assert alice.told(fx.HtlcFulfilled)
     assert await rig.ask("forwards", failed=True) == []
 
