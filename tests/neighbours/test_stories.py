@@ -205,3 +205,21 @@ async def test_ten_idle_minutes(chain, friend, cluster):
         await asyncio.sleep(MEASURED_EVERY_S)
         assert await session_of(node, friend) == session
     await pay_both_ways(node, friend)
+
+
+async def test_keysends_are_accepted_and_a_close_keeps_to_its_cap(chain, friend, cluster):
+    """Core Lightning gives a keysend 22 blocks, and adds some at random to half of them."""
+    node = await cluster()
+    await open_channel(chain, node, friend, by_us=True)
+    for _ in range(6):
+        await friend.keysend(node.node_id, 6_000_000)
+        await chain.mine(1, friend)
+    await at_rest(node)
+    (channel,) = await node.channels()
+    assert channel["phase"] == "normal"
+
+    await node.close(channel_id=channel["channel_id"], feerate_per_kw=2_500, max_feerate_per_kw=2_500)
+    (txid,) = await chain.mempool()
+    entry = await chain.rpc.call("getmempoolentry", txid)
+    assert entry["fees"]["base"] * 1e8 <= 10 * entry["vsize"]
+    await closed(chain, node, friend)
