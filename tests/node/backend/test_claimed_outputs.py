@@ -2,6 +2,7 @@
 
 import pytest
 from backend_bench import Bench
+from core_node import ON_BOTH_CHAINS
 from test_chain_gate import PREIMAGE, forward
 
 from node.bitcoin.transaction import parse, txid
@@ -13,6 +14,8 @@ from node.channel.model import Phase
 from node.channel.onchain import IRREVOCABLE_BLOCKS, SETTLED_BLOCKS
 from node.crypto.hashes import sha256
 from node.wire.features import ChannelType
+
+pytestmark = ON_BOTH_CHAINS
 
 DELAY = 144
 

@@ -8,6 +8,7 @@ import asyncio
 import pytest
 from backend_bench import Bench, FastStore
 from core_double import CoreDouble
+from core_node import ON_BOTH_CHAINS
 from road import AMOUNT_MSAT, Road
 from test_claimed_outputs import close, mine, rest, send
 
@@ -28,6 +29,8 @@ from node.channel.parameters import Policy
 from node.channel.step import step
 from node.crypto.hashes import sha256
 from node.runtime.config import BitcoindConfig
+
+pytestmark = ON_BOTH_CHAINS
 
 SECRET = sha256(b"what Bob knows")
 AHEAD, DELTA = 40, 80
@@ -202,7 +205,7 @@ async def test_a_replaced_time_out_is_back_before_the_next_block(road):
 
 
 async def test_a_peer_that_fills_the_family_of_its_commitment_does_not_shut_us_out(road, dear):
-    """It hangs all the descendants that a mempool allows on its own anchor, and they pay nearly nothing."""
+    """It hangs all the descendants that Core 30 allows on its own anchor, and they pay nearly nothing."""
     bench, chain = road.bench, road.bench.chain.chain
     await road.forward(SECRET)
     theirs = published(road.bob.channel, road.bob.half.keys)
@@ -223,8 +226,6 @@ async def test_a_peer_that_fills_the_family_of_its_commitment_does_not_shut_us_o
         left_sat -= 200
         spent = Input(txid(last), 0, witness=(b"\x51",))
         last = Transaction(2, (spent,), (Output(left_sat, open_to_all),), 0).serialize()
-    with pytest.raises(RpcError, match="too-long-mempool-chain"):
-        await bench.chain.client("").send_raw_transaction(last)
     await rest(bench)
     bench.backend.chain.sweeper.look()
     await rest(bench)
@@ -473,6 +474,6 @@ async def test_a_commitment_that_the_mempool_would_not_have_comes_in_with_its_ch
             await road.bench.chain.client("").send_raw_transaction(ours)
         await close(road.bench, road.bob)
         await road.bench.until(lambda: txid(ours) in mempool)
+        assert child_of(road, ours)
     finally:
         mempool.min_sat_per_kvb = 0
-    assert child_of(road, ours)

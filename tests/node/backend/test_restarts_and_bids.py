@@ -2,11 +2,14 @@
 
 import pytest
 from backend_bench import Bench
+from core_node import ON_BOTH_CHAINS
 from test_chain_gate import PREIMAGE, forward
 from test_claimed_outputs import close, mine, rest, send
 
 from node.channel.commitments import published
 from node.wire.features import ChannelType
+
+pytestmark = ON_BOTH_CHAINS
 
 
 async def test_restarts_do_not_raise_what_is_bid(chain, tmp_path) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 from backend_bench import Bench
+from core_node import ON_BOTH_CHAINS
 from test_chain_gate import PREIMAGE, forward
 from test_claimed_outputs import left, mine, paid, rest, send
 
@@ -9,6 +10,8 @@ from node.bitcoin.transaction import txid
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.wire.features import ChannelType
+
+pytestmark = ON_BOTH_CHAINS
 
 
 @pytest.fixture
