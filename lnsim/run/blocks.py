@@ -3,11 +3,12 @@
 import asyncio
 from typing import assert_never
 
-from lnsim.run.burial import RELAYED_PER_KW
 from lnsim.run.context import Context
 from lnsim.run.timing import repeat
 from lnsim.scenario import workloads as wl
 from lnsim.stage import chain_of
+
+EMPTY_BLOCKS_PER_KW = 250  # 1 sat/vB: what blocks take where nobody fills them
 
 OnChain = wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 
@@ -67,7 +68,7 @@ class ChainEvent:
         await chain.mine(1)  # nodes look at fees when a block comes
         await asyncio.sleep(spec.for_s)
         if spec.min_feerate_per_kw is not None:
-            await chain.fill_blocks(stage.scenario.topology.chain.min_feerate_per_kw or RELAYED_PER_KW)
+            await chain.fill_blocks(stage.scenario.topology.chain.min_feerate_per_kw or EMPTY_BLOCKS_PER_KW)
         await chain.set_feerate(None)
         await chain.mine(1)
 

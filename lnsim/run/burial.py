@@ -41,7 +41,13 @@ async def bury(
             full_per_kw = None
         await _payees_decide(ours, forced)  # each time: a part may have been held up until now
         height = await _mine(nodes, chain, forced)
-    raise CallFailed(f"channels that ended by force are not settled after {MAX_BLOCKS} blocks")
+    told = "; ".join(dict.fromkeys(map(_unsettled, left or ()))) or "a node has not seen the close"
+    raise CallFailed(f"channels that ended by force are not settled after {MAX_BLOCKS} blocks: {told}")
+
+
+def _unsettled(close: Mapping[str, Any]) -> str:
+    claims = ", ".join(dict.fromkeys(f"{claim['what']} {claim['state']}" for claim in close["claims"]))
+    return f"{close['channel_id'][:8]}, {close['commitment']} commitment at depth {close['depth']}: {claims or 'no claims'}"
 
 
 async def wait_for_others(

@@ -18,6 +18,7 @@ from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import MAX_DURATION_S
 from lnsim.scenario.workloads import HUB
 from lnsim.stage import PeerNode, chain_of
+from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.errors import ErrorCode
 
 ASK_TIMEOUT_S = 60.0  # for a backend to be back
@@ -25,6 +26,8 @@ CHEAT_TIMEOUT_S = 30.0  # for a payment that makes an old state worth more than 
 HELD_TIMEOUT_S = 20.0
 POLL_S = 0.25
 PATIENCE_BLOCKS = 12  # after an HTLC's expiry; a node that closes for it does so after two
+LATE_ALARM = "a commitment that stays unconfirmed raises an alarm"
+ALARM_BLOCKS = 15  # before the expiry of its HTLCs
 RACE_S = 1.0  # for the hub to broadcast its commitment and a CPFP child, before a block takes the peer's
 INVOICE_EXPIRY_S = 3_600
 REASON = "lnsim closes it on purpose"
@@ -235,16 +238,41 @@ class ByForce:
             await self._close(node, channel_id, by_hub=spec.by != "peer")
         if payee == HUB:
             await asyncio.gather(*(self._tell(HUB, "settle", preimage=each.hex()) for each in preimages))
+            self._context.background.begin(self._expect_alarm(channel_id, hop["cltv_expiry"]), "alarm")
         if spec.by == "race":
             await asyncio.sleep(RACE_S)
             host_of(self._context.stage).mine_commitment(node.name, channel_id)
+
+    async def _expect_alarm(self, channel_id: str, expiry_height: int) -> None:
+        """Until the commitment confirms; should its HTLCs come close to their expiry first, the operator must be told."""
+        hub, violations = self._context.node(HUB), self._context.ledger.violations.setdefault(LATE_ALARM, [])
+        while True:
+            await asyncio.sleep(POLL_S)
+            try:
+                left = expiry_height - (await hub.call("getinfo"))["block_height"]
+                alarms = await hub.call("alarms") if left <= ALARM_BLOCKS else []
+                closes = (await hub.call("closes"))["closes"]
+            except CallFailed:
+                continue
+            depths = [close["depth"] for close in closes if close["channel_id"] == channel_id]
+            if left > ALARM_BLOCKS and not any(depths):
+                continue
+            if depths == [0] and not any(alarm["urgent"] for alarm in alarms):
+                violations.append(
+                    f"{HUB}: no alarm for an unconfirmed commitment whose HTLCs expire in {left} blocks"
+                )
+            return
 
     async def _hold(self, payer: str, payee: str, preimage: bytes, hop: dict[str, Any]) -> bool:
         """One HTLC over this hop for a hold invoice; whether it has arrived."""
         payment_hash, node = hashlib.sha256(preimage).hexdigest(), self._context.node(payee)
         try:
             made = await node.call(
-                "invoice", amount_msat=hop["amount_msat"], hold=True, payment_hash=payment_hash
+                "invoice",
+                amount_msat=hop["amount_msat"],
+                hold=True,
+                payment_hash=payment_hash,
+                min_final_cltv_expiry_delta=MIN_FINAL_BLOCKS,
             )
             secret = (await node.call("decode", bolt11=made["bolt11"]))["payment_secret"]
             order = {"payment_hash": payment_hash, "hops": [hop], "payment_secret": secret}
@@ -259,8 +287,8 @@ class ByForce:
             await wait_until(has_arrived, HELD_TIMEOUT_S, "held", POLL_S)
             if not paying.done():
                 return True
-        except CallFailed:
-            pass
+        except CallFailed as error:
+            self._recorder.fail(f"stuck_htlcs: {error}")
         await self._tell(payee, "cancel", payment_hash=payment_hash)
         return False
 

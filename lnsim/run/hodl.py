@@ -98,6 +98,8 @@ class Holding:
             except CallFailed as error:
                 if preimage and error.error_code == ErrorCode.INVOICE_NOT_HELD:
                     preimage = ""  # nothing came: the payer failed
+                    if self._context.ledger.recoverable_msat is not None:
+                        self._context.ledger.cancelled_blindly.add(payment_hash)
                     continue
                 if self._context.ledger.recoverable_msat is not None and not isinstance(error, Unreachable):
                     return  # the invoice was lost with the database

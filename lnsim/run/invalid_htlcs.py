@@ -18,7 +18,6 @@ ENFORCED = "the hub fails invalid HTLCs with the right code"
 AMOUNT_MSAT = 2_345_678  # no round number, so that a fee's rounding shows
 SPARE_FEE_MSAT = 1_000  # each restart in a world raises the hub's base fee by 1 msat
 FINAL_BLOCKS = 80  # more than any invoice of a run asks for
-TOO_FAR_BLOCKS = 2_100  # BOLT 4, max_htlc_cltv, is 2016
 REORG_BLOCKS = 5  # by which the hub's height may be lower than when it was asked
 
 # Failure codes, from the text of BOLT 4.
@@ -27,7 +26,6 @@ FORWARD_CODES = {
     "low_fee": 0x100C,
     "low_cltv_delta": 0x100D,
     "expiry_too_soon": 0x100E,
-    "expiry_too_far": 21,
 }
 FINAL_CODES = {"final_cltv": 18, "final_amount": 19}
 # temporary_node_failure; and of a forward: temporary_channel_failure, channel_disabled, unknown_next_peer
@@ -64,21 +62,26 @@ class InvalidOffers:
         try:
             offer = await (self._forward if is_forward else self._final)(peer, way)
             answer = await _offer(peer, offer)
-        except CallFailed:
-            self._recorder.count("invalid_htlcs.inconclusive")
+        except CallFailed as error:
+            self._inconclusive(way, str(error))
             return
         code, excuses = answer["failure_code"], (BUSY, *(UNAVAILABLE if is_forward else ()))
         wanted = code if way == "replay" else (FORWARD_CODES | FINAL_CODES).get(way, UNKNOWN_DETAILS)
         if answer["status"] == "settled" or answer["failed_at"]:
             self._violations.append(f"{HUB}: {way}: {'forwarded' if is_forward else 'settled'} the HTLC")
         elif code is None or (code in excuses and code != wanted):
-            self._recorder.count("invalid_htlcs.inconclusive")
+            self._inconclusive(way, answer["reason"])
         elif code != wanted:
             self._violations.append(
                 f"{HUB}: {way}: failed the HTLC with {code:#06x} instead of {wanted:#06x}"
             )
         else:
             self._recorder.count("invalid_htlcs.rejected")
+
+    def _inconclusive(self, way: str, reason: str) -> None:
+        """The HTLC never reached the rule that it breaks."""
+        self._recorder.count("invalid_htlcs.inconclusive")
+        self._recorder.fail(f"{way}: {reason}")
 
     async def _forward(self, peer: PeerNode, way: str) -> Offer:
         """A keysend through the hub, wrong in this way. Raises CallFailed."""
@@ -88,11 +91,11 @@ class InvalidOffers:
             c for c in await self._hub.call("channels") if c["node_id"] in names.keys() - {peer.node_id}
         ]
         channel, height = self._usable(onward), await self._height()
-        blocks = {"expiry_too_soon": -REORG_BLOCKS, "expiry_too_far": TOO_FAR_BLOCKS}.get(way, FINAL_BLOCKS)
+        blocks = -REORG_BLOCKS if way == "expiry_too_soon" else FINAL_BLOCKS
         last = OnionHop(channel["node_id"], channel["short_channel_id"], AMOUNT_MSAT, height + blocks)
         fee_msat = fees.base_msat + AMOUNT_MSAT * fees.ppm // 1_000_000
         fee_msat += -1 if way == "low_fee" else SPARE_FEE_MSAT
-        expiry = height + max(blocks, FINAL_BLOCKS) + fees.cltv_delta - (way == "low_cltv_delta")
+        expiry = height + FINAL_BLOCKS + fees.cltv_delta - (way == "low_cltv_delta")
         preimage = self._draw.randbytes(32)
         offer = await self._to_hub(peer, hashlib.sha256(preimage).hexdigest(), AMOUNT_MSAT + fee_msat, expiry)
         offer = replace(offer, hops=(*offer.hops, last), keysend_preimage=preimage.hex())

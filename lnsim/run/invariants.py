@@ -121,10 +121,9 @@ def _closed(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
 
 
 def claim_cost_msat(scenario: Scenario) -> int:
-    """The fee for claiming one HTLC on-chain at the highest feerate of the scenario."""
+    """The fee for claiming one HTLC on-chain at the highest fee estimate of the scenario."""
     spikes = [each for each in scenario.workloads if isinstance(each, FeeSpike)]
-    rates = [max(each.feerate_per_kw, each.min_feerate_per_kw or 0) for each in spikes]
-    return max([*rates, USUAL_FEERATE_PER_KW]) * CLAIM_WEIGHT
+    return max([*(each.feerate_per_kw for each in spikes), USUAL_FEERATE_PER_KW]) * CLAIM_WEIGHT
 
 
 def _unclaimed(scenario: Scenario, ledger: Ledger) -> Iterator[str]:

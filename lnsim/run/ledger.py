@@ -38,6 +38,7 @@ class Ledger:
         self.unclaimed: list[tuple[str, int]] = []  # payer and msat of what was paid downstream alone
         self.withdrawals: dict[str, str] = {}  # the peer that the hub paid on-chain, by address
         self.recoverable_msat: int | None = None  # after a data loss: the least that the hub must end with
+        self.cancelled_blindly: set[str] = set()  # hold invoices that a restored database has as open
         self.violations: dict[str, list[str]] = {}  # by invariant: what workloads found as they ran
         self.first_block: int | None = None  # from which on fees are counted
         self._known: dict[str, set[str]] = defaultdict(set)  # payment hashes, by payer

@@ -30,7 +30,7 @@ async def false_reports(
             invoices += [(name, each) for each in await node.call("invoices", state=state, count=MAX_ASKED)]
     found = [
         *_changed_payments(payments),
-        *_changed_invoices(invoices, has_lost_data=ledger.recoverable_msat is not None),
+        *_changed_invoices(invoices, ledger.cancelled_blindly),
         *_disagreements(ledger, payments, invoices, taken, dust_msat),
     ]
     return list(dict.fromkeys(found))
@@ -49,12 +49,12 @@ def _changed_payments(payments: Reports) -> Iterator[str]:
             yield f"{name}: reports payment {payment_hash[:8]} as settled without its preimage"
 
 
-def _changed_invoices(invoices: Reports, *, has_lost_data: bool) -> Iterator[str]:
-    """An older database has no way to know that an invoice which it has as open was paid or cancelled since."""
+def _changed_invoices(invoices: Reports, excused: Collection[str]) -> Iterator[str]:
+    """`excused`: cancelled on an older database, which could not know that they had been paid since."""
     first: dict[tuple[str, str], tuple[str, int]] = {}
     for name, invoice in invoices:
         outcome = invoice["state"], invoice["received_msat"] + invoice["stranded_msat"]
-        if outcome[0] not in (SETTLED, CANCELLED) or (has_lost_data and name == HUB):
+        if outcome[0] not in (SETTLED, CANCELLED) or invoice["payment_hash"] in excused:
             continue
         if (before := first.setdefault((name, invoice["payment_hash"]), outcome)) != outcome:
             yield (

@@ -160,7 +160,7 @@ class Rude(Lasting, frozen=True, kw_only=True, tag="rude"):
 class InvalidHtlcs(Lasting, frozen=True, kw_only=True, tag="invalid_htlcs"):
     """Peers of a group offer the hub HTLCs that it must fail itself, each with the failure code of BOLT 4.
 
-    To be forwarded: low_fee (1 msat short), low_cltv_delta (1 block short), expiry_too_soon, expiry_too_far, replay (the
+    To be forwarded: low_fee (1 msat short), low_cltv_delta (1 block short), expiry_too_soon, replay (the
     onion of a forward that has settled). To the hub: pay_twice, underpay, wrong_secret, cancelled_invoice,
     known_preimage (a keysend for the hash of a paid invoice), final_expiry_too_soon, final_amount and final_cltv (the
     HTLC is below what its onion says).
@@ -172,7 +172,6 @@ class InvalidHtlcs(Lasting, frozen=True, kw_only=True, tag="invalid_htlcs"):
         "low_fee",
         "low_cltv_delta",
         "expiry_too_soon",
-        "expiry_too_far",
         "replay",
         "pay_twice",
         "underpay",

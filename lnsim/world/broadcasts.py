@@ -6,9 +6,9 @@ never above what is at stake.
 
 from collections.abc import Callable, Iterator, Mapping
 
-from lnsim.chain.chain import Chain
 from lnsim.chain.model import Event, Outpoint, TransactionAdded
 from lnsim.scenario.workloads import HUB
+from lnsim.world.chain import WorldChain
 from lnsim.world.sizes import place
 from node.backend.backend import Backend
 from node.bitcoin.block import ChainTransaction
@@ -17,7 +17,8 @@ from node.channel.model import Channel, Fulfilled, Phase
 from node.payment.htlc import HtlcKey
 
 FALLBACK_PER_KW = 2_500  # what a node assumes where bitcoind gives no estimate
-SLACK = 3  # times the estimate: several RBF increments, and change too small for an output
+SLACK = 3  # times the estimate
+ROUNDING_PER_KW = 1_000  # a few RBF increments, and change too small for an output
 URGENT_BLOCKS = 40  # before a deadline, from which on the feerate may rise
 GROWTH = 1.22  # a block: over those blocks, from 1 to above 1,000 sat/vB
 ANCHOR_SAT = 330
@@ -27,31 +28,29 @@ HTLC_TX_ITEMS = 5  # of its witness
 class Broadcasts:
     """Mutable; hears every transaction that enters the mempool."""
 
-    def __init__(
-        self, chain: Chain, sender: Callable[[], str | None], backends: Callable[[], Mapping[str, Backend]]
-    ) -> None:
-        """`sender`: the node whose call the chain is answering now."""
+    def __init__(self, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]) -> None:
         self.overpaid: list[str] = []
         self.revoked: list[str] = []
         self.forfeited_msat: dict[
             bytes, int
         ] = {}  # by channel: closed with a revoked state before it could know
         self.knows_it_is_stale = False  # it was started on a backup
-        self._chain = chain
-        self._sender = sender
+        self._chain = chain.node.chain
+        self._lines = chain
         self._backends = backends
-        self._highest_per_kw = FALLBACK_PER_KW
+        self._highest_per_kw = 0
         self._contested: set[Outpoint] = set()  # that somebody else has tried to spend
         self._seen: set[bytes] = set()
-        chain.subscribe(self._receive)
+        self._chain.subscribe(self._receive)
 
     def _receive(self, event: Event) -> None:
-        self._highest_per_kw = max(self._highest_per_kw, self._chain.fee_estimate(1) // 4)
+        assumed_per_kw = FALLBACK_PER_KW if self._lines.bitcoind.failures else 0
+        self._highest_per_kw = max(self._highest_per_kw, self._chain.fee_estimate(1) // 4, assumed_per_kw)
         if not isinstance(event, TransactionAdded) or event.tx.txid in self._seen:
             return
         tx = event.tx
         self._seen.add(tx.txid)
-        if self._sender() != HUB:
+        if self._lines.sender != HUB:
             self._contested.update(each.outpoint for each in tx.inputs)
         elif (hub := self._backends().get(HUB)) is not None:
             self.overpaid += self._overpaid(hub, tx)
@@ -105,7 +104,7 @@ class Broadcasts:
         deadlines = [height for channel in channels for height in _deadlines(hub, channel)]
         left = min(deadlines) - self._chain.height if deadlines else URGENT_BLOCKS
         most = int(SLACK * self._highest_per_kw * GROWTH ** min(max(0, URGENT_BLOCKS - left), URGENT_BLOCKS))
-        if feerate > most and not outpoints & self._contested:
+        if feerate > most + ROUNDING_PER_KW and not outpoints & self._contested:
             deadline = f"a deadline in {left} blocks" if deadlines else "no deadline"
             yield (
                 f"{HUB}: transaction {name} pays {feerate:,} sat/kw with {deadline}, no competing spend, and "

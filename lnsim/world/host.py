@@ -35,7 +35,7 @@ class WorldHost:
     ) -> None:
         self.reports: list[Mapping[str, Any]] = []
         self.has_lost_data = False
-        self.broadcasts = Broadcasts(chain.node.chain, lambda: chain.sender, backends)
+        self.broadcasts = Broadcasts(chain, backends)
         self._hub = hub
         self._node = chain.node
         self._bitcoind = chain.bitcoind

@@ -156,7 +156,7 @@ class WorldStage:
         found = [each for name, own in fronts.items() for each in discrepancies(name, backends[name], own)]
         hub = backends.pop(HUB)
         found += (
-            *remnants(hub),
+            *(() if self.host.has_lost_data else remnants(hub)),  # a stale payment stays pending for good
             *(
                 ()
                 if needs(self.scenario, InvalidHtlcs)

@@ -3,6 +3,7 @@
 import pytest
 from built_world import built
 
+from lnsim.chain.rpc.protocol import call
 from lnsim.scenario.check import check
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology, WalletSpec
 from lnsim.world.loop import run
@@ -10,9 +11,13 @@ from node.errors import Refused
 
 
 def test_the_two_ends_of_a_channel_have_their_own_parameters():
-    cluster = ClusterSpec(channels={"to_self_delay": 50, "max_accepted_htlcs": 7}, wallet=WalletSpec(utxos=3))
+    own = {"to_self_delay": 50, "max_accepted_htlcs": 7, "dust_limit_sat": 546, "reserve_ppm": 30_000}
+    cluster = ClusterSpec(channels=own, wallet=WalletSpec(utxos=3))
     peers = PeersSpec(
-        count=1, channels=ChannelsSpec(), channel_config={"to_self_delay": 20}, fees={"cltv_delta": 99}
+        count=1,
+        channels=ChannelsSpec(),
+        channel_config={"to_self_delay": 20, "dust_limit_sat": 400, "reserve_ppm": 0},
+        fees={"cltv_delta": 99},
     )
 
     async def look():
@@ -23,6 +28,8 @@ def test_the_two_ends_of_a_channel_have_their_own_parameters():
 
     channel, fees, coins = run(look())
     assert (channel.local.to_self_delay, channel.remote.to_self_delay) == (50, 20)
+    assert (channel.local.dust_limit_sat, channel.remote.dust_limit_sat) == (546, 400)
+    assert (channel.local.channel_reserve_sat, channel.remote.channel_reserve_sat) == (30_000, 1_000)
     assert channel.remote.max_accepted_htlcs == 7
     assert fees.cltv_delta == 99
     assert [coin["sat"] for coin in coins] == [10_000_000] * 3
@@ -41,3 +48,21 @@ def test_the_two_ends_of_a_channel_have_their_own_parameters():
 def test_settings_that_cannot_apply_are_refused(peers, complaint):
     with pytest.raises(Refused, match=complaint):
         check(Scenario(duration_s=1, topology=Topology(peers={"p": peers})))
+
+
+def test_a_utxo_that_stays_locked_is_found():
+    async def look():
+        async with built() as stage:
+            (coin, *_) = await stage.hub.call("coins")
+            before = dict(stage.host.findings())
+            call(
+                stage._chain.node.session("hub"),
+                "lockunspent",
+                [False, [{"txid": coin["txid"], "vout": coin["output"]}]],
+            )
+            return before, dict(stage.host.findings())
+
+    before, after = run(look())
+    assert not any(before.values())
+    (violation,) = after["no wallet UTXO stays locked or lost"]
+    assert violation.endswith("of 10,000,000 sat is still locked")

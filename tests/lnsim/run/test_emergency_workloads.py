@@ -1,0 +1,141 @@
+"""Wallet, bitcoind and data loss faults in a world: the node holds, and the invariants notice one that does not."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from lnsim.run.runner import Origin
+from lnsim.run.show import Quiet
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.check import check
+from lnsim.scenario.model import (
+    ChainSpec,
+    ChannelsSpec,
+    ClusterSpec,
+    PeersSpec,
+    Scenario,
+    Topology,
+    WalletSpec,
+)
+from lnsim.world.main import run_world
+from node.backend.api.calls.cluster_calls import ClusterCalls
+from node.backend.recovery.recovery import Recovery
+from node.errors import Refused
+from node.payment import htlc, relay
+
+SEED = 7
+TOPOLOGY = Topology(
+    cluster=ClusterSpec(frontends=1, channels={"to_self_delay": 20}, wallet=WalletSpec()),
+    peers={"peers": PeersSpec(count=2, channels=ChannelsSpec(), channel_config={"to_self_delay": 5})},
+    chain=ChainSpec(block_interval_s=1.0),
+)
+
+
+def scenario(*workloads, duration_s=4, modes=("world",)):
+    return Scenario(duration_s=duration_s, topology=TOPOLOGY, workloads=workloads, modes=modes)
+
+
+def run(*workloads, **more):
+    made = scenario(*workloads, **more)
+    check(made)
+    return run_world(made, SEED, Origin("world", "", ""), Quiet())
+
+
+def violated(result):
+    return [each.text for each in result.invariants if not each.holds]
+
+
+@contextmanager
+def planted(owner, name, wrong):
+    """A bug in the node, for the invariants to find."""
+    right = getattr(owner, name)
+    setattr(owner, name, wrong)
+    try:
+        yield
+    finally:
+        setattr(owner, name, right)
+
+
+def test_every_kind_of_invalid_htlc_is_rejected():
+    invalid = wl.InvalidHtlcs(group="peers", rate_per_s=6)
+    result = run(invalid)
+    assert result.complaints == []
+    assert result.metrics["invalid_htlcs.rejected"] >= len(invalid.ways)
+    assert result.metrics["invalid_htlcs.inconclusive"] == 0
+
+
+def test_a_failure_that_the_payer_cannot_decode_is_found():
+    cancelled = wl.Hodl(payers=("peers",), payees=("hub",), in_flight=1, hold_s=0.5, fail=1.0)
+    with planted(htlc, "build_failure", lambda *_: bytes(292)):
+        assert violated(run(cancelled, duration_s=1)) == ["payers can decode every failure"]
+
+
+def test_a_hub_that_forwards_for_too_little_is_found():
+    with planted(relay.OutgoingChannel, "fee_msat", lambda *_: 0):
+        result = run(wl.InvalidHtlcs(group="peers", ways=("low_fee",)), duration_s=2)
+    assert "hub: low_fee: forwarded the HTLC" in result.complaints
+
+
+def test_htlcs_are_claimed_from_one_utxo_while_bitcoind_fails():
+    result = run(
+        wl.StuckHtlcs(group="peers", htlcs=8, by="race"),
+        wl.FeeSpike(feerate_per_kw=5_000, min_feerate_per_kw=5_000, for_s=4),
+        wl.RpcErrors(start_s=2, for_s=2, share=0.3),
+        wl.BitcoindRestart(start_s=3, for_s=1),
+    )
+    assert result.complaints == []
+    assert result.metrics["closes.stuck_htlcs"] == 8
+    assert result.metrics["bitcoind.failed_calls"] > 0
+
+
+def test_htlcs_that_expire_unclaimed_are_found():
+    stuck = wl.StuckHtlcs(group="peers", htlcs=2)
+    never = wl.RpcErrors(start_s=1, for_s=10, share=1.0, methods=("sendrawtransaction", "submitpackage"))
+    result = run(stuck, never, wl.Mine(blocks=60, start_s=3))
+    assert "no forward paid without its claim" in violated(result)
+
+
+def test_a_withdrawal_leaves_the_reserve_and_is_booked():
+    result = run(wl.Withdraw(group="peers", start_s=1), duration_s=2)
+    assert (result.complaints, result.metrics["withdrawals.sent"]) == ([], 1)
+
+
+async def nothing(*_):
+    return []
+
+
+def test_a_locked_wallet_must_raise_an_alarm():
+    locked = wl.WalletFault(how="locked", for_s=14)
+    assert run(locked).complaints == []
+    with planted(ClusterCalls, "alarms", nothing):
+        assert violated(run(locked)) == ["an unusable wallet raises an alarm"]
+
+
+@pytest.mark.parametrize("restore", ["static_backup", "database"])
+def test_a_recovery_brings_back_the_settled_balance(restore):
+    paying = wl.Payments(payers=("peers",), payees=("peers",), rate_per_s=4, duration_s=2.5)
+    result = run(paying, wl.DataLoss(restore=restore, start_s=3))
+    assert result.complaints == []
+    assert result.metrics["closes.fees_sat"] > 0
+
+
+def test_a_recovery_that_takes_up_no_channel_is_found():
+    with planted(Recovery, "_take_up", nothing):
+        result = run(wl.DataLoss(start_s=1), wl.ForceClose(group="peers", by="peer", start_s=2, every_s=0.5))
+    assert "a recovery brings back the settled balance" in violated(result)
+
+
+@pytest.mark.parametrize(
+    ("wrong", "complaint"),
+    [
+        (scenario(wl.RpcErrors(), modes=("cluster",)), "run: rpc_errors exists in world mode only"),
+        (scenario(wl.WalletFault(how="stolen")), 'how: "stolen" is not one of locked, unloaded, missing'),
+        (scenario(wl.DataLoss(restore="snapshot", start_s=1)), "age_s: 2 s would be before the start"),
+        (scenario(wl.DataLoss(), wl.DataLoss()), "run: at most one data_loss"),
+        (scenario(wl.StuckHtlcs(group="peers", by="me")), 'by: "me" is not one of deadline'),
+        (scenario(wl.InvalidHtlcs(group="peers", ways=("rude",))), "ways: a list of low_fee"),
+    ],
+)
+def test_a_wrong_field_is_named(wrong, complaint):
+    with pytest.raises(Refused, match=complaint):
+        check(wrong)
