@@ -5,6 +5,14 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
+from lnsim.explore.emergencies import (
+    MANY_UTXOS,
+    ONE_UTXO,
+    bounded_faults,
+    emergency,
+    is_emergency,
+    rpc_errors,
+)
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import MIN_FULL_PER_KW, frontends
 from lnsim.scenario.clusters import other_processes
@@ -19,6 +27,7 @@ from lnsim.scenario.model import (
     Topology,
 )
 from lnsim.scenario.network import at_hub_alone, mortals
+from node.channel.deadlines import MIN_DELTA_BLOCKS
 from node.runtime.config import BackendConfig
 
 MAX_FAULTS = 6  # more would only hide one another
@@ -53,13 +62,60 @@ PPMS = (200, 777)  # of the node: a round one hides how fees are rounded
 PATIENCE_S = (1.0, 20.0)  # of payers: the first ends while parts are out
 EXPIRY_SHARE = 0.08  # of seeds in which nothing breaks, and blocks race past the expiry of held payments
 RACE_BLOCKS, RACE_EVERY_S = 5, 0.25  # in ten seconds more than an HTLC has, in a round trip next to none
+EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.explore.emergencies`
+INVALID_SHARE = 0.35  # of everyday networks whose peers also offer invalid HTLCs
+BITCOIND_SHARE = 0.3  # of seeds with mixed faults, in which the hub's bitcoind or wallet fails too
+WITHDRAW_SHARE = 0.25  # of seeds without force closes
 OTHER, BEYOND = "other", "beyond"
 
 Draw = random.Random
 
 
 def scenario_of(seed: int) -> Scenario:
-    """What is explored where no file is named: a small network of this seed in which everybody pays everybody."""
+    """What is explored where no file is named: a small network of this seed, in everyday use or in an emergency."""
+    draw = random.Random(f"emergency {seed}")
+    topology, workloads = emergency(draw) if draw.random() < EMERGENCY_SHARE else _everyday(seed)
+    return Scenario(
+        name="explore",
+        claim="Whatever breaks, no msat is lost.",
+        modes=("world",),
+        duration_s=DURATION_S,
+        topology=_asymmetric(seed, topology),
+        workloads=workloads,
+    )
+
+
+def _asymmetric(seed: int, topology: Topology) -> Topology:
+    """The hub and its peers differ in each channel parameter that the topology has not set for both."""
+    draw = random.Random(f"parameters {seed}")
+    cluster, spec = topology.cluster, topology.peers["payers"]
+    assert spec.channels is not None
+    capacity_msat = 1_000 * spec.channels.capacity_sat
+    slots = cluster.channels["max_accepted_htlcs"]
+    choices = {
+        "to_self_delay": (60, 100, 144),
+        "dust_limit_sat": (354, 546, 1_000),
+        "reserve_ppm": (0, 10_000, 40_000),
+        "htlc_minimum_msat": (1, 500, 1_000),
+        "max_accepted_htlcs": (slots, slots + 2),
+        "max_htlc_value_in_flight_msat": (capacity_msat * 45 // 100, capacity_msat),
+    }
+    pairs = {name: draw.sample(values, 2) for name, values in choices.items()}
+    hub_delta, peer_delta = draw.sample((MIN_DELTA_BLOCKS, 80, 100), 2)
+    own = {name: pair[0] for name, pair in pairs.items()}
+    if "to_self_delay" in cluster.channels:
+        del own["to_self_delay"]
+    fees = cluster.backend.get("fees", {}) | {"cltv_delta": hub_delta}
+    cluster = msgspec.structs.replace(
+        cluster, channels=cluster.channels | own, backend=cluster.backend | {"fees": fees}
+    )
+    theirs = {name: pair[1] for name, pair in pairs.items()} | spec.channel_config
+    spec = msgspec.structs.replace(spec, channel_config=theirs, fees={"cltv_delta": peer_delta})
+    return msgspec.structs.replace(topology, cluster=cluster, peers=topology.peers | {"payers": spec})
+
+
+def _everyday(seed: int) -> tuple[Topology, tuple[wl.Workload, ...]]:
+    """Everybody pays everybody."""
     draw = random.Random(f"network {seed}")
     channels = ChannelsSpec(
         each=draw.randint(1, 3),
@@ -84,27 +140,24 @@ def scenario_of(seed: int) -> Scenario:
                 group="payers", rate_per_s=0.3, open_for_s=_seconds(draw, 0.5, 6.0), interrupted=0.7
             )
         )
+    if random.Random(f"invalid {seed}").random() < INVALID_SHARE:
+        workloads.append(wl.InvalidHtlcs(group="payers", rate_per_s=2.0))
     # with one confirmation, channels come and go while the faults last
     settings = {"max_accepted_htlcs": slots, "minimum_depth": draw.choice((1, 1, 3))}
     cluster = ClusterSpec(
         frontends=draw.randint(1, 3),
         channels=settings,
         backend={"fees": {"ppm": random.Random(f"ppm {seed}").choice(PPMS)}},
+        wallet=random.Random(f"wallet {seed}").choice((None, ONE_UTXO, MANY_UTXOS)),
     )
-    return Scenario(
-        name="explore",
-        claim="Whatever breaks, no msat is lost.",
-        modes=("world",),
-        duration_s=DURATION_S,
-        topology=Topology(
-            cluster=_standby(seed, cluster),
-            peers=peers | others,
-            channels=between,
-            chain=ChainSpec(block_interval_s=3.0),
-            graph=_graph(seed),
-        ),
-        workloads=tuple(workloads),
+    topology = Topology(
+        cluster=_standby(seed, cluster),
+        peers=peers | others,
+        channels=between,
+        chain=ChainSpec(block_interval_s=3.0),
+        graph=_graph(seed),
     )
+    return topology, tuple(workloads)
 
 
 def _graph(seed: int) -> GraphSpec | None:
@@ -148,7 +201,11 @@ def _payments(draw: Draw, channels: ChannelsSpec, groups: tuple[str, ...]) -> wl
 def with_faults(scenario: Scenario, seed: int) -> Scenario:
     """The scenario with faults of this seed beside its own workloads."""
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
-    faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))
+    if is_emergency(scenario.workloads):
+        drawn = bounded_faults(random.Random(f"bounded {seed}"), scenario.workloads)
+        faults = [fault for fault in drawn if fault.start_s < scenario.duration_s]
+    else:
+        faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))
     if any(isinstance(fault, wl.Contest) for fault in faults):  # which may leave things for no block to take
         chain = msgspec.structs.replace(scenario.topology.chain, min_feerate_per_kw=MIN_FULL_PER_KW)
         topology = msgspec.structs.replace(scenario.topology, chain=chain)
@@ -161,15 +218,48 @@ def with_faults(scenario: Scenario, seed: int) -> Scenario:
 
 def _faults(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
     is_alone = random.Random(f"alone {seed}").random() < ALONE_SHARE
-    yield from (_alone if is_alone else _mixed)(scenario, seed, end_s)
+    faults = list((_alone if is_alone else _mixed)(scenario, seed, end_s))
+    yield from faults
+    if not is_alone:
+        yield from _bitcoind(seed, end_s)
+    if not any(isinstance(each, wl.ByForce) for each in (*scenario.workloads, *faults)):
+        yield from _withdrawals(scenario, seed, end_s)
     yield from _takeovers(scenario, seed, end_s)
     yield from _elsewhere(scenario, seed, end_s)
+
+
+def _bitcoind(seed: int, end_s: float) -> Iterator[wl.Workload]:
+    draw = random.Random(f"bitcoind {seed}")
+    if draw.random() < BITCOIND_SHARE:
+        start_s, for_s = round(draw.uniform(FIRST_FAULT_S, end_s), 2), _seconds(draw, 0.5, 8.0)
+        ways: list[wl.Workload] = [
+            rpc_errors(draw, start_s, for_s),
+            wl.BitcoindRestart(start_s=start_s, for_s=for_s),
+            wl.WalletFault(how=draw.choice(("locked", "unloaded")), start_s=start_s, for_s=2 * for_s),
+        ]
+        yield draw.choice(ways)
+
+
+def _withdrawals(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
+    """Down to the anchor reserve, which would not pay for every force close that is drawn."""
+    draw, groups = random.Random(f"withdrawals {seed}"), _simulated_groups(scenario)
+    if groups and draw.random() < WITHDRAW_SHARE:
+        yield wl.Withdraw(
+            group=draw.choice(groups),
+            start_s=round(draw.uniform(FIRST_FAULT_S, end_s), 2),
+            subtract_fee=draw.random() < 0.5,
+            feerate_per_kw=draw.choice((None, 15_000)),
+        )
+
+
+def _simulated_groups(scenario: Scenario) -> list[str]:
+    return [name for name in at_hub_alone(scenario.topology) if not scenario.topology.peers[name].frontends]
 
 
 def _expiries(scenario: Scenario, seed: int) -> Iterator[wl.Workload]:
     """What is held goes back in time, and no channel is closed for it. Beside a fault one would be, and rightly."""
     groups = tuple(at_hub_alone(scenario.topology))
-    is_calm = all(isinstance(each, wl.Payments | wl.Hodl) for each in scenario.workloads)
+    is_calm = all(isinstance(each, wl.Payments | wl.Hodl | wl.InvalidHtlcs) for each in scenario.workloads)
     if groups and is_calm and random.Random(f"expiries {seed}").random() < EXPIRY_SHARE:
         start_s = max(0.0, scenario.duration_s - DURATION_S)
         large_msat = (5_000_000, 10_000_000)  # for less nobody closes a channel
@@ -217,7 +307,7 @@ def _mixed(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]
 def _closes(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
     """Of some seeds: channels that end by force. Drawn apart, so that the other faults of a seed stay what they were."""
     draw = random.Random(f"closes {seed}")
-    groups = [name for name in at_hub_alone(scenario.topology) if not scenario.topology.peers[name].frontends]
+    groups = _simulated_groups(scenario)
     if not groups or draw.random() >= BY_FORCE_SHARE:
         return
     for _ in range(draw.randint(1, MAX_BY_FORCE)):
@@ -304,7 +394,10 @@ def _deaths(
 def _whose(scenario: Scenario, *, is_behind: bool) -> Sequence[str]:
     """Who may die again and again. The run commands peers that open, close and fight, and has to find them there."""
     own = OWN[:-1] if is_behind else OWN
-    if any(isinstance(each, wl.ChannelChurn | wl.ByForce) for each in scenario.workloads):
+    if any(
+        isinstance(each, wl.ChannelChurn | wl.ByForce | wl.InvalidHtlcs | wl.PeerOffline)
+        for each in scenario.workloads
+    ):
         return own
     peers = mortals(scenario.topology, scenario.modes)
     return (*own, *peers[:MAX_MORTALS])

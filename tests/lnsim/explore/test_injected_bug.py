@@ -13,7 +13,7 @@ from node.backend.store.journal import Journal
 
 pytestmark = [pytest.mark.exploration, pytest.mark.timeout(900)]  # it shrinks what it finds, run after run
 
-FIRST, SEEDS = 10, 40  # the first finds it, and if it is one day another: each takes seconds
+FIRST, SEEDS = 4, 40  # the first finds it, and if it is one day another: each takes seconds
 
 
 def send_at_once(journal, output):

@@ -7,8 +7,9 @@ from lnsim.explore.world import what_breaks
 
 pytestmark = pytest.mark.exploration
 
-# A minute of one core; `lnsim explore` takes as many as one likes. In 12 spends of anchors stay in the mempool.
-SEEDS = (*range(7), *range(8, 13))
+# A minute of one core; `lnsim explore` takes as many as one likes.
+# 0 and 7 lose the disk, 5 and 13 the wallet; in 12 and 28 HTLCs are claimed on-chain.
+SEEDS = (0, *range(2, 10), 12, 13, 28)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
