@@ -1,6 +1,13 @@
 """Bugs to plant: small ones, as somebody makes them. Each is one text that stands once in a file, and what to put there."""
 
+from pathlib import Path
 from typing import NamedTuple
+
+
+class Edit(NamedTuple):
+    file: str  # below node/
+    right: str
+    wrong: str
 
 
 class Bug(NamedTuple):
@@ -11,6 +18,17 @@ class Bug(NamedTuple):
     right: str
     wrong: str
     test: str = ""  # that has to fail where no seed shows it
+    needs: str = ""  # workloads, as hunt.py takes them: seeds that have these are tried first
+    also: tuple[Edit, ...] = ()  # where it takes more than one
+
+    def planted(self, node: Path) -> dict[Path, str]:
+        """The files that it changes in this copy of node/, with their new texts."""
+        texts: dict[Path, str] = {}
+        for file, right, wrong in (Edit(self.file, self.right, self.wrong), *self.also):
+            text = texts.get(node / file) or (node / file).read_text()
+            assert text.count(right) == 1, f"{file} has changed: {self.what}"
+            texts[node / file] = text.replace(right, wrong)
+        return texts
 
     @property
     def is_on_chain(self) -> bool:

@@ -1,11 +1,13 @@
 """Explores seed after seed with the node that PYTHONPATH names, and tells the first that breaks as a line of JSON.
 
-`hunt.py chain|other TRIES SEED ...`
+`hunt.py chain|other|WORKLOAD,WORKLOAD TRIES SEED ...`
 """
 
 import json
 import sys
 import time
+
+import msgspec
 
 from lnsim.explore.draw import scenario_of, with_faults
 from lnsim.explore.search import try_seed
@@ -29,15 +31,22 @@ def hunt(seeds):
     return {"seed": None, "tried": len(seeds), "seconds": time.perf_counter() - began_s}
 
 
-def likely_first(seeds, *, closes):
-    """In order, but for bugs of the chain first those seeds whose channels end by force, for others the others."""
-    return sorted(seeds, key=lambda seed: _ends_by_force(with_faults(scenario_of(seed), seed)) is not closes)
+def likely_first(seeds, about):
+    """In order, but first the seeds with force closes (`chain`), without them (`other`), or with the named workloads."""
+
+    def unlikeliness(seed):
+        workloads = with_faults(scenario_of(seed), seed).workloads
+        if about in ("chain", "other"):
+            return any(isinstance(each, wl.ByForce | wl.DataLoss) for each in workloads) is (about == "other")
+        return len(set(about.split(",")) - {word for each in workloads for word in _words(each)})
+
+    return sorted(seeds, key=unlikeliness)
 
 
-def _ends_by_force(scenario):
-    return any(
-        isinstance(each, wl.ForceClose | wl.Cheat | wl.Withhold | wl.Contest) for each in scenario.workloads
-    )
+def _words(workload):
+    """Its tag, alone and with the value of each text field: data_loss, data_loss:snapshot."""
+    tag = type(workload).__struct_config__.tag
+    return [tag, *(f"{tag}:{value}" for value in msgspec.structs.astuple(workload) if isinstance(value, str))]
 
 
 def _disturbs(workload):
@@ -46,4 +55,4 @@ def _disturbs(workload):
 
 if __name__ == "__main__":
     about, tries, *numbers = sys.argv[1:]
-    print(json.dumps(hunt(likely_first(map(int, numbers), closes=about == "chain")[: int(tries)])))
+    print(json.dumps(hunt(likely_first(map(int, numbers), about)[: int(tries)])))

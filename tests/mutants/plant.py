@@ -18,11 +18,13 @@ from typing import Any, NamedTuple
 
 import pytest
 from bugs import BUGS, Bug
+from reverts import REVERTS
 
 ROOT = Path(__file__).parents[2]
 HUNT = Path(__file__).with_name("hunt.py")
 TABLE = ROOT / "docs" / "develop" / "mutation-testing.md"
 COPIED = ("node", "lnsim", "lndapi", "tor", "tests")
+ALL = (*BUGS, *REVERTS)
 SEEDS = 200
 MAX_BUG_S = 3_600.0  # for all seeds of one bug
 WANTED_SHARE = 0.9
@@ -53,8 +55,13 @@ def main() -> int:
     )
     asked.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="bugs at a time")
     asked.add_argument("--table", type=Path, default=None, help=f"write it there, as {TABLE.name} has it")
+    asked.add_argument("--reverts", action="store_true", help="only the reverted fixes of reverts.py")
     options = asked.parse_args()
-    bugs = [bug for bug in BUGS if not options.words or any(w in bug.what + bug.file for w in options.words)]
+    bugs = [
+        bug
+        for bug in (REVERTS if options.reverts else ALL)
+        if not options.words or any(w in bug.what + bug.file for w in options.words)
+    ]
     seeds = [str(seed) for seed in range(options.first, options.first + options.seeds)]
     with tempfile.TemporaryDirectory(prefix="mutants-") as place:
         outcomes = []
@@ -101,15 +108,16 @@ def _hunted(bugs: list[Bug], seeds: list[str], tries: int, jobs: int, place: Pat
 
 
 def _with(bug: Bug, copy: Path, seeds: list[str]) -> dict[str, Any]:
-    path = copy / "node" / bug.file
-    text = path.read_text()
-    assert text.count(bug.right) == 1, f"{bug.file} has changed: {bug.what}"
-    path.write_text(text.replace(bug.right, bug.wrong))
+    planted = bug.planted(copy / "node")
+    originals = {path: path.read_text() for path in planted}
+    for path, text in planted.items():
+        path.write_text(text)
     try:
-        found = _run(copy, ["chain" if bug.is_on_chain else "other", *seeds])
+        found = _run(copy, [bug.needs or ("chain" if bug.is_on_chain else "other"), *seeds])
         fails = found["seed"] is None and bug.test and _test(copy, bug) == pytest.ExitCode.TESTS_FAILED
     finally:
-        path.write_text(text)
+        for path, text in originals.items():
+            path.write_text(text)
     return {**found, "fails_its_test": fails and _test(copy, bug) == pytest.ExitCode.OK}
 
 
@@ -168,7 +176,7 @@ def table(outcomes: list[Outcome], seeds: int) -> str:
         "|---|---|---|---|---|---|",
     ]
     for bug, found, is_real in sorted(
-        outcomes, key=lambda outcome: (not outcome.is_caught, BUGS.index(outcome.bug))
+        outcomes, key=lambda outcome: (not outcome.is_caught, ALL.index(outcome.bug))
     ):
         if found["seed"] is None:
             by = f"`{bug.test.rpartition(':')[2]}` fails" if found["fails_its_test"] else "nothing"

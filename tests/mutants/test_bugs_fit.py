@@ -4,17 +4,16 @@ from pathlib import Path
 
 import pytest
 from bugs import BUGS
+from reverts import REVERTS
 
 NODE = Path(__file__).parents[2] / "node"
 
 
-@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.what)
+@pytest.mark.parametrize("bug", [*BUGS, *REVERTS], ids=lambda bug: bug.what)
 def test_a_bug_can_be_planted(bug):
-    text = (NODE / bug.file).read_text()
-    assert text.count(bug.right) == 1
-    planted = text.replace(bug.right, bug.wrong)
-    assert planted != text
-    compile(planted, bug.file, "exec")
+    for path, planted in bug.planted(NODE).items():
+        assert planted != path.read_text()
+        compile(planted, path, "exec")
 
 
 def test_there_are_enough_of_them_and_each_is_another():
