@@ -7,7 +7,6 @@ import pytest
 
 from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S
 from node.backend.store.tables import PUBLIC_FUNDINGS
-from node.bitcoin.transaction import txid
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import Phase
@@ -20,7 +19,7 @@ from node.runtime.config import BitcoindConfig
 on_core = pytest.mark.parametrize("ledger", ["core"], indirect=True)
 on_embedded = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 SECRET, LATE = sha256(b"under way"), sha256(b"late")
-MISC_ERROR, NOT_FOUND = -1, -5
+MISC_ERROR, NOT_FOUND, INTERNAL_ERROR = -1, -5, -32603
 READS = (
     *("getblockhash", "getblock", "getblockheader", "getblockchaininfo", "getnetworkinfo"),
     *("gettxout", "gettxspendingprevout", "getrawtransaction"),
@@ -190,7 +189,12 @@ async def test_a_close_in_a_pruned_block_stops_only_its_channel(two):
 
 
 @on_core
-async def test_blocksonly_raises_an_alarm_and_closes_are_seen(two):
+async def test_blocksonly_raises_an_alarm_and_a_breach_is_punished(two):
+    revoked = two.commitment_of(two.alice)
+    await two.pay_us(two.alice, (await two.ask("invoice", amount_msat=100_000_000))["bolt11"])
+    two.ledger.failing["estimatesmartfee"] = (
+        INTERNAL_ERROR  # Core's answer in that mode; the ledger scripts this call
+    )
     assert not await alarms(two, "-blocksonly")
     two.ledger.restart("-blocksonly")
     await two.bench.backend.chain.look()
@@ -198,9 +202,11 @@ async def test_blocksonly_raises_an_alarm_and_closes_are_seen(two):
     await two.restart()
     assert await alarms(two, "-blocksonly")
     assert "-blocksonly" in str(await doctor_backend._mempool(two.ledger.client(), ""))
-    two.ledger.mine_only(commitment := two.commitment_of(two.alice))
+    before_sat = two.ledger.balance()
+    two.ledger.mine_only(revoked)
     await two.seen()
-    assert two.channel(two.alice).spent.txid == txid(commitment)
+    await two.blocks(3)
+    assert two.ledger.balance() - before_sat > 0.98 * two.channel(two.alice).funding_sat
     two.ledger.restart()
     await two.bench.backend.chain.look()
     assert not await alarms(two, "-blocksonly")
