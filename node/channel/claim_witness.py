@@ -1,5 +1,6 @@
 """The signature that opens a claimed output, put into the transaction that the sweeper has built around it."""
 
+from collections.abc import Sequence
 from typing import assert_never
 
 from node.bitcoin.scripts import OP_CHECKSIG, OP_DUP, OP_EQUALVERIFY, OP_HASH160, PUSH_20
@@ -46,3 +47,11 @@ def _secret(keys: ChannelKeys, claim: Claim) -> bytes:
             return keys.funding_secret
         case _:
             assert_never(claim.signer)
+
+
+def is_ours(claim: Claim, witness: Sequence[bytes]) -> bool:
+    """Whether a spend of the claimed output takes the branch of the script that only we can sign for."""
+    if witness[-1:] != (claim.script,):  # P2WPKH has no other
+        return claim.signer is Signer.PAYMENT
+    signatures = 1 if claim.pays is None else 3
+    return len(witness) == signatures + len(claim.items) + 1 and tuple(witness[signatures:-1]) == claim.items

@@ -107,8 +107,7 @@ def receive_shutdown(ch: Channel, message: bolt2.Shutdown, policy: Policy) -> tu
         return warn(ch, "the shutdown script has no standard form")
     if ch.remote.upfront_shutdown_script not in (b"", script):  # bolt2.shutdown.promise
         return warn(ch, "the shutdown script is not the one promised")
-    ours = ch.local.upfront_shutdown_script or policy.shutdown_script or ch.shutdown_script
-    closing = ch.closing or Closing(feerates.for_close(ch, policy), ours)
+    closing = ch.closing or Closing(feerates.for_close(ch, policy), _own_script(ch, policy))
     after = replace(
         ch,
         phase=ch.phase if ch.phase in NEGOTIABLE else Phase.SHUTTING_DOWN,
@@ -117,10 +116,21 @@ def receive_shutdown(ch: Channel, message: bolt2.Shutdown, policy: Policy) -> tu
     return after, (Store(),)
 
 
-def proceed(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
+def _own_script(ch: Channel, policy: Policy) -> bytes:
+    """Empty while there is no wallet: our shutdown waits for one."""
+    if ch.local.upfront_shutdown_script or policy.shutdown_script is None:
+        return ch.local.upfront_shutdown_script
+    return policy.shutdown_script or ch.shutdown_script
+
+
+def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
     """Take the next step of a close that only waited for updates to clear."""
     if ch.closing is None or ch.link is not Link.ONLINE or ch.phase not in NEGOTIABLE:
         return ch, ()
+    if not ch.closing.local_script:
+        if not (script := _own_script(ch, policy)):
+            return ch, ()
+        return proceed(replace(ch, closing=replace(ch.closing, local_script=script)), keys, policy)
     effects: Effects = ()
     # bolt2.shutdown.our_pending, bolt2.shutdown.our_once, bolt2.shutdown.reply
     if not ch.closing.shutdown_sent and not _has_unsigned_updates(ch):

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from node.bitcoin.fees import DUST_P2WPKH_SAT
 from node.bitcoin.scripts import OP_0, OP_1, OP_DUP, OP_HASH160, PUSH_20, PUSH_32
-from node.channel.claim_fees import fee_sat
+from node.channel.claim_fees import INCREMENT_PER_KW, fee_sat
 
 P2WPKH_INPUT_WEIGHT = 272
 CHANGE_WEIGHT = 124  # a P2WPKH output
@@ -46,6 +46,7 @@ class Need(Struct, frozen=True, kw_only=True):
     feerate_per_kw: int
     max_fee_sat: int  # from the wallet
     paid_sat: int = 0  # by others towards the fee: the commitment's own fee, and the anchor
+    replaced_fee_sat: int = 0  # of the transactions that it replaces: RBF asks for more, whatever the feerate
     needs_change: bool = False  # it has no other output
     change_outputs: int = 1  # more split a large UTXO, so that the next transactions have one each
 
@@ -92,9 +93,14 @@ def select(need: Need, kept: Sequence[Utxo], free: Sequence[Utxo]) -> Selection 
 
 def _suffices(need: Need, found: Selection | None) -> bool:
     """Whether more inputs would gain nothing."""
-    return found is not None and (
-        found.feerate_per_kw >= need.feerate_per_kw or found.fee_sat >= need.max_fee_sat
-    )
+    if found is None:
+        return False
+    is_fast = found.feerate_per_kw >= need.feerate_per_kw
+    return found.fee_sat >= need.max_fee_sat or (is_fast and found.fee_sat >= _to_replace(need, found.weight))
+
+
+def _to_replace(need: Need, weight: int) -> int:
+    return need.replaced_fee_sat and need.replaced_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
 
 
 def _with(need: Need, inputs: tuple[Utxo, ...]) -> Selection | None:
@@ -130,7 +136,8 @@ def _slow_ancestors(need: Need, inputs: Sequence[Utxo]) -> tuple[int, int]:
 
 def _fee_for(need: Need, inputs: Sequence[Utxo], weight: int) -> int:
     ancestor_weight, ancestor_fee_sat = _slow_ancestors(need, inputs)
-    return max(0, fee_sat(need.feerate_per_kw, weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat)
+    lacking_sat = fee_sat(need.feerate_per_kw, weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
+    return max(lacking_sat, _to_replace(need, weight))
 
 
 def _feerate(need: Need, inputs: Sequence[Utxo], weight: int, wallet_sat: int) -> int:

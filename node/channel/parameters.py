@@ -126,5 +126,6 @@ class Policy(Struct, frozen=True, kw_only=True):
     close_feerate_per_kw: int = 1_000  # of a mutual close where nobody named another
     # a week: fees have been high for days, and a commitment would not be mined sooner
     close_patience_blocks: int = 1_008
-    shutdown_script: bytes = b""  # of today's wallet: the one that a channel was opened with may be lost
+    # of today's wallet, since the one that a channel was opened with may be lost; None while there is no wallet
+    shutdown_script: bytes | None = b""
     close_depth: int = 6  # a close with fewer blocks above it can still be undone

@@ -151,6 +151,8 @@ def _chain(
             return chain.funding_spent(ch, event, keys)
         case events.FundingUnspent():
             return chain.funding_unspent(ch, keys)
+        case events.Block() if ch.closing is not None and not ch.closing.local_script:
+            return _followed(chain.block(ch, event, keys, policy), keys, policy)  # a wallet may be back
         case events.Block():
             return chain.block(ch, event, keys, policy)
         case _:
@@ -175,7 +177,7 @@ def _followed(result: tuple[Channel, Effects], keys: ChannelKeys, policy: Policy
     if ch.phase in ENDED or ch.phase in OPENING:
         return result
     ch, more = ready.proceed(ch, keys, policy)
-    ch, closes = closing.proceed(ch, keys)
+    ch, closes = closing.proceed(ch, keys, policy)
     return ch, effects + more + closes
 
 

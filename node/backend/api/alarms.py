@@ -127,6 +127,11 @@ def _closes(node: Node) -> Iterator[View]:
             f"may be lost in {max(0, deadline - node.chain.height)} blocks",
             "`lnnode closes` shows them, and `lnnode bump` raises the feerate by CPFP",
         )
+    if found.rejected:
+        yield _alarm(
+            f"bitcoind rejects the sweep or fee bump of {found.rejected} outputs near their deadline",
+            "`not_claimed` in the backend's log has its reason",
+        )
     left = None if found.deadline_height is None else found.deadline_height - node.chain.height
     if left is not None and left < LATE_BLOCKS:
         yield _alarm(

@@ -39,7 +39,7 @@ class Bidder:
         """Bid, or raise what is out, where that is worth it. Raises Refused."""
         claim = due.claim
         if claim.pays is not None:
-            await self._send_presigned(due, claim.pays, height)
+            await self._send_presigned(due, claim.pays)
             return
         size = sweep_weight([claim])
         wanted = target(self._bids, due, size, height, estimates)
@@ -47,15 +47,15 @@ class Bidder:
             return
         offer = await self._bids.offer(due, wanted, most_per_kw(claim, size, height), size)
         if offer is not None:
-            await self._sweep([due], offer.feerate_per_kw, height)
+            await self._sweep([due], offer.feerate_per_kw)
 
-    async def _send_presigned(self, due: Due, pays: Output, height: int) -> None:
+    async def _send_presigned(self, due: Due, pays: Output) -> None:
         """An HTLC transaction of a channel without anchors: its fee was agreed long ago, and cannot be raised."""
         claim = due.claim
         if self._bids.is_ours(claim.outpoint, due.spender):
             return
         tx = await signed_by_us([due], unsigned([due], (pays,)))  # bolt5.htlc_txs.agreed_fee
-        await self._bids.place([claim], tx, (claim.sat - pays.sat) * 1_000 // weight(tx), height)
+        await self._bids.place([claim], tx, (claim.sat - pays.sat) * 1_000 // weight(tx))
 
     async def sweep_together(self, batch: Sequence[Due], height: int, estimates: Mapping[int, int]) -> None:
         """Outputs that only we can spend, with one transaction, unless the one that is out will do. Raises Refused."""
@@ -74,9 +74,9 @@ class Bidder:
         wanted = min(wanted, utmost_per_kw(sum(claim.sat for claim in claims), size))
         offer = await self._bids.offer(worth[0], wanted, wanted, size)
         if offer is not None:
-            await self._sweep(worth, offer.feerate_per_kw, height)
+            await self._sweep(worth, offer.feerate_per_kw)
 
-    async def _sweep(self, batch: Sequence[Due], feerate: int, height: int) -> None:
+    async def _sweep(self, batch: Sequence[Due], feerate: int) -> None:
         claims = [due.claim for due in batch]
         script = await self._wallet.script_for(claims[0].outpoint, can_wait=claims[0].deadline_height is None)
         whole_sat, size = sum(claim.sat for claim in claims), sweep_weight(claims)
@@ -86,7 +86,7 @@ class Bidder:
                 skip(self._bids, due, feerate)
             return
         tx = await signed_by_us(batch, unsigned(batch, (Output(paid_sat, script),)))
-        await self._bids.place(claims, tx, min(feerate, (whole_sat - paid_sat) * 1_000 // size), height)
+        await self._bids.place(claims, tx, min(feerate, (whole_sat - paid_sat) * 1_000 // size))
 
 
 def batches(calm: Sequence[Due]) -> list[list[Due]]:

@@ -12,8 +12,9 @@ from msgspec import Struct
 from node.backend.chain.chain_client import ChainClient, MempoolEntry, Outpoint, RpcError
 from node.backend.chain.publisher import Publisher
 from node.backend.channels.channels import Record
-from node.bitcoin.transaction import txid
-from node.channel.claim_fees import INCREMENT_PER_KW, TARGETS, fee_sat, is_worth_bumping, paced
+from node.bitcoin.transaction import parse, txid
+from node.channel.claim_fees import INCREMENT_PER_KW, TARGETS, fee_sat, is_urgent, is_worth_bumping, paced
+from node.channel.claim_witness import is_ours
 from node.channel.claims import Claim
 from node.errors import Refused
 from node.runtime import logs
@@ -37,11 +38,8 @@ class Due(Struct, frozen=True):
 
 
 class Offer(Struct, frozen=True):
-    """The feerate to bid, and what the mempool takes at least in place of what it has."""
-
     feerate_per_kw: int
-    least_per_kw: int = 0
-    least_fee_sat: int = 0
+    replaces: MempoolEntry | None = None
 
 
 class Bids:
@@ -53,6 +51,9 @@ class Bids:
             Outpoint, tuple[int, int]
         ] = {}  # the last feerate, accepted or not, and its height
         self._wished: dict[bytes, int] = {}  # by channel: the least that an operator wants to pay
+        self.tip_height = 0  # bitcoind's, which may be ahead of the block that we are processing
+        self.has_evicted = False  # a replacement took descendants with it, which have to be rebuilt
+        self.rejected: dict[Outpoint, str] = {}  # outputs whose last bid bitcoind did not accept, and why
         self.obstacles: dict[Outpoint, str] = {}  # why an output has no bid, for people
 
     def get(self, outpoint: Outpoint) -> Bid | None:
@@ -71,7 +72,7 @@ class Bids:
 
     def keep(self, outpoints: Collection[Outpoint]) -> None:
         """Forget all others: a block has spent them, or a reorg has removed them."""
-        for known in (self._bids, self._offered, self.obstacles):
+        for known in (self._bids, self._offered, self.rejected, self.obstacles):
             for outpoint in known.keys() - outpoints:
                 del known[outpoint]
 
@@ -90,10 +91,10 @@ class Bids:
                 if not is_unspent:  # by a block that we are yet to process
                     del spenders[outpoint]
         again: dict[bytes, bool] = {}
-        for outpoint in spenders:
-            if spenders[outpoint] is None:
-                spenders[outpoint] = await self._broadcast_again(outpoint, again)
-            await self._note(outpoint, spenders[outpoint])
+        for _, claim in claims:
+            if (outpoint := claim.outpoint) in spenders:
+                spenders[outpoint] = spenders[outpoint] or await self._broadcast_again(outpoint, again)
+                await self._note(claim, spenders[outpoint])
         return [
             Due(record, claim, spenders[claim.outpoint])
             for record, claim in claims
@@ -109,10 +110,13 @@ class Bids:
                 return name
         return None
 
-    async def _note(self, outpoint: Outpoint, spender: bytes | None) -> None:
-        """Adopt a stored bid that the mempool has, and give up those that it has not."""
+    async def _note(self, claim: Claim, spender: bytes | None) -> None:
+        """Adopt a bid of ours that the mempool has, and give up those that it has not."""
+        outpoint = claim.outpoint
         if spender is not None and self.is_ours(outpoint, spender):
             return
+        if spender is not None and self._publisher.claim(spender) is None:
+            await self._recognize(claim, spender)
         stored = self._publisher.claims_of(outpoint)
         self._publisher.drop_claims(name for name in stored if name != spender)
         if (known := self._bids.pop(outpoint, None)) is not None:
@@ -120,6 +124,14 @@ class Bids:
         if spender is not None and spender in stored:
             entry = await self.entry(spender)
             self.adopt(outpoint, Bid(spender, 0 if entry is None else entry.feerate_per_kw))
+
+    async def _recognize(self, claim: Claim, spender: bytes) -> None:
+        """A reorg returns sweeps to the mempool that we had forgotten, and a restored database never knew them."""
+        with suppress(Refused):
+            tx = await self._client.raw_transaction(spender)
+            inputs = () if tx is None else parse(tx).inputs
+            if tx and any(i.outpoint == claim.outpoint and is_ours(claim, i.witness) for i in inputs):
+                self._publisher.adopt_claim(tx)
 
     def adopt(self, outpoint: Outpoint, bid: Bid) -> None:
         """One that was made before a restart."""
@@ -139,44 +151,54 @@ class Bids:
         last, last_height = self._offered.get(outpoint, (0, height))
         return paced(wanted, estimates[TARGETS[0]], last, is_next_block=height > last_height)
 
-    def offered(self, outpoint: Outpoint, feerate_per_kw: int, height: int) -> None:
-        last, last_height = self._offered.get(outpoint, (0, height))
-        self._offered[outpoint] = feerate_per_kw, height if feerate_per_kw > last else last_height
+    def offered(self, outpoint: Outpoint, feerate_per_kw: int) -> None:
+        """Only blocks above bitcoind's tip can pass it over."""
+        last, last_height = self._offered.get(outpoint, (0, self.tip_height))
+        self._offered[outpoint] = feerate_per_kw, self.tip_height if feerate_per_kw > last else last_height
 
     async def offer(self, due: Due, wanted: int, most: int, weight: int) -> Offer | None:
-        """The next bid, of about `weight`; None where the one that is out will do, or a rival pays more than `most`."""
-        outpoint = due.claim.outpoint
+        """The next bid, of about `weight`; None where the one that is out will do, or replacing costs more than `most`."""
+        claim, outpoint = due.claim, due.claim.outpoint
         if due.spender is None:  # whoever evicts a bid must not reset its feerate
             return Offer(max(wanted, min(most, self._offered.get(outpoint, (0, 0))[0])))
-        is_ours = self.is_ours(outpoint, due.spender)
-        if is_ours and not is_worth_bumping(self._bids[outpoint].feerate_per_kw, wanted):
+        is_rival = not self.is_ours(outpoint, due.spender)
+        if is_rival and claim.htlc_id is not None:  # it shows the preimage, which settles upstream
+            self.obstacles[outpoint] = "claimed by the peer with the preimage"
+            return None
+        if not is_rival and not is_worth_bumping(self._bids[outpoint].feerate_per_kw, wanted):
             return None
         entry = await self.entry(due.spender)
         if entry is None:
             return Offer(wanted)
-        least_fee_sat = entry.descendant_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
         least = entry.feerate_per_kw + INCREMENT_PER_KW
-        needed = max(least, -(-least_fee_sat * 1_000 // weight))
-        if needed > max(wanted, 0 if is_ours else most):
-            if not is_ours:
+        needed = max(least, -(-entry.descendant_fee_sat * 1_000 // weight) + INCREMENT_PER_KW)
+        must = is_rival or is_urgent(claim.deadline_height, self.tip_height) or self.wished(due.record)
+        if needed > max(wanted, most if must else 0):
+            if is_rival:
                 self.obstacles[outpoint] = "outbid by the peer"
-                log.warning("not_worth_more", what=due.claim.what, sat=due.claim.sat, feerate_per_kw=needed)
+                log.warning("not_worth_more", what=claim.what, sat=claim.sat, feerate_per_kw=needed)
             return None
-        return Offer(max(wanted, needed), least, least_fee_sat)
+        return Offer(max(wanted, needed), entry)
 
-    async def place(self, claims: Sequence[Claim], tx: bytes, feerate_per_kw: int, height: int) -> None:
+    def replaced(self, entry: MempoolEntry | None) -> None:
+        self.has_evicted |= entry is not None and entry.descendant_fee_sat > entry.fee_sat
+
+    async def place(self, claims: Sequence[Claim], tx: bytes, feerate_per_kw: int) -> None:
         """Store and broadcast a bid. Raises Refused; the one before stays in force then."""
         for claim in claims:
-            self.offered(claim.outpoint, feerate_per_kw, height)
+            self.offered(claim.outpoint, feerate_per_kw)
         try:
             await self._publisher.send_claim(tx)
         except RpcError as error:
-            self.obstacles |= {claim.outpoint: f"rejected by bitcoind: {error}" for claim in claims}
+            why = {claim.outpoint: f"rejected by bitcoind: {error}" for claim in claims}
+            self.obstacles |= why
+            self.rejected |= why
             raise
         bid = Bid(txid(tx), feerate_per_kw)
         for claim in claims:
             self._bids[claim.outpoint] = bid
             self.obstacles.pop(claim.outpoint, None)
+            self.rejected.pop(claim.outpoint, None)
         log.info(
             "claim",
             what=claims[0].what,
@@ -186,3 +208,11 @@ class Bids:
             feerate_per_kw=feerate_per_kw,
             deadline_height=claims[0].deadline_height,
         )
+
+
+def is_replacement(paid_sat: int, weight: int, replaced: MempoolEntry | None) -> bool:
+    """Whether RBF lets a transaction take the place of `replaced` and its descendants."""
+    if replaced is None:
+        return True
+    pays_for_all = paid_sat >= replaced.descendant_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
+    return pays_for_all and paid_sat * 1_000 > replaced.feerate_per_kw * weight

@@ -34,6 +34,7 @@ UNCONFIRMED_COINS = "package-not-child-with-unconfirmed-parents"
 WEIGHT_PER_VBYTE = 4
 ABOVE_FLOOR = 2  # times what a full mempool takes at all, to be mined and not only taken
 FUNDING_VERSION = 2
+NO_FEERATE_CAP = 0
 
 
 class Bitcoind:
@@ -116,21 +117,22 @@ class Bitcoind:
             ancestor_weight=found["ancestorsize"] * WEIGHT_PER_VBYTE,
         )
 
-    async def send_raw_transaction(self, tx: bytes) -> bytes:
+    async def send_raw_transaction(self, tx: bytes, *, is_child: bool = False) -> bytes:
+        cap = [NO_FEERATE_CAP] if is_child else []
         try:
-            return _hash(await self.rpc.call("sendrawtransaction", tx.hex()))
+            return _hash(await self.rpc.call("sendrawtransaction", tx.hex(), *cap))
         except RpcError as error:
             if error.code == ALREADY_IN_CHAIN:
                 return parse_transaction(tx).txid
             raise
 
     async def submit_package(self, txs: Sequence[bytes]) -> None:
-        answer = await self.rpc.call("submitpackage", [tx.hex() for tx in txs])
+        answer = await self.rpc.call("submitpackage", [tx.hex() for tx in txs], NO_FEERATE_CAP)
         if answer["package_msg"] == "success":
             return
         if answer["package_msg"] == UNCONFIRMED_COINS:  # before version 30; one by one they may pass
             for tx in txs:
-                await self.send_raw_transaction(tx)
+                await self.send_raw_transaction(tx, is_child=tx is txs[-1])
             return
         reasons = [entry["error"] for entry in answer["tx-results"].values() if "error" in entry]
         # Where the package as a whole is at fault, each transaction has only the error that it had alone.
@@ -248,6 +250,9 @@ class Bitcoind:
 
     async def abandon(self, txid: bytes) -> None:
         await self.rpc.call("abandontransaction", _show(txid))
+
+    async def has_wallets(self) -> bool:
+        return bool((await self.rpc.call("listwalletdir"))["wallets"])
 
     async def is_mine(self, address: str) -> bool:
         return bool((await self.rpc.call("getaddressinfo", address))["ismine"])

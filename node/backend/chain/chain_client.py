@@ -134,8 +134,11 @@ class ChainClient(Protocol):
         """None where the mempool does not hold it."""
         ...
 
-    async def send_raw_transaction(self, tx: bytes) -> bytes:
-        """The txid; sending again what is known is no error. Raises RpcError."""
+    async def send_raw_transaction(self, tx: bytes, *, is_child: bool = False) -> bytes:
+        """The txid; sending again what is known is no error. Raises RpcError.
+
+        `is_child`: it pays for a parent too, so bitcoind's cap on the feerate of one transaction is not to apply.
+        """
         ...
 
     async def submit_package(self, txs: Sequence[bytes]) -> None:
@@ -206,6 +209,10 @@ class ChainClient(Protocol):
 
     async def abandon(self, txid: bytes) -> None:
         """Have the wallet count its inputs as unspent. Raises RpcError where it is in the mempool or a block."""
+        ...
+
+    async def has_wallets(self) -> bool:
+        """Whether bitcoind has any on its disk, loaded or not."""
         ...
 
     async def is_mine(self, address: str) -> bool: ...

@@ -217,10 +217,10 @@ class ChannelsOnChain:
             self._looking = False
 
     async def check_wallet(self) -> None:
-        """Claims that waited for the wallet go out as soon as it is usable again."""
+        """Claims that waited for the wallet go out as soon as its state changes."""
         before = self.wallet.trouble
         await self.wallet.look(self.height)
-        if before is not None and self.wallet.trouble is None:
+        if before is not self.wallet.trouble:
             self.sweeper.look()
 
     # news

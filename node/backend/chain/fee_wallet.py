@@ -4,8 +4,7 @@
 release, and it fails outright where the wallet could pay a little less.
 """
 
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Collection, Sequence
 
 from msgspec import Struct
 
@@ -21,6 +20,7 @@ from node.errors import Refused
 from node.runtime import logs
 
 MAX_ANCESTORS = 20  # of an unconfirmed UTXO; mempools take chains of 25
+MAX_TRIES = 3  # of one transaction in a round; the last with confirmed UTXOs only
 
 log = logs.get("fee_wallet")
 
@@ -55,6 +55,7 @@ class FeeWallet:
         self._others = set[bytes]()  # unconfirmed transactions of the wallet that are no fee bumps
         self._foreign = set[Outpoint]()  # UTXOs that it could not sign for: of a wallet that was replaced
         self._generation = health.generation
+        self._signed: list[Utxo] = []  # by the last transaction
         self._demand = 0
         self._is_tidy = False
         self.lacking_sat = 0  # the fees of this round's transactions that the wallet could not pay in full
@@ -68,23 +69,44 @@ class FeeWallet:
     def lacks(self, fee_sat: int) -> None:
         self.lacking_sat += fee_sat
 
-    @asynccontextmanager
-    async def lend(self, replaced: bytes | None, claimed: Collection[Outpoint]) -> AsyncIterator[Lent]:
-        """Until the block ends nothing else of ours spends from the wallet. Raises Refused.
+    async def spend(
+        self, replaced: bytes | None, claimed: Collection[Outpoint], build: Callable[[Lent], Awaitable[None]]
+    ) -> None:
+        """Have `build` sign and broadcast a transaction while nothing else of ours spends from the wallet.
 
-        `replaced`: our transaction in the mempool that spends `claimed`, and the wallet's UTXOs besides.
+        `replaced`: our transaction in the mempool that spends `claimed`, and the wallet's UTXOs besides. An unconfirmed
+        UTXO may be unspendable for many reasons (version 3, chain limits, BIP 125), so a rejection is tried again
+        without it. Raises Refused.
         """
         async with self._fundings.exclusive() as reserved:
             if not self._is_tidy:
                 await self.abandon_dead()
+            shunned: set[bytes] = set()
             try:
-                yield await self._lent(replaced, claimed, reserved)
+                for tries_left in reversed(range(MAX_TRIES)):
+                    lent = await self._lent(replaced, claimed, reserved, shunned if tries_left else None)
+                    self._signed.clear()
+                    try:
+                        return await build(lent)
+                    except RpcError:
+                        parents = {
+                            u.outpoint[0] for u in self._signed if u.ancestor_weight and u in lent.free
+                        }
+                        if not parents:
+                            raise
+                        shunned |= parents
             finally:
                 self._fundings.claiming(self._in_use())
+        return None
 
     async def _lent(
-        self, replaced: bytes | None, claimed: Collection[Outpoint], reserved: frozenset[Outpoint]
+        self,
+        replaced: bytes | None,
+        claimed: Collection[Outpoint],
+        reserved: frozenset[Outpoint],
+        shunned: Collection[bytes] | None,
     ) -> Lent:
+        """`shunned`: unconfirmed transactions whose outputs are left alone; None: all of them."""
         kept = () if replaced is None else await self._inputs_of(replaced, claimed)
         taken = reserved | self._in_use() | self._foreign | {each.outpoint for each in kept}
         try:
@@ -95,8 +117,10 @@ class FeeWallet:
             listed = []
         coins = [coin for coin in listed if coin.outpoint not in taken and is_usable(coin.output.script)]
         free = [Utxo(c.outpoint, c.output.sat, c.output.script) for c in coins if c.output.confirmations]
-        if not kept:  # a replacement may add no unconfirmed input (BIP 125), least of all its own change
-            fresh = sorted((c for c in coins if not c.output.confirmations), key=lambda c: -c.output.sat)
+        # a replacement may add no unconfirmed input (BIP 125), least of all its own change
+        if not kept and shunned is not None:
+            fresh = [c for c in coins if not c.output.confirmations and c.outpoint[0] not in shunned]
+            fresh.sort(key=lambda coin: -coin.output.sat)
             for coin in fresh[:MAX_INPUTS]:
                 utxo = await self._unconfirmed(coin.outpoint, Output(coin.output.sat, coin.output.script))
                 free += [utxo] if utxo else []
@@ -135,6 +159,7 @@ class FeeWallet:
         previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 0) for claim in claims}
         previous |= {each.outpoint: UnspentOutput(each.sat, each.script, 0) for each in chosen.inputs}
         signed = await self._client.sign(tx, previous)
+        self._signed = list(chosen.inputs)
         ours = {each.outpoint for each in chosen.inputs}
         if unsigned := ours - {i.outpoint for i in parse(signed).inputs if i.witness or i.script_sig}:
             self._foreign |= unsigned

@@ -173,6 +173,12 @@ class Fundings:
                 raise Refused(f"coins: {txid[::-1].hex()}:{index} is needed by another transaction")
             if (txid, index) not in listed:
                 raise Refused(f"coins: {txid[::-1].hex()}:{index} is not an unspent output of the wallet")
+            parent = await self._client.raw_transaction(txid) if self._claiming else None
+            if parent is not None and _coins(parent) & self._claiming:
+                raise Refused(
+                    f"coins: {txid[::-1].hex()}:{index} is the output of a sweep that may be replaced by RBF; "
+                    "wait until it confirms"
+                )
         await self._client.lock_coins(sorted(self._reserved & listed))
         return self._reserved & listed
 

@@ -5,13 +5,15 @@ transaction and one UTXO.
 """
 
 from collections.abc import Hashable, Mapping, Sequence
+from functools import partial
 
 from msgspec import Struct
 
 from node.backend.chain.bidder import MAX_TOGETHER, signed_by_us, target, unsigned
-from node.backend.chain.bids import Bids, Due, Offer
+from node.backend.chain.bids import Bids, Due, Offer, is_replacement
 from node.backend.chain.fee_wallet import FeeWallet, Lent, added
 from node.channel.claim_fees import (
+    URGENT_BLOCKS,
     fee_sat,
     is_urgent,
     market_per_kw,
@@ -78,25 +80,29 @@ class HtlcBidder:
             found.append(Batch(tuple(each), rate, most, min(market, rate)))
         return sorted(found, key=lambda each: -each.dues[0].claim.sat)
 
-    async def sweep(self, batch: Batch, height: int, kept_sat: int) -> None:
+    async def sweep(self, batch: Batch, kept_sat: int) -> None:
         """Bid, or raise what is out. `kept_sat`: what later batches need of the wallet. Raises Refused."""
         first = batch.dues[0]
         offer = await self._bids.offer(first, batch.wanted_per_kw, batch.most_per_kw, batch.weight)
         if offer is None:
             return
         replaced = first.spender if self._bids.is_ours(first.claim.outpoint, first.spender) else None
-        async with self._wallet.lend(replaced, {due.claim.outpoint for due in batch.dues}) as lent:
-            dues, chosen = _affordable(batch, offer, lent, kept_sat)
-            if chosen is None or len(dues) < len(batch.dues) or chosen.feerate_per_kw < batch.market_per_kw:
-                self._wallet.lacks(batch.market_fee_sat)
-                self._bids.obstacles |= {due.claim.outpoint: NO_FUNDS for due in batch.dues}
-            if chosen is None or not _replaces(chosen, offer):
-                return
-            claims = [due.claim for due in dues]
-            inputs, change = added(chosen, await self._wallet.change_script(first.claim.outpoint))
-            bare = unsigned(dues, [*(claim.pays for claim in claims if claim.pays), *change], inputs)
-            tx = await signed_by_us(dues, await self._wallet.sign(bare, claims, chosen))  # bolt5.htlc_txs.fee
-            await self._bids.place(claims, tx, chosen.feerate_per_kw, height)
+        claimed = {due.claim.outpoint for due in batch.dues}
+        await self._wallet.spend(replaced, claimed, partial(self._fund, batch, offer, kept_sat))
+
+    async def _fund(self, batch: Batch, offer: Offer, kept_sat: int, lent: Lent) -> None:
+        dues, chosen = _affordable(batch, offer, lent, kept_sat)
+        if chosen is None or len(dues) < len(batch.dues) or chosen.feerate_per_kw < batch.market_per_kw:
+            self._wallet.lacks(batch.market_fee_sat)
+            self._bids.obstacles |= {due.claim.outpoint: NO_FUNDS for due in batch.dues}
+        if chosen is None or not is_replacement(chosen.fee_sat, chosen.weight, offer.replaces):
+            return
+        claims = [due.claim for due in dues]
+        inputs, change = added(chosen, await self._wallet.change_script(claims[0].outpoint))
+        bare = unsigned(dues, [*(claim.pays for claim in claims if claim.pays), *change], inputs)
+        tx = await signed_by_us(dues, await self._wallet.sign(bare, claims, chosen))  # bolt5.htlc_txs.fee
+        await self._bids.place(claims, tx, chosen.feerate_per_kw)
+        self._bids.replaced(offer.replaces)
 
 
 def _affordable(
@@ -114,6 +120,7 @@ def _affordable(
                 max(lent.sat - kept_sat, 2 * market_sat),
                 fee_sat(utmost_per_kw(sum(due.claim.sat for due in dues), weight), weight),
             ),
+            replaced_fee_sat=0 if offer.replaces is None else offer.replaces.descendant_fee_sat,
             change_outputs=lent.change_outputs,
         )
         chosen = select(need, lent.kept, lent.free)
@@ -121,12 +128,6 @@ def _affordable(
             return dues, chosen
         fitting = len(dues) * chosen.feerate_per_kw // batch.market_per_kw
         dues = dues[: max(1, fitting)]
-
-
-def _replaces(chosen: Selection, offer: Offer) -> bool:
-    return (
-        chosen.fee_sat >= offer.least_fee_sat and chosen.fee_sat * 1_000 >= offer.least_per_kw * chosen.weight
-    )
 
 
 def _weight(dues: Sequence[Due]) -> int:
@@ -138,9 +139,13 @@ def _kind(due: Due, height: int) -> Hashable:
     claim = due.claim
     if due.spender is not None:
         return claim.outpoint
+    # the first deadline sets the feerate of all, so only those of one order of magnitude go together
     urgent = is_urgent(claim.deadline_height, height)
+    horizon = (
+        None if claim.deadline_height is None else (max(0, claim.deadline_height - height) // URGENT_BLOCKS)
+    )
     is_contested = claim.htlc_id is not None or urgent
-    return claim.locktime, urgent, claim.deadline_height is None, claim.txid if is_contested else b""
+    return claim.locktime, horizon and horizon.bit_length(), claim.txid if is_contested else b""
 
 
 def _fits(batch: Sequence[Due], due: Due) -> bool:

@@ -108,6 +108,11 @@ class Publisher:
         """The stored claims of an output; more than one where bitcoind's answer to a replacement was lost."""
         return sorted(name for name in self._spenders.get(outpoint, ()) if self._waiting[name].why == CLAIM)
 
+    def adopt_claim(self, tx: bytes) -> None:
+        """One of ours that the mempool has, and the store has not."""
+        self._journal.write(PUBLISHES.add, *PublishRow(txid(tx), tx, CLAIM))
+        self._keep(txid(tx), _Waiting(tx, CLAIM))
+
     def drop_claims(self, names: Iterable[bytes]) -> None:
         self._drop(list(names))
 

@@ -10,18 +10,18 @@ from contextlib import suppress
 from msgspec import Struct
 
 from node.backend.chain.bidder import VERSION
-from node.backend.chain.bids import Bid, Bids
+from node.backend.chain.bids import Bid, Bids, is_replacement
 from node.backend.chain.chain_client import ChainClient, MempoolEntry, Outpoint, RpcError
-from node.backend.chain.fee_wallet import FeeWallet, added
+from node.backend.chain.fee_wallet import FeeWallet, Lent, added
 from node.backend.channels.channels import Record
 from node.backend.store.journal import Journal
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Transaction, parse, txid, weight
 from node.channel.claim_fees import (
     BARE_WEIGHT,
     BUDGET_PERCENT,
-    INCREMENT_PER_KW,
     fee_sat,
     input_weight,
+    is_urgent,
     is_worth_bumping,
     push_feerate_per_kw,
     push_market_per_kw,
@@ -93,7 +93,7 @@ class Pusher:
         wished = self._bids.wished(stuck.record)
         wanted = max(self._bids.paced(ours.outpoint, curve, height, estimates), wished)
         if stuck.fee_sat * 1_000 >= wanted * weight(stuck.tx):  # a child would pay for nothing but itself
-            self._bids.offered(ours.outpoint, stuck.fee_sat * 1_000 // weight(stuck.tx), height)
+            self._bids.offered(ours.outpoint, stuck.fee_sat * 1_000 // weight(stuck.tx))
             return
         child, entry = await self._child_in_mempool(stuck, ours)
         known = self._bids.get(ours.outpoint) if child else None
@@ -107,12 +107,15 @@ class Pusher:
             return
         market = min(wanted, push_market_per_kw(stuck.deadline_height, height, estimates))
         kept_sat += fee_sat(market, HTLC_TX_WEIGHT) * (len(channel.offered) + len(channel.received))
-        async with self._wallet.lend(child, {ours.outpoint}) as lent:
+        must = wished or is_urgent(stuck.deadline_height, height)
+
+        async def fund(lent: Lent) -> None:
             need = Need(
                 weight=bare_weight,
                 feerate_per_kw=wanted,  # bolt5.failing.anchor
                 max_fee_sat=min(budget_sat, max(lent.sat - kept_sat, lent.sat // 2)),
                 paid_sat=stuck.fee_sat + ours.sat,
+                replaced_fee_sat=entry.descendant_fee_sat if entry and must else 0,
                 needs_change=True,
                 change_outputs=lent.change_outputs,
             )
@@ -121,8 +124,11 @@ class Pusher:
             if is_short and stuck.deadline_height is not None:
                 self._wallet.lacks(fee_sat(market, size) - stuck.fee_sat)
             if chosen is not None and _improves(stuck, ours, chosen, entry):
-                self._bids.offered(ours.outpoint, chosen.feerate_per_kw, height)
+                self._bids.offered(ours.outpoint, chosen.feerate_per_kw)
                 await self._broadcast(stuck, ours, chosen)
+                self._bids.replaced(entry)
+
+        await self._wallet.spend(child, {ours.outpoint}, fund)
 
     async def _child_in_mempool(self, stuck: Stuck, ours: Claim) -> tuple[bytes | None, MempoolEntry | None]:
         """Only we can spend our anchor while the commitment is unconfirmed."""
@@ -161,7 +167,7 @@ class Pusher:
             return
         try:  # one by one, bitcoind returns only once its wallet knows the child
             await self._client.send_raw_transaction(stuck.tx)
-            await self._client.send_raw_transaction(child)
+            await self._client.send_raw_transaction(child, is_child=True)
         except RpcError:
             await self._client.submit_package([stuck.tx, child])
         self._children[ours.outpoint] = frozenset(each.outpoint for each in inputs)
@@ -178,6 +184,8 @@ def is_waiting(channel: Channel) -> bool:
     """Whether it was force-closed, by us or by the peer, and no block holds the commitment."""
     if channel.spent is None:
         return channel.phase is Phase.FORCE_CLOSED and not channel.is_doubted
+    if channel.is_stale and channel.spent.kind in {"local", "own_old"}:  # it may be revoked
+        return False
     return channel.spent.kind != "mutual" and not channel.spent.height
 
 
@@ -198,7 +206,5 @@ def _budget_sat(stuck: Stuck) -> int:
 def _improves(stuck: Stuck, ours: Claim, chosen: Selection, replaced: MempoolEntry | None) -> bool:
     """Whether the child raises the commitment's feerate, and pays enough to replace the one before."""
     child_weight, child_fee_sat = chosen.weight - weight(stuck.tx), chosen.fee_sat + ours.sat
-    if replaced is not None:
-        pays_for_it = child_fee_sat >= replaced.descendant_fee_sat + fee_sat(INCREMENT_PER_KW, child_weight)
-        return pays_for_it and child_fee_sat * 1_000 > replaced.feerate_per_kw * child_weight
-    return child_fee_sat * weight(stuck.tx) > stuck.fee_sat * child_weight
+    is_faster = child_fee_sat * weight(stuck.tx) > stuck.fee_sat * child_weight
+    return is_faster and is_replacement(child_fee_sat, child_weight, replaced)

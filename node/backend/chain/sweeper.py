@@ -8,6 +8,7 @@ lookup keeps another claim from being broadcast.
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -52,6 +53,7 @@ class OpenClaims(Struct, frozen=True, kw_only=True):
     unconfirmed_sat: int = 0  # in their HTLCs with a deadline
     unconfirmed_deadline_height: int | None = None  # the first of those
     lacking_sat: int = 0  # fees of urgent transactions that the wallet could not pay in full
+    rejected: int = 0  # urgent outputs whose last bid bitcoind did not accept
     claims: int = 0  # outputs that the next block may give us
     sat: int = 0  # in them
     deadline_height: int | None = None  # the first: from there on it may be somebody else's
@@ -206,6 +208,8 @@ class Sweeper:
                 log.warning("no_claims_now", error=str(error))
                 self._is_incomplete = True
         self._report(due, stuck, self._fee_wallet.lacking_sat)
+        self._is_asked |= self._bids.has_evicted
+        self._bids.has_evicted = False
         self._is_incomplete |= self._fee_wallet.lacking_sat > 0
         if self._tidied_height != self._height and self._wallet.trouble is None:
             self._tidied_height = self._height
@@ -220,6 +224,10 @@ class Sweeper:
                 filter(None, (each.deadline_height for each in stuck)), default=None
             ),
             lacking_sat=lacking_sat,
+            rejected=sum(
+                is_urgent(claim.deadline_height, self._height) and claim.outpoint in self._bids.rejected
+                for _, claim in due
+            ),
             claims=len(due),
             sat=sum(claim.sat for _, claim in due),
             deadline_height=min(filter(None, (claim.deadline_height for _, claim in due)), default=None),
@@ -248,6 +256,9 @@ class Sweeper:
     async def _bid_for(self, wanted: Sequence[tuple[Record, Claim]], stuck: Sequence[Stuck]) -> None:
         """Penalties and the like go first, since the wallet cannot hold them up. Raises ChainUnavailable."""
         height, estimates = self._height, await self._estimate()
+        self._bids.tip_height = height
+        with suppress(Refused):
+            self._bids.tip_height = max(height, (await self._client.best_block()).height)
         alone, with_wallet = list[Due](), list[Due]()
         for due in await self._bids.refresh([each for each in wanted if not _is_calm(each[1])]):
             needs_wallet = due.claim.pays is not None and due.record.channel.form.has_anchors
@@ -283,7 +294,7 @@ class Sweeper:
         for job, needs_sat in zip(jobs, needs, strict=True):
             kept_sat -= needs_sat
             if isinstance(job, Batch):
-                error = await self._tried(job.dues[0].claim, self._htlc_bidder.sweep(job, height, kept_sat))
+                error = await self._tried(job.dues[0].claim, self._htlc_bidder.sweep(job, kept_sat))
             else:
                 assert job.anchor is not None, "the others were left out"
                 error = await self._tried(job.anchor, self._pusher.push(job, height, estimates, kept_sat))

@@ -52,6 +52,7 @@ class WalletHealth:
         self._scripts: dict[Outpoint, bytes] = {}  # a sweep pays to the same one at every bump
         self._gives_addresses = True
         self._is_looking = False
+        self._is_other = False  # the wallet does not own the known address
         self.trouble: Trouble | None = None
         self.replaced_height: int | None = None
         self.generation = 0  # counts the wallets
@@ -65,10 +66,24 @@ class WalletHealth:
         if not self.script:
             older = (record.channel.shutdown_script for record in reversed(self._channels.by_id.values()))
             self._pay_to(self._known.script if self._known else next(filter(None, older), b""))
+            self._doubt(may_be_lost=True)  # until the first look
 
     def _pay_to(self, script: bytes) -> None:
         self.script = script
+        self._doubt(may_be_lost=False)
+
+    def _doubt(self, *, may_be_lost: bool) -> None:
+        """What is safe where it is does not move to a wallet whose keys may be gone."""
+        self._may_be_lost = may_be_lost
+        script = None if may_be_lost else self.script
         self._channels.policy = replace(self._channels.policy, shutdown_script=script)
+
+    async def _is_gone(self) -> bool:
+        """After bitcoind said that it is not loaded. A named one is loaded on demand, so it is not on the disk."""
+        try:
+            return bool(self.name) or not await self._client.has_wallets()
+        except Refused:
+            return True
 
     async def look(self, height: int) -> None:
         """While bitcoind is unreachable nothing changes: another alarm says that."""
@@ -81,6 +96,8 @@ class WalletHealth:
             causes = {NO_SUCH_WALLET: Trouble.NOT_LOADED, WHICH_WALLET: Trouble.AMBIGUOUS}
             trouble = causes.get(error.code, Trouble.FAILING)
             self._is_stale = True
+            is_gone = trouble is Trouble.NOT_LOADED and await self._is_gone()
+            self._doubt(may_be_lost=is_gone or self._is_other)
         except Refused:
             return
         finally:
@@ -96,17 +113,18 @@ class WalletHealth:
 
     async def _ask(self, height: int) -> Trouble | None:
         status = await self._client.wallet_status()
-        is_replaced = self._known is not None and not await self._client.is_mine(self._known.address)
-        if is_replaced or self._is_stale or self._known is None:
+        is_other = self._known is not None and not await self._client.is_mine(self._known.address)
+        if is_other and not self._is_other:
+            log.error("wallet_replaced", name=self.name)
+            self.replaced_height, self.generation = height, self.generation + 1
+            self._scripts.clear()
+        self._is_other = is_other
+        if is_other or self._is_stale or self._known is None:
             address = await self._client.new_address()
             self._known = KnownAddress(address, await self._client.script_of(address))
             self._journal.write(META.put, KEY, msgpack.encode(self._known))
             self._pay_to(self._known.script)
-            self._is_stale = False
-        if is_replaced:
-            log.error("wallet_replaced", name=self.name)
-            self.replaced_height, self.generation = height, self.generation + 1
-            self._scripts.clear()
+            self._is_stale = self._is_other = False
         if not status.has_private_keys:
             return Trouble.WATCH_ONLY
         return Trouble.LOCKED if status.is_locked else None
@@ -118,7 +136,7 @@ class WalletHealth:
     async def script_for(self, outpoint: Outpoint, *, can_wait: bool) -> bytes:
         """Where the sweep of this output pays: a new address, or else the last that the wallet gave. Raises Refused.
 
-        What `can_wait` is not paid to a wallet that bitcoind cannot find on its disk: it may be lost.
+        What `can_wait` is not paid to a wallet that may be lost: bitcoind cannot find it, or has another.
         """
         if outpoint not in self._scripts and self._gives_addresses:
             try:
@@ -127,11 +145,10 @@ class WalletHealth:
                 log.warning("no_new_address", name=self.name, error=str(error))
                 self._gives_addresses = False
                 if isinstance(error, RpcError) and error.code == NO_SUCH_WALLET:
-                    self.trouble = Trouble.NOT_LOADED
-        may_be_lost = (
-            bool(self.name) and self.trouble is Trouble.NOT_LOADED
-        )  # a named one is loaded on demand
-        script = self._scripts.get(outpoint, self.script)
-        if not script or (can_wait and may_be_lost):
-            raise Refused(f'bitcoind.wallet: "{self.name}" is not found, so there is no address to sweep to')
-        return script
+                    self._is_stale = True
+                    self._doubt(may_be_lost=await self._is_gone())
+        if not self.script or (can_wait and self._may_be_lost):
+            raise Refused(
+                f'bitcoind.wallet: "{self.name}" may be lost, and no other gives an address to sweep to'
+            )
+        return self._scripts.get(outpoint, self.script)

@@ -453,6 +453,7 @@ def test_an_unloaded_wallet_loses_its_locks_and_catches_up_when_loaded(ledger, w
         wallet("loadwallet", wallet.name)
     wallet("unloadwallet")
     assert wallet.name not in ledger.rpc("listwallets")
+    assert wallet.name in [each["name"] for each in ledger.rpc("listwalletdir")["wallets"]]
     with refused(-18):
         wallet("getbalances")
     assert wallet("getblockcount") == ledger.height, "calls that need no wallet go on"

@@ -354,30 +354,6 @@ async def test_killed_between_a_preimage_and_its_commit_it_learns_it_again(chain
     await bench.drop()
 
 
-async def test_bids_against_us_do_not_have_us_pay_all_to_miners(road):
-    """A rival is outbid by what RBF asks for, and not beyond half of the value."""
-    bench, mempool = road.bench, road.bench.chain.chain.mempool
-    revoked = published(road.bob.channel, road.bob.half.keys)
-    await road.forward(SECRET)
-    road.bob.do(road.bob.half, ev.Fulfill(0, SECRET))
-    await bench.settle()
-    await block(road, revoked)
-    record = bench.record(road.bob)
-    (claim,) = [c for c in claims(record.channel, record.keys) if c.what == "penalty"]
-
-    async def fee_after_a_rival_of(fee_sat: int) -> int:
-        paid = Output(claim.sat - fee_sat, b"\0\x14" + bytes(20))
-        bare = Transaction(2, (Input(*claim.outpoint, claim.sequence),), (paid,), 0).serialize()
-        await send(bench, signed(record.channel, record.keys, claim, bare, 0))
-        for _ in range(3):
-            bench.backend.chain.sweeper.look()
-            await rest(bench)
-        return mempool.entries[mempool.spenders[claim.outpoint]].fee_sat
-
-    assert 20_000 < await fee_after_a_rival_of(20_000) < 20_300
-    assert await fee_after_a_rival_of(claim.sat * 6 // 10) == claim.sat * 6 // 10
-
-
 async def test_many_closes_in_one_block_leave_the_loop_its_turns(road):
     """Payments of other channels go on meanwhile: between two turns one channel is told of its end, or of a block."""
     bench = road.bench

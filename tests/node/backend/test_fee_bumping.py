@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from node.bitcoin.transaction import parse
+from node.bitcoin.transaction import Input, Output, Transaction, parse
 from node.channel import events as ev
+from node.channel.claim_witness import signed
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS
 from node.crypto.hashes import sha256
 
@@ -221,3 +222,120 @@ async def test_an_unconfirmed_commitment_with_htlcs_near_expiry_raises_an_alarm(
     assert "300,200 sat in HTLCs" in await texts_of_alarms(rig)
     await rig.blocks(2)
     assert await texts_of_alarms(rig) == ""
+
+
+async def test_a_batch_that_a_reorg_returns_to_the_mempool_is_bumped(rig):
+    await two_channels(rig, 5_000_000)
+    await until_we_close(rig, await rig.owed_by_alice(5, 300_000))
+    await rig.blocks(2)
+    rig.ledger.rpc("invalidateblock", rig.ledger.rpc("getbestblockhash"))
+    rig.ledger.mine_only()
+    rig.ledger.sat_per_vbyte = 50
+    await rig.blocks(2, empty=True)
+    claims = await rig.claims("htlc_success")
+    assert len(claims) == 5
+    assert {claim["txid"] for claim in claims} == set(rig.ledger.rpc("getrawmempool"))
+    assert min(claim["feerate_per_kw"] for claim in claims) >= 50 * 250
+
+
+@EMBEDDED
+async def test_blocks_that_were_mined_before_a_bid_do_not_raise_it(rig):
+    """bitcoind was away, and we catch up block by block."""
+    await two_channels(rig, 1_000_000)
+    await rig.forward(b"1" * 32, 200_000_000)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.bob))
+    await rig.blocks(1)
+    await rig.mine(rig.channel(rig.bob).offered[0].cltv_expiry + 55 - rig.height)
+    await rig.seen()
+    assert 0 < sum(rig.ledger.mempool_fees()) < 5_000
+
+
+@pytest.mark.parametrize("ledger", ["core"], indirect=True)
+async def test_an_unconfirmed_utxo_that_cannot_be_spent_blocks_no_bid(rig):
+    """A version 3 payment allows no child of version 2."""
+    await two_channels(rig, 20_000)
+    await until_we_close(rig, await rig.owed_by_alice(1, 300_000))
+    ledger = rig.ledger
+    ledger.sat_per_vbyte = 100
+    ledger.mine()
+    bare = ledger.rpc("createrawtransaction", [], {ledger.rpc("getnewaddress", wallet="node"): 0.0006})
+    funded = ledger.rpc("fundrawtransaction", bare, {"fee_rate": 200, "minconf": 1}, False)["hex"]
+    ledger.rpc("sendrawtransaction", ledger.rpc("signrawtransactionwithwallet", "03" + funded[2:])["hex"])
+    await rig.seen()
+    assert [claim["state"] for claim in await rig.claims("htlc_success")] == ["waits for a block"]
+
+
+async def test_a_child_is_bumped_though_another_spends_its_change(rig):
+    await two_channels(rig, 5_000_000)
+    rig.ledger.sat_per_vbyte = 20
+    for peer in (rig.bob, rig.alice):
+        await rig.ask("forceclose", channel_id=rig.id_of(peer))
+        await rig.seen()
+    before = set(rig.ledger.rpc("getrawmempool"))
+    await rig.ask("bump", channel_id=rig.id_of(rig.bob), feerate_per_kw=7_000)
+    await rig.seen()
+    after = set(rig.ledger.rpc("getrawmempool"))
+    assert (len(before), len(after - before)) == (4, 2), "the evicted child is rebuilt"
+
+
+async def test_the_child_of_a_large_commitment_may_exceed_bitcoinds_maxfeerate(rig):
+    """That cap of 10,000 sat/vB is for each transaction, and the child pays for the whole package."""
+    await two_channels(rig, 50_000_000)
+    for n in range(30):
+        await rig.forward(sha256(bytes([n])), 100_000_000)
+    for n in range(20):
+        rig.bob.do(rig.bob.half, ev.Add(n, 10_000_000, bytes([n]) * 32, rig.height + 90, bytes(1366)))
+    await rig.bench.until(lambda: rig.channel(rig.bob).local_commit.htlc_signatures[64 * 49 :])
+    rig.bench.backend.channels.apply(
+        rig.bench.record(rig.bob), ev.ForceClose(1, "before they are failed back")
+    )
+    await rig.ask("bump", channel_id=rig.id_of(rig.bob), feerate_per_kw=250_000)
+    await rig.seen()
+    assert max(rig.ledger.mempool_fees()) > 2_000_000
+
+
+@EMBEDDED
+async def test_a_rival_is_outbid_by_what_rbf_asks_for_and_within_the_budget(rig):
+    """Alice's HTLC has expired, and her timeout competes with our HTLC-success."""
+    from test_close_stories import seen
+
+    await two_channels(rig, 5_000_000)
+    expiry = await rig.owed_by_alice(1, 300_000)
+    await until_we_close(rig, expiry)
+    await rig.blocks(1)
+    await rig.bench.drop()
+    for _ in range(expiry - rig.height):
+        rig.ledger.mine_only()
+    await rig.bench.start()
+    await rig.seen()
+    ours, half = rig.channel(rig.alice).spent, rig.alice.half
+    claim = seen(half, ours.tx, ours.height)["timeout"]
+
+    async def fees_after_a_rival_of(fee_sat):
+        paid = Output(claim.sat - fee_sat, b"\0\x14" + bytes(20))
+        bare = Transaction(2, (Input(*claim.outpoint, claim.sequence),), (paid,), claim.locktime).serialize()
+        rig.ledger.rpc("sendrawtransaction", signed(half.channel, half.keys, claim, bare, 0).hex())
+        for _ in range(3):
+            rig.bench.backend.chain.sweeper.look()
+            await rig.seen()
+        return sum(rig.ledger.mempool_fees())
+
+    assert 40_000 < await fees_after_a_rival_of(20_000) < 42_000, "its feerate, at twice its weight"
+    assert await fees_after_a_rival_of(290_000) == 290_000
+
+
+@EMBEDDED
+async def test_a_peer_that_claims_with_the_preimage_is_not_outbid(rig):
+    from test_close_stories import seen, spending
+
+    await two_channels(rig, 5_000_000)
+    await rig.forward(b"1" * 32, 200_000_000, ahead=20)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.bob))
+    await rig.blocks(1)
+    ours = rig.channel(rig.bob).spent
+    await rig.leave(rig.bob)
+    rig.bob.do(rig.bob.half, ev.Fulfill(0, b"1" * 32))
+    theirs = spending(rig.bob.half, seen(rig.bob.half, ours.tx, ours.height)["success"])
+    name = rig.ledger.rpc("sendrawtransaction", theirs.hex())
+    await rig.blocks(21, empty=True)
+    assert rig.ledger.rpc("getrawmempool") == [name]

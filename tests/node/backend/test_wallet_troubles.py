@@ -6,6 +6,7 @@ import pytest
 from test_fee_bumping import EMBEDDED, mempool, texts_of_alarms, two_channels, until_we_close
 
 from node.channel import events as ev
+from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.feerates import for_close
 from node.errors import Refused
 from node.runtime.config import BitcoindConfig
@@ -186,3 +187,60 @@ async def test_locks_that_bitcoind_will_not_release_block_nothing(rig):
     assert await client.unlock_coins(locked) == [(funding.txid, funding.output_index)]
     assert len(await client.wallet_coins()) == 2
     await asyncio.wait_for(rig.bench.open_to(rig.bob), 60)
+
+
+@EMBEDDED
+async def test_our_shutdown_waits_while_the_wallet_may_be_lost(rig):
+    alice = rig.alice
+    await rig.bench.open_from(alice)
+    rig.ledger.wallet = "lost"
+    rig.bench.changes["bitcoind"] = BitcoindConfig(wallet="lost", poll_interval_s=0.2)
+    await rig.restart()
+    await rig.meet(alice)
+    alice.do(alice.half, ev.Shutdown(1, b"", for_close(alice.channel, alice.policy)))
+    await rig.blocks(1)
+    assert mempool(rig) == []
+    rig.ledger.create_wallet("lost")
+    await rig.blocks(3)
+    assert rig.ledger.balance("lost") > 399_000
+
+
+@EMBEDDED
+async def test_what_can_wait_is_not_swept_to_a_wallet_that_was_replaced(rig):
+    """The new one gives no address yet."""
+    await rig.bench.open_from(rig.alice)
+    rig.ledger.create_wallet("blank")
+    rig.ledger.wallet, rig.ledger.failing = "blank", {"getnewaddress": -4}
+    await rig.restart()
+    rig.ledger.mine_only(rig.commitment_of(rig.alice))
+    await rig.seen()
+    assert mempool(rig) == []
+
+
+@EMBEDDED
+async def test_the_unconfirmed_output_of_a_sweep_funds_no_channel(rig):
+    """The next fee bump would make the funding invalid."""
+    await rig.bench.open_from(rig.alice)
+    rig.ledger.give(100_000, 900_000)
+    rig.ledger.mine_only(rig.commitment_of(rig.alice))
+    await rig.seen()
+    (coin,) = [each for each in await rig.ask("coins") if not each["confirmations"]]
+    named = [f"{coin['txid']}:{coin['output']}"]
+    with pytest.raises(Refused, match="may be replaced"):
+        await rig.ask("open", node_id=rig.bob.node_id.hex(), funding_sat=200_000, coins=named)
+
+
+@EMBEDDED
+async def test_our_commitment_gets_no_child_once_the_database_is_known_to_be_stale(rig):
+    from test_stale_database import revoke_both, roll_back
+
+    rig.ledger.give(5_000_000)
+    await revoke_both(rig)
+    await roll_back(rig, lambda: rig.ledger.mine(25))
+    await rig.blocks(DOUBT_BLOCKS, empty=True)
+    await rig.bench.until(lambda: rig.channel(rig.bob).spent)
+    await rig.meet(rig.alice)
+    before = mempool(rig)
+    rig.ledger.sat_per_vbyte = 30
+    await rig.blocks(1, empty=True)
+    assert mempool(rig) == before

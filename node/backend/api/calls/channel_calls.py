@@ -195,7 +195,9 @@ class ChannelCalls(Calls):
         script, client = b"", self._node.client
         if address is not None:
             script = await client.script_of(address)
-        elif record.channel.closing is None:  # else where it pays already
+        elif (
+            record.channel.closing is None or not record.channel.closing.local_script
+        ):  # else where it pays already
             script = await client.new_script()
         await self._command(record, lambda command: ev.Shutdown(command, script, feerates))
         return {"channel_id": channel_id}
