@@ -21,14 +21,14 @@ MAX_LANES = 12  # of marks with names; more are told by their bands alone
 POLICY = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data: blob:"
 HEADLINES = {
     "payments.settled": "payments settled",
-    "payments.success_ratio": "of payments succeed",
-    "payments.p99_s": "latency, 99th percentile",
+    "payments.success_ratio": "success rate",
+    "payments.p99_s": "latency, p99",
     "reconnect.p99_s": "reconnect time, p99",
     "gossip.propagation.p99_s": "gossip propagation, p99",
     "sync.p99_s": "graph sync, p99",
     "handshake.p99_s": "handshake, p99",
     "frontend.rss_mb.max": "peak frontend memory",
-    "generator.machine_share.mean": "CPU share of the load generator",
+    "generator.machine_share.mean": "load generator CPU",
 }
 MAX_HEADLINES = 6
 
@@ -94,7 +94,7 @@ def marks_part(marks: list[Mark]) -> str:
         return ""
     faults = sum(mark.kind == "fault" for mark in marks)
     words = f"{faults} {'fault' if faults == 1 else 'faults'}, {len(marks) - faults} other"
-    return f'<section class="panel"><h3>What happened</h3><div class="plot lanes"></div><table><tr><th>{words}</th></tr></table></section>'
+    return f'<section class="panel"><h3>Events</h3><div class="plot lanes"></div><table><tr><th>{words}</th></tr></table></section>'
 
 
 def metric_name(name: str) -> str:

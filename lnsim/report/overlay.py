@@ -39,7 +39,7 @@ def over_time(one: RunResult, two: RunResult) -> list[Panel]:
             having = {which: series for which, series in having.items() if series.values}
             traces = [line(which, COLOURS[which], series) for which, series in having.items()]
             rows = [Row(which, COLOURS[which], figures(name, it.values)) for which, it in having.items()]
-            columns = ("least", "mean", "most")
+            columns = ("min", "mean", "max")
             panels.append(Panel(title, question.unit, traces, columns, rows, from_zero=question.from_zero))
     return panels
 
@@ -59,7 +59,7 @@ def distributions(one: RunResult, two: RunResult) -> list[Panel]:
         for which, measured in having.items():
             traces.append(Trace(which, COLOURS[which], *bars(measured.histogram, whole), fill=True))
             rows.append(Row(which, COLOURS[which], _figures(measured.histogram, unit)))
-        columns = ("times", *FIGURES, "most")
+        columns = ("count", *FIGURES, "max")
         panels.append(Panel(distribution_title(name), unit, traces, columns, rows, log=True))
     return panels
 

@@ -154,7 +154,7 @@ def _panel(question: Question, series: dict[str, Series]) -> Panel:
     ]
     rows = [Row(spelled(part), role(part), figures(name, series[name].values)) for part, name in found]
     return Panel(
-        question.title, question.unit, traces, ("least", "mean", "most"), rows, from_zero=question.from_zero
+        question.title, question.unit, traces, ("min", "mean", "max"), rows, from_zero=question.from_zero
     )
 
 
@@ -182,7 +182,7 @@ def _distribution(name: str, unit: str, histogram: Histogram) -> Panel:
     x, y = bars(histogram)
     tell = seconds if unit == "s" else number
     figures = {key: histogram.percentile(share) for key, share in FIGURES.items()} | {
-        "most": histogram.maximum
+        "max": histogram.maximum
     }
     rows = [Row(key, "", (tell(value),)) for key, value in figures.items()]
     title = distribution_title(name)

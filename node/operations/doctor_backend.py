@@ -45,7 +45,7 @@ def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
             yield bad(f"database: {path}: {error}", "restore your backup (docs/operate/backup-recovery.md)")
         return
     if answer == "ok":
-        yield good(f"database: {path} is sound, term {int.from_bytes(epoch[0], 'big') if epoch else 0}")
+        yield good(f"database: {path} is sound, epoch {int.from_bytes(epoch[0], 'big') if epoch else 0}")
     else:
         yield bad(
             f"database: {path}: {answer}",

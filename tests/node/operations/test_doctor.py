@@ -64,7 +64,7 @@ def test_a_sound_database_shows_its_term(tmp_path: Path):
     db.execute("INSERT INTO meta VALUES ('epoch', ?)", ((7).to_bytes(8, "big"),))
     db.commit()
     db.close()
-    assert "is sound, term 7" in said(backend(tmp_path))[1]
+    assert "is sound, epoch 7" in said(backend(tmp_path))[1]
 
 
 def test_a_frontend_that_reaches_no_backend(tmp_path: Path):
