@@ -14,3 +14,4 @@ workloads:
 expect:
   - swarm.lost == 0
   - payments.settled >= 300
+  - payments.dropped_ratio < 40%  # max_in_flight is reached while payments wait

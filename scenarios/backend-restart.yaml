@@ -10,3 +10,4 @@ workloads:
   - {run: restart, what: backend, start_s: 25}
 expect:
   - payments.settled >= 200
+  - payments.dropped_ratio < 50%  # max_in_flight is reached while payments wait

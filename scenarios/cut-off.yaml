@@ -11,3 +11,4 @@ expect:
   - payments.success_ratio >= 0.4
   - reconnect.count >= 20
   - reconnect.max_s < 20
+  - payments.dropped_ratio < 50%  # max_in_flight is reached while payments wait

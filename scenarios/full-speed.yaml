@@ -17,3 +17,4 @@ workloads:
 expect:
   - payments.success_ratio >= 0.999
   - payments.settled_per_s > 30
+  - payments.dropped_ratio < 95%  # more is offered than a small machine can start

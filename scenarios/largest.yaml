@@ -19,3 +19,4 @@ workloads:
 expect:
   - payments.success_ratio >= 0.9
   - reconnect.p99_s < 20
+  - payments.dropped_ratio < 50%  # a small machine is full at times

@@ -11,3 +11,4 @@ workloads:
   - {run: link, how: cut, start_s: 46, for_s: 3}
 expect:
   - payments.success_ratio >= 0.5
+  - payments.dropped_ratio < 50%  # max_in_flight is reached while payments wait

@@ -15,3 +15,4 @@ expect:
   - swarm.lost == 0
   - ping.late == 0
   - payments.success_ratio >= 0.95
+  - payments.dropped_ratio < 25%  # max_in_flight is reached while payments wait

@@ -117,6 +117,9 @@ class Recorder:
     def counter(self, name: str) -> float:
         return self._counters.get(name, 0)
 
+    def has_counter(self, name: str) -> bool:
+        return name in self._counters
+
     def snapshot(self) -> Snapshot:
         """A copy: what is recorded afterwards does not change it."""
         return Snapshot(
@@ -155,7 +158,7 @@ class Recorder:
             return self._counters[name]
         if asked := PERCENTILE.fullmatch(name):
             measured = self._histograms.get(asked["name"])
-            if measured is not None and measured.unit == asked["unit"]:
+            if measured is not None and measured.unit == asked["unit"] and measured.histogram.count:
                 return measured.histogram.percentile(float(asked["percent"]) / 100)
         return self.metrics().get(name)
 
@@ -250,6 +253,6 @@ def _of_histogram(name: str, measured: Measured) -> dict[str, float]:
     histogram, end = measured.histogram, f"_{measured.unit}" if measured.unit else ""
     figures = {key: histogram.percentile(share) for key, share in PERCENTILES.items()}
     figures |= {"max": histogram.maximum, "mean": histogram.mean}
-    metrics = {f"{name}.{key}{end}": value for key, value in figures.items()}
+    metrics = {f"{name}.{key}{end}": value for key, value in figures.items() if histogram.count}
     metrics[f"{name}.count"] = histogram.count
     return metrics

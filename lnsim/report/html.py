@@ -20,8 +20,10 @@ MAX_LANES = 12  # of marks with names; more are told by their bands alone
 # The page can't ask for anything, even if a scenario's words got past the escaping.
 POLICY = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data: blob:"
 HEADLINES = {
+    "payments.offered": "payments offered",
+    "payments.dropped": "payments dropped",
     "payments.settled": "payments settled",
-    "payments.success_ratio": "success rate",
+    "payments.success_ratio": "success rate, if started",
     "payments.p99_s": "latency, p99",
     "reconnect.p99_s": "reconnect time, p99",
     "gossip.propagation.p99_s": "gossip propagation, p99",

@@ -12,6 +12,7 @@ from lnsim.report.quantity import number, seconds, told
 from lnsim.report.result import RunResult
 
 MAX_BARS, MIN_BARS = 40, 8  # of a distribution: finer than that is noise, coarser has no shape
+MIN_SHOWN = 1e-6  # less is the rounding of a virtual clock
 FIGURES = {"p50": 0.5, "p90": 0.9, "p99": 0.99}
 
 
@@ -57,7 +58,12 @@ class Question(Struct, frozen=True):
 
 
 QUESTIONS = (
-    Question("Payments per second", r"payments\.(?P<part>settled|failed)_per_s", "/s", ("settled", "failed")),
+    Question(
+        "Payments per second",
+        r"payments\.(?P<part>offered|settled|failed|dropped)_per_s",
+        "/s",
+        ("settled", "failed"),
+    ),
     Question("Payment latency", r"payments\.(?P<part>p50|p99)_s", "s"),
     Question("Payments in flight", r"payments\.(?P<part>in_flight)", "", ("in_flight",)),
     Question("Sessions per frontend", r"(?P<part>f\d+)\.sessions"),
@@ -73,8 +79,10 @@ QUESTIONS = (
     Question("Block height", r"(?P<part>chain)\.height", from_zero=False),
 )
 ROLES = {
+    "offered": "slate",
     "settled": "good",
     "failed": "bad",
+    "dropped": "ochre",
     "p50": "blue",
     "p99": "violet",
     "propagation": "blue",
@@ -86,6 +94,9 @@ ROLES = {
 FRONTENDS = ("blue", "violet", "teal", "ochre", "rose", "slate")
 TITLES = {
     "payments": "Payment settlement",
+    "payments.service": "Payment service time",
+    "payments.time_to_fail": "Time until a payment fails",
+    "generator.lag": "Load generator lag",
     "reconnect": "Reconnect",
     "handshake": "Handshake",
     "gossip.propagation": "Gossip propagation",
@@ -109,7 +120,7 @@ def distributions(result: RunResult) -> list[Panel]:
 
 def distributed(histograms: dict[str, Measured]) -> list[str]:
     """Names of those with something to show, the well known first."""
-    shown = [name for name, measured in histograms.items() if measured.histogram.maximum > 0]
+    shown = [name for name, measured in histograms.items() if measured.histogram.maximum > MIN_SHOWN]
     order = list(TITLES)
     return sorted(shown, key=lambda name: (order.index(name) if name in TITLES else len(order), name))
 

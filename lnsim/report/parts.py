@@ -6,12 +6,28 @@ from lnsim.report.quantity import seconds, told
 from lnsim.report.result import RunResult
 
 COLUMNS = {
+    "offered": "offered",
+    "dropped": "dropped",
     "begun": "attempted",
     "settled": "settled_per_s",
     "succeed": "success_ratio",
     "p50": "p50_s",
     "p99": "p99_s",
 }
+
+
+def tally(result: RunResult) -> str:
+    """What became of all the payments offered; empty where there were none."""
+    offered, started, dropped, settled, failed, unknown, pending = (
+        f"{result.metrics.get(f'payments.{name}', 0):,.0f}"
+        for name in ("offered", "started", "dropped", "settled", "failed", "unknown", "pending")
+    )
+    if not result.metrics.get("payments.offered"):
+        return ""
+    return (
+        f"{offered} payments offered: {dropped} dropped, {started} started "
+        f"({settled} settled, {failed} failed, {unknown} unknown, {pending} pending)"
+    )
 
 
 def parts(result: RunResult) -> Iterator[tuple[str, ...]]:

@@ -5,7 +5,7 @@ from enum import Enum
 
 LATENCY = re.compile(r"(^|[._])(p[\d.]+|max|mean|min)_s$|[._]propagation_s|payments\.p[\d.]+_s|\.delay_s$")
 BETTER_LESS = re.compile(
-    r"rss_mb|cpu_share|link_delay_ms|failed|refused_wrongly|\.late\b|late_pongs|complaint|"
+    r"rss_mb|cpu_share|link_delay_ms|failed|dropped|shed|pending|refused_wrongly|\.late\b|late_pongs|complaint|"
     r"timeouts?\b|lost|bytes_per_peer|kib_per_peer|fee_msat"
 )
 BETTER_MORE = re.compile(

@@ -8,7 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from lnsim.metrics.recorder import failures
-from lnsim.report.parts import COLUMNS
+from lnsim.report.parts import COLUMNS, tally
 from lnsim.report.parts import parts as by_name
 from lnsim.report.quantity import seconds, told
 from lnsim.report.result import Check, RunResult
@@ -34,6 +34,7 @@ def render(result: RunResult) -> RenderableType:
     parts += [_invariants(result.invariants)] if result.invariants else []
     parts += [Text(f"! {complaint}", BAD) for complaint in result.complaints]
     parts += [Text(f"! {warning}", ODD) for warning in result.warnings]
+    parts += [Text(f"   {counts}", DIM)] if (counts := tally(result)) else []
     parts += _parts(result)
     parts += _failures(result)
     parts += _generator(result)

@@ -3,11 +3,12 @@
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from itertools import product
 from typing import Any
 
+import msgspec
 from msgspec import Struct
 
 from lnsim.api_client import CallFailed, Node
@@ -17,6 +18,7 @@ from lnsim.scenario.model import ONION, OURS, BetweenSpec, ChannelsSpec
 from lnsim.scenario.network import edges
 from lnsim.scenario.workloads import HUB
 from lnsim.stage import Group, Stage, chain_of, onion_of
+from node.runtime.config import ChannelConfig
 
 SETTLE_TIMEOUT_S = 60.0
 MAX_OPENING = 50  # channels on their way at once: below what a node lets be pending
@@ -39,6 +41,9 @@ class Tie(Struct, frozen=True):
     other: str
     node_id: str  # of the other one
     address: str
+
+
+Opening = tuple[Tie, ChannelsSpec | BetweenSpec]
 
 
 class Builder:
@@ -101,9 +106,9 @@ class Builder:
         peer = self._peers[other]
         return Tie(name, node, other, peer.node_id, peer.address)
 
-    def _channels(self) -> list[tuple[Tie, ChannelsSpec | BetweenSpec]]:
+    def _channels(self) -> list[Opening]:
         """Who opens one with whom, and on which terms."""
-        todo: list[tuple[Tie, ChannelsSpec | BetweenSpec]] = [
+        todo: list[Opening] = [
             (self._tie(node.name, HUB), group.spec.channels)
             for turn in range(max(_each(group) for group in self._whole))
             for group in self._whole
@@ -116,9 +121,8 @@ class Builder:
     async def _open(self) -> None:
         """All channels, a bounded number at once, confirmed as they come."""
         todo = self._channels()
-        height = 0
-        for start in range(0, len(todo), MAX_OPENING):
-            part = todo[start : start + MAX_OPENING]
+        funded = 0
+        for part in self._batches(todo):
             if self._has_strangers:
                 for tie, spec in part:
                     await _open_one(tie, spec)
@@ -126,7 +130,27 @@ class Builder:
                 await all_of(*(_open_one(tie, spec) for tie, spec in part))
             self._opened.update(name for tie, _ in part for name in (tie.name, tie.other))
             height = await self._confirm()
-            self._say("info", f"{start + len(part)} of {len(todo)} channels funded, block {height}")
+            funded += len(part)
+            self._say("info", f"{funded} of {len(todo)} channels funded, block {height}")
+
+    def _batches(self, todo: list[Opening]) -> Iterator[list[Opening]]:
+        """In order, and each within what any node of the run lets be pending."""
+        topology = self._stage.scenario.topology
+        configs = [
+            msgspec.convert(topology.cluster.channels | own, ChannelConfig)
+            for own in ({}, *(group.spec.channel_config for group in self._whole))
+        ]
+        most = min(MAX_OPENING, *(config.max_pending for config in configs))
+        most_per_pair = min(config.max_pending_per_peer for config in configs)
+        batch: list[Opening] = []
+        for tie, spec in todo:
+            of_pair = sum({tie.name, tie.other} == {each.name, each.other} for each, _ in batch)
+            if len(batch) == most or of_pair == most_per_pair:
+                yield batch
+                batch = []
+            batch.append((tie, spec))
+        if batch:
+            yield batch
 
     async def _confirm(self) -> int:
         """Blocks until all are usable: an open is answered while its transaction is on its way to the chain."""

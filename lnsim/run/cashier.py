@@ -5,14 +5,17 @@ from collections.abc import Awaitable, Iterable, Mapping
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lnsim.api_client import CallFailed, Unreachable
 from lnsim.metrics.recorder import Recorder
 from lnsim.metrics.window import Window
 from lnsim.run.context import Context
-from lnsim.run.figures import FINAL
+from lnsim.run.figures import COUNTED
+from lnsim.scenario.expectation import parse
 from lnsim.scenario.foreign import leaves, rounded_msat
-from lnsim.scenario.scopes import ALL
+from lnsim.scenario.metrics import DROPS, UNEXPECTED_DROPS
+from lnsim.scenario.scopes import ALL, WARMUP, scopes
 from lnsim.scenario.workloads import HUB
 
 INVOICE_EXPIRY_S = 3_600
@@ -32,7 +35,8 @@ class Outcome(Struct, frozen=True):
     """The result of one payment.
 
     `status` is settled, failed, or unknown if no answer came; `reason` explains the last two. The property
-    `settled` is true for the first.
+    `settled` is true for the first. `latency_s` runs from the intended start and includes the wait for an invoice;
+    `service_s` is the payer's part of it.
     """
 
     status: str
@@ -40,6 +44,7 @@ class Outcome(Struct, frozen=True):
     fee_msat: int = 0
     latency_s: float = 0.0
     reason: str = ""
+    service_s: float = 0.0
 
     @property
     def settled(self) -> bool:
@@ -47,7 +52,7 @@ class Outcome(Struct, frozen=True):
 
 
 class Tale(Struct, frozen=True):
-    """Where a payment's figures go: to those of the whole run, of its workload, and of the moment it was begun."""
+    """Where a payment's figures go: to those of the whole run, of its workload, and of its intended start."""
 
     recorder: Recorder
     scopes: tuple[str, ...]
@@ -57,14 +62,20 @@ class Tale(Struct, frozen=True):
         for scope in self.scopes:
             self.recorder.count(f"{scope}payments.{figure}", by, self.at_s)
 
+    def observe(self, figure: str, seconds: float) -> None:
+        for scope in self.scopes:
+            self.recorder.observe(f"{scope}{figure}", seconds, at_s=self.at_s)
+
     def ended(self, outcome: Outcome) -> None:
         self.count(outcome.status)
         if not outcome.settled:
-            self.recorder.fail(outcome.reason, at_s=self.at_s)
+            self.observe("payments.time_to_fail", outcome.latency_s)
+            if ALL in self.scopes:
+                self.recorder.fail(outcome.reason, at_s=self.at_s)
             return
         self.count("sent_msat", outcome.amount_msat)
-        for scope in self.scopes:
-            self.recorder.observe(f"{scope}payments", outcome.latency_s, at_s=self.at_s)
+        self.observe("payments", outcome.latency_s)
+        self.observe("payments.service", outcome.service_s)
 
 
 class Cashier:
@@ -77,12 +88,16 @@ class Cashier:
         self._context = context
         self._recorder = context.stage.recorder
         self._timeout_s = timeout_s
+        scenario = context.stage.scenario
         self._scopes = (ALL, f"{name}.") if name else (ALL,)
         self._stages = stages
-        self._leaves = leaves(context.stage.scenario.topology)
+        own = (*self._scopes, *stages, *([WARMUP] if scenario.warmup_s else []))
+        self._windows = {scope: window for scope, window in scopes(scenario).items() if scope in own}
+        self._expected = [parse(line) for line in scenario.expect]
+        self._leaves = leaves(scenario.topology)
         self._invoices: dict[str, str] = {}  # of each payee, where payments are prepared
-        for figure in FINAL:  # told also where there is none
-            Tale(self._recorder, (*self._scopes, *stages), 0.0).count(figure, 0)
+        for figure in COUNTED:  # told also where there is none
+            Tale(self._recorder, own, 0.0).count(figure, 0)
 
     async def prepare(self, payees: Iterable[str]) -> None:
         """From now on they are paid without invoices and retries."""
@@ -92,29 +107,54 @@ class Cashier:
         )
         self._invoices = {name: each["bolt11"] for name, each in zip(names, made, strict=True)}
 
-    async def make(self, payment: Payment) -> Outcome:
-        """Never raises for what becomes of it."""
-        now_s = self._context.clock.now_s()
-        stage = tuple(scope for scope, window in self._stages.items() if now_s in window)
-        tale = Tale(self._recorder, self._scopes + stage, now_s)
+    def drop(self, due_s: float) -> None:
+        """Count a payment that was offered and not started."""
+        tale = self._tale(due_s)
+        tale.count("shed")
+        names = {f"{scope}payments.{figure}" for scope in tale.scopes for figure in DROPS}
+        if ALL in tale.scopes and not any(
+            each.metric in names and (each.window is None or due_s in each.window) for each in self._expected
+        ):
+            self._recorder.count(UNEXPECTED_DROPS, at_s=due_s)
+
+    async def make(self, payment: Payment, due_s: float | None = None) -> Outcome:
+        """Never raises for what becomes of it. `due_s` is its intended start, where that is not now."""
+        clock = self._context.clock
+        tale = self._tale(clock.now_s() if due_s is None else due_s)
         tale.count("attempted")
         self.in_flight += 1
         self._context.rates.in_flight += 1
         try:
-            amount_msat, result, latency_s = await self._pay(payment)
+            amount_msat, result, service_s = await self._pay(payment)
         except CallFailed as error:
             self._context.ledger.unknown(payment.payer)
             reason = "node not reachable" if isinstance(error, Unreachable) else str(error)
             outcome = Outcome("unknown", payment.amount_msat, reason=reason)
+        except asyncio.CancelledError:
+            tale.observe("payments.pending_age", clock.now_s() - tale.at_s)
+            raise
         else:
-            outcome = self._book(payment, amount_msat, result, latency_s)
+            outcome = self._book(payment, amount_msat, result, service_s)
             if int(result.get("parts") or 1) > 1 and outcome.settled:
                 tale.count("multipart")
         finally:
             self.in_flight -= 1
             self._context.rates.in_flight -= 1
+        now_s = clock.now_s()
+        outcome = replace(outcome, latency_s=now_s - tale.at_s)
         tale.ended(outcome)
+        if outcome.settled:
+            self._context.rates.settled(outcome.latency_s)
+            # throughput belongs to the moment of settling, and all else to the intended start
+            current = tuple(scope for scope, window in self._windows.items() if now_s in window)
+            Tale(self._recorder, current, now_s).count("settled_in_window")
         return outcome
+
+    def _tale(self, due_s: float) -> Tale:
+        if due_s < self._context.stage.scenario.warmup_s:
+            return Tale(self._recorder, (WARMUP,), due_s)
+        stage = tuple(scope for scope, window in self._stages.items() if due_s in window)
+        return Tale(self._recorder, self._scopes + stage, due_s)
 
     async def _pay(self, payment: Payment) -> tuple[int, dict[str, Any], float]:
         """Amount, the node's answer, and how long it took."""
@@ -146,15 +186,14 @@ class Cashier:
         low, high = (int(largest * share) for share in MULTIPART_SHARE)
         return min(high, most) if low <= most and largest else 0
 
-    def _book(self, payment: Payment, amount_msat: int, result: dict[str, Any], latency_s: float) -> Outcome:
+    def _book(self, payment: Payment, amount_msat: int, result: dict[str, Any], service_s: float) -> Outcome:
         ledger, payment_hash = self._context.ledger, result["payment_hash"]
         if result["status"] != "settled":
             ledger.failed(payment.payer, payment.payee, payment_hash)
             return Outcome("failed", amount_msat, reason=str(result.get("reason") or "no reason given"))
         fee_msat = int(result["fee_msat"] or 0)
         ledger.settled(payment.payer, payment.payee, amount_msat, fee_msat, payment_hash)
-        self._context.rates.settled(latency_s)
-        return Outcome("settled", amount_msat, fee_msat, latency_s)
+        return Outcome("settled", amount_msat, fee_msat, service_s=service_s)
 
 
 async def _timed(call: Awaitable[dict[str, Any]]) -> tuple[dict[str, Any], float]:

@@ -13,7 +13,7 @@ from lnsim.run.runner import STOPPED, Origin, Run
 from lnsim.run.show import Show
 from lnsim.run.timing import Clock
 from lnsim.scenario.check import needs
-from lnsim.scenario.model import OURS, Scenario
+from lnsim.scenario.model import OURS, GraphSpec, Scenario
 from lnsim.scenario.workloads import FeeSpike
 from lnsim.stage import Stage
 from lnsim.target.target import ChainEndpoint, Target, check, greet
@@ -87,11 +87,23 @@ def execute(scenario: Scenario, seed: int, where: Where, command: str, show: Sho
         raise Refused("--ray: nodes of other implementations are on this machine's loopback")
     elif where.ray and scenario.topology.chain.bitcoind:
         raise Refused("--ray: a real bitcoind is on this machine's loopback")
+    if scenario.topology.graph is not None:
+        _check_graph(scenario.topology.graph, seed)
     if where.world:
         from lnsim.world.main import run_world  # noqa: PLC0415 - each mode imports what it needs
 
         return run_world(scenario, seed, origin, show, may_be_stopped=True)
     return asyncio.run(_in_processes(scenario, seed, where, origin, show))
+
+
+def _check_graph(graph: GraphSpec, seed: int) -> None:
+    """Before any node starts, where it would look like that node's crash. Raises Refused."""
+    from lnsim.background_graph import shape_of  # noqa: PLC0415 - numpy only where there is a graph
+
+    try:
+        shape_of(graph, seed)
+    except Refused as error:
+        raise Refused(f"topology.graph: {error}") from error
 
 
 async def _in_processes(scenario: Scenario, seed: int, where: Where, origin: Origin, show: Show) -> RunResult:

@@ -1,59 +1,87 @@
 """Figures of a run that are made of others: rates by the second, ratios at the end."""
 
+import asyncio
 from collections.abc import Mapping
 
 from lnsim.metrics.histogram import Histogram
 from lnsim.metrics.recorder import Recorder
 from lnsim.metrics.window import Window
+from lnsim.run.timing import Clock
+from lnsim.scenario.scopes import ALL, WARMUP
 
-FINAL = ("attempted", "settled", "failed", "unknown")
+ENDED = ("settled", "failed", "unknown")
+COUNTED = ("attempted", "shed", *ENDED)
+PLOTTED = {
+    "offered": ("attempted", "shed"),
+    "dropped": ("shed",),
+    "settled": ("settled",),
+    "failed": ("failed",),
+}
+SAMPLE_S = 1.0
 
 
 class Rates:
-    """Payments of each second, as series."""
+    """Payments of each second, as series; warm-up included."""
 
-    def __init__(self, recorder: Recorder) -> None:
+    def __init__(self, recorder: Recorder, clock: Clock) -> None:
         self.in_flight = 0
         self._recorder = recorder
-        self._last = dict.fromkeys(FINAL, 0.0)
+        self._clock = clock
+        self._last = dict.fromkeys(PLOTTED, 0.0)
+        self._last_s = clock.now_s()
         self._latencies = Histogram()  # since the last sample
 
     def settled(self, latency_s: float) -> None:
         self._latencies.observe(latency_s)
 
+    async def run(self) -> None:
+        """Until cancelled. It asks no node, so a node that stalls leaves no gap."""
+        while True:
+            await asyncio.sleep(SAMPLE_S)
+            self.sample()
+
     def sample(self) -> None:
-        for name in FINAL[1:3]:
-            now = self._recorder.counter(f"payments.{name}")
-            self._recorder.sample(f"payments.{name}_per_s", now - self._last[name])
-            self._last[name] = now
-        _put_ratio(self._recorder)
-        self._recorder.sample("payments.in_flight", self.in_flight)
+        recorder, now_s = self._recorder, self._clock.now_s()
+        for name, parts in PLOTTED.items():
+            total = sum(
+                recorder.counter(f"{scope}payments.{part}") for scope in (ALL, WARMUP) for part in parts
+            )
+            recorder.sample(f"payments.{name}_per_s", (total - self._last[name]) / (now_s - self._last_s))
+            self._last[name] = total
+        self._last_s = now_s
+        recorder.sample("payments.in_flight", self.in_flight)
         if self._latencies.count:
-            self._recorder.sample("payments.p50_s", self._latencies.percentile(0.5))
-            self._recorder.sample("payments.p99_s", self._latencies.percentile(0.99))
+            recorder.sample("payments.p50_s", self._latencies.percentile(0.5))
+            recorder.sample("payments.p99_s", self._latencies.percentile(0.99))
             self._latencies = Histogram()
 
 
 def summarize(recorder: Recorder, scopes: Mapping[str, Window], lasted: Window) -> None:
-    """Put ratios and rates of payments beside what they are made of."""
-    for scope, begun in scopes.items():
-        if not recorder.counter(f"{scope}payments.attempted"):
+    """Put totals, ratios and rates of payments beside what they are made of."""
+    for scope, window in scopes.items():
+        prefix = f"{scope}payments."
+        if not recorder.has_counter(f"{prefix}attempted"):
             continue
-        _put_ratio(recorder, scope)
-        if lasted_s := lasted.shared_s(begun):
-            per_s = recorder.counter(f"{scope}payments.settled") / lasted_s
-            recorder.put(f"{scope}payments.settled_per_s", per_s)
+        started, dropped, settled, *lost = (recorder.counter(prefix + name) for name in COUNTED)
+        offered = started + dropped
+        figures = {
+            "offered": offered,
+            "started": started,
+            "dropped": dropped,
+            "pending": pending(recorder, scope),
+        }
+        if offered:
+            figures["dropped_ratio"] = dropped / offered
+        if ended := settled + sum(lost):
+            figures["success_ratio"] = settled / ended
+        if lasted_s := lasted.shared_s(window):
+            figures["offered_per_s"] = offered / lasted_s
+            figures["settled_per_s"] = recorder.counter(f"{prefix}settled_in_window") / lasted_s
+        for name, value in figures.items():
+            recorder.put(prefix + name, value)
 
 
 def pending(recorder: Recorder, scope: str) -> float:
     """Payments that were begun and have not ended."""
-    attempted, *ended = (recorder.counter(f"{scope}payments.{name}") for name in FINAL)
-    return attempted - sum(ended)
-
-
-def _put_ratio(recorder: Recorder, scope: str = "") -> None:
-    """Of those that have ended, as far as the run is."""
-    settled = recorder.counter(f"{scope}payments.settled")
-    ended = settled + sum(recorder.counter(f"{scope}payments.{name}") for name in FINAL[2:])
-    if ended:
-        recorder.put(f"{scope}payments.success_ratio", settled / ended)
+    ended = sum(recorder.counter(f"{scope}payments.{name}") for name in ENDED)
+    return recorder.counter(f"{scope}payments.attempted") - ended

@@ -9,9 +9,11 @@ from lnsim.metrics.window import Window
 from lnsim.report.result import Check
 from lnsim.run.figures import pending, summarize
 from lnsim.scenario.expectation import AT_LEAST, AT_MOST, Expectation, parse
-from lnsim.scenario.metrics import grows, shrinks
+from lnsim.scenario.metrics import UNEXPECTED_DROPS, grows, shrinks, trials
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.scopes import ALL, scopes
+
+NO_DROPS = "no payment is dropped"
 
 
 class Standing(Struct, frozen=True):
@@ -49,6 +51,9 @@ class Judge:
     def newly_lost(self, now_s: float) -> Iterator[str]:
         """Each expectation that can't hold any more is told once."""
         self._summarize(now_s)
+        if self._recorder.counter(UNEXPECTED_DROPS) and NO_DROPS not in self._lost:
+            self._lost.add(NO_DROPS)
+            yield NO_DROPS
         for text, wanted in self._wanted.items():
             if text in self._lost or not self._may_be_final(wanted, now_s):
                 continue
@@ -59,7 +64,14 @@ class Judge:
 
     def checks(self, lasted_s: float) -> list[Check]:
         """At the end. Afterwards the recorder has all ratios and rates, too."""
-        return [Check(each.text, each.holds, each.value) for each in self.standings(lasted_s)]
+        checks = [Check(each.text, each.holds, each.value) for each in self.standings(lasted_s)]
+        if dropped := self._recorder.counter(UNEXPECTED_DROPS):
+            found = (
+                f"{dropped:,.0f} of {self._recorder.figure('payments.offered'):,.0f} were never started; lower the "
+                "rate, raise max_in_flight, or expect it: payments.dropped_ratio < 10%"
+            )
+            checks.append(Check(NO_DROPS, holds=False, value=found))
+        return checks
 
     def asked(self) -> dict[str, float]:
         """Metrics of the whole run that expectations name, unusual percentiles among them."""
@@ -77,11 +89,11 @@ class Judge:
 
     def _value(self, wanted: Expectation) -> float | None:
         if wanted.window is None:
-            return self._recorder.figure(wanted.metric)
+            return _figure(self._recorder, wanted.metric)
         if (recorder := self._within.get(wanted.window)) is None:  # it has not begun
             return None
         summarize(recorder, self._scopes, wanted.window)
-        return recorder.figure(wanted.metric)
+        return _figure(recorder, wanted.metric)
 
     def _may_be_final(self, wanted: Expectation, now_s: float) -> bool:
         """Before its value is asked for, which costs more."""
@@ -97,6 +109,12 @@ class Judge:
         elif scope == ALL:
             return False  # also what comes after the workloads counts
         return now_s >= until_s and not pending(recorder, scope)
+
+
+def _figure(recorder: Recorder, metric: str) -> float | None:
+    """None without samples: that none of no payments failed proves nothing."""
+    counters = trials(metric)
+    return None if counters and not any(map(recorder.counter, counters)) else recorder.figure(metric)
 
 
 def _is_beyond(wanted: Expectation, value: float | None) -> bool:

@@ -4,11 +4,11 @@ import asyncio
 import math
 import random
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 
 from lnsim.run.cashier import Cashier, Payment
 from lnsim.run.context import Context
-from lnsim.run.timing import Slope, sloping, ticks
+from lnsim.run.timing import Slope, ramped, sloping
 from lnsim.scenario.foreign import SAT, leaves, rounded_msat
 from lnsim.scenario.scopes import timed
 from lnsim.scenario.workloads import HUB, Payments
@@ -84,7 +84,8 @@ class Workload:
         payers, payees = context.names(spec.payers), context.names(spec.payees)
         draw = context.draw(number, "who pays whom")
         self._plan = Plan(spec, payers, payees, draw, leaves(context.stage.scenario.topology))
-        self._when = context.draw(number, "when")
+        self._when = context.draw(number, "when") if spec.arrivals == "poisson" else None
+        self._offered = 0
         stages = {f"{stage.name}.": window for stage, window in timed(spec) if stage.name}
         self._cashier = Cashier(context, spec.name, spec.timeout_s, stages)
 
@@ -96,19 +97,27 @@ class Workload:
         end_s = context.end_s(spec)
         if spec.users is not None:
             await self._users(spec.users, end_s)
-            return
-        async for _ in self._arrivals(end_s):
-            if self._cashier.in_flight >= spec.max_in_flight:
-                self._recorder.count("payments.shed")  # more would only queue, and latency would say nothing
-                continue
-            context.background.begin(self._cashier.make(self._plan.next()), "payment")
+        else:
+            await self._at_a_rate(end_s)
+        if spec.count is not None and self._offered < spec.count:
+            context.stage.recorder.count("payments.short_of_count", spec.count - self._offered)
 
-    def _arrivals(self, end_s: float) -> AsyncIterator[None]:
-        spec, clock = self._spec, self._context.clock
-        if spec.stages:
-            return sloping(clock, self._slopes(), self._when)
-        assert spec.rate_per_s is not None
-        return ticks(clock, spec.rate_per_s, spec.ramp_s, end_s, self._when)
+    async def _at_a_rate(self, end_s: float) -> None:
+        context, spec = self._context, self._spec
+        slopes = (
+            self._slopes()
+            if spec.stages
+            else ramped(spec.rate_per_s or 0.0, spec.ramp_s, end_s - spec.start_s)
+        )
+        async for due_s in sloping(context.clock, slopes, self._when, spec.start_s):
+            self._recorder.observe("generator.lag", context.clock.now_s() - due_s, at_s=due_s)
+            if self._cashier.in_flight >= spec.max_in_flight:
+                self._cashier.drop(due_s)
+            else:
+                context.background.begin(self._cashier.make(self._plan.next(), due_s), "payment")
+            self._offered += 1
+            if self._offered == spec.count:
+                return
 
     def _slopes(self) -> Iterator[Slope]:
         """Each as its stage begins."""
@@ -127,6 +136,7 @@ class Workload:
     async def _user(self, wait_s: float, end_s: float) -> None:
         clock = self._context.clock
         await asyncio.sleep(wait_s)
-        while clock.now_s() < end_s:
+        while clock.now_s() < end_s and self._offered != self._spec.count:
+            self._offered += 1
             if (await self._cashier.make(self._plan.next())).status == "unknown":
                 await asyncio.sleep(RETRY_S)

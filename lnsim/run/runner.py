@@ -20,11 +20,12 @@ from lnsim.run.blocks import ChainEvent, Miner
 from lnsim.run.builder import Builder
 from lnsim.run.burial import RELAYED_PER_KW, bury, wait_for_others
 from lnsim.run.by_force import ByForce
+from lnsim.run.caveats import caveats
 from lnsim.run.channel_churn import Churn
 from lnsim.run.context import Context, Tasks
 from lnsim.run.data_loss import Recovering
 from lnsim.run.faults import Fault, Offline, Rolling
-from lnsim.run.figures import Rates
+from lnsim.run.figures import SAMPLE_S, Rates
 from lnsim.run.hodl import Holding
 from lnsim.run.host import Hosted
 from lnsim.run.invalid_htlcs import InvalidOffers
@@ -45,7 +46,6 @@ from lnsim.scenario.scopes import scopes
 from lnsim.scenario.workloads import HUB
 from lnsim.stage import Stage, chain_of
 
-SAMPLE_S = 1.0
 DRAIN_TIMEOUT_S = 90.0  # for payments in flight: above any patience of a payer that is not held up
 STOPPED = "stopped by hand"
 BURY_BLOCKS = 7  # so that what was opened or closed last is deep enough
@@ -131,7 +131,7 @@ class Run:
         self.judge.begin()
         if stage.scenario.topology.cluster.standby:
             stage.recorder.count(TAKEOVERS, 0)  # told also where there is none
-        rates = Rates(stage.recorder)
+        rates = Rates(stage.recorder, self._clock)
         context = Context(stage, ledger, self._clock, rates, tasks)
         self.phase = "running"
         given_up = await self._workloads(context)
@@ -194,7 +194,7 @@ class Run:
         scenario = self.stage.scenario
         interval_s = scenario.topology.chain.block_interval_s
         miner = None if interval_s is None else Miner(context, interval_s)
-        beside = [asyncio.create_task(self._sample(context))]
+        beside = [asyncio.create_task(context.rates.run()), asyncio.create_task(self._sample())]
         if miner is not None:
             beside.append(asyncio.create_task(miner.run()))
         try:
@@ -230,17 +230,16 @@ class Run:
                 if self.stage.scenario.fail_fast:
                     raise EndedEarly(text)
 
-    async def _sample(self, context: Context) -> None:
+    async def _sample(self) -> None:
         while True:
             await asyncio.sleep(SAMPLE_S)
-            context.rates.sample()
             await self.stage.sample()
 
     def _result(self, wall_s: float) -> RunResult:
         scenario, recorder = self.stage.scenario, self.stage.recorder
         expectations = self.judge.checks(self._lasted_s)
         metrics = dict(sorted((recorder.metrics() | self.judge.asked()).items()))
-        limited = limit(metrics)
+        limited, series = limit(metrics), recorder.series()
         return RunResult(
             name=scenario.name,
             claim=scenario.claim,
@@ -254,13 +253,13 @@ class Run:
             machine=_machine(),
             metrics=metrics,
             scopes=scopes(scenario),
-            series=recorder.series(),
+            series=series,
             marks=recorder.marks,
             histograms=recorder.snapshot().histograms,
             expectations=expectations,
             invariants=self._checks,
             complaints=self._complaints,
-            warnings=[*self._warnings, *([limited] if limited else [])],
+            warnings=[*self._warnings, *([limited] if limited else []), *caveats(scenario, metrics, series)],
         )
 
 

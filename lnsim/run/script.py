@@ -9,15 +9,26 @@ from typing import Any
 from lnsim.run.cashier import Cashier, Outcome, Payment
 from lnsim.run.context import Context
 from lnsim.scenario.expectation import parse
+from lnsim.scenario.metrics import INTERRUPTED
 from lnsim.scenario.scopes import name_of
-from lnsim.scenario.script import blame, load_script
+from lnsim.scenario.script import blame, counters_of, load_script
 from lnsim.scenario.workloads import HUB, Script
 
 MIN_TURN_S = 0.01  # one that does nothing is not to keep all others from doing something
+LAST_WORDS_S = 0.1  # after its last payment, for a user to record what it measured
 
 
 class ScriptFailed(Exception):  # noqa: N818 - it says what failed
     """An error in somebody's file, with its line."""
+
+
+class Activity:
+    """Mutable: what a user is in the middle of."""
+
+    def __init__(self) -> None:
+        self.payments: set[asyncio.Task[Outcome]] = set()
+        self.is_resting = False
+        self.is_over = False  # the workload has ended
 
 
 class User:
@@ -35,7 +46,9 @@ class User:
         name: str,
         random: Random,
         options: Mapping[str, Any],
+        activity: Activity,
     ) -> None:
+        self._activity = activity
         self.name = name
         self.random = random  # draw from this, and a seed repeats the run
         self.options = options  # of the scenario
@@ -67,12 +80,18 @@ class User:
         if payee not in self._context.ledger.nodes:
             payee = self.random.choice(self.nodes(payee))
         payment = Payment(self.name, payee, amount_msat, "keysend" if keysend else "invoice")
+        if self._activity.is_over:
+            raise asyncio.CancelledError
         task = self._context.background.begin(self._cashier.make(payment), "payment")
-        return await asyncio.shield(task)  # it is booked also if the user's time is up meanwhile
+        self._activity.payments.add(task)
+        task.add_done_callback(self._activity.payments.discard)
+        return await asyncio.shield(task)  # it is booked also if the user gives up on it
 
     async def sleep(self, seconds: float) -> None:
         """Wait, in virtual time during a deterministic simulation."""
+        self._activity.is_resting = True
         await asyncio.sleep(seconds)
+        self._activity.is_resting = False
 
     def count(self, figure: str, by: float = 1) -> None:
         """Add to the counter NAME.FIGURE, where NAME is the workload's name."""
@@ -93,10 +112,13 @@ class Scripted:
         self._acts = load_script(self._file)
         name, nodes = name_of(spec), context.names(spec.payers)
         cashier = Cashier(context, name, spec.timeout_s)
-        for line in context.stage.scenario.expect:  # what the file never counts is 0, not unknown
-            metric = parse(line).metric
-            if metric.rpartition(".")[0] == name:
+        counters = {f"{name}.{figure}" for figure in counters_of(self._file)}
+        for (
+            line
+        ) in context.stage.scenario.expect:  # a counter of the file starts at 0; a misspelt one has no value
+            if (metric := parse(line).metric) in counters:
                 context.stage.recorder.count(metric, 0)
+        self._activities = [Activity() for _ in range(spec.users)]
         self._users = [
             User(
                 context,
@@ -105,27 +127,45 @@ class Scripted:
                 nodes[turn % len(nodes)],
                 context.draw(number, f"user {turn}"),
                 spec.options,
+                activity,
             )
-            for turn in range(spec.users)
+            for turn, activity in enumerate(self._activities)
         ]
 
     async def run(self) -> None:
         """Raises ScriptFailed."""
         await self._context.clock.until(self._spec.start_s)
         left_s = self._context.end_s(self._spec) - self._context.clock.now_s()
-        try:
-            async with asyncio.timeout(left_s), asyncio.TaskGroup() as group:
-                for user in self._users:
-                    group.create_task(self._again_and_again(user))
-        except TimeoutError:
-            pass  # as it is meant: whoever is on the way stops there
+        begin = self._context.background.begin
+        users = {
+            begin(self._again_and_again(user, activity), "user"): activity
+            for user, activity in zip(self._users, self._activities, strict=True)
+        }
+        ended, _ = await asyncio.wait(users, timeout=left_s, return_when=asyncio.FIRST_EXCEPTION)
+        for task, activity in users.items():
+            if task in ended and not task.cancelled():
+                task.result()
+            activity.is_over = True
+            begin(_dismiss(task, activity), "user's end")
 
-    async def _again_and_again(self, user: User) -> None:
+    async def _again_and_again(self, user: User, activity: Activity) -> None:
         loop = asyncio.get_running_loop()
-        while True:
+        while not activity.is_over:
             began_s = loop.time()
             try:
                 await self._acts(user)
+            except asyncio.CancelledError:
+                if not activity.is_resting:
+                    user.measure(INTERRUPTED, loop.time() - began_s)
+                raise
             except Exception as error:
                 raise ScriptFailed(blame(self._file, error)) from error
             await asyncio.sleep(max(0.0, began_s + MIN_TURN_S - loop.time()))
+
+
+async def _dismiss(user: asyncio.Task[None], activity: Activity) -> None:
+    """A user who waits for a payment gets its outcome first: the slowest would otherwise go unmeasured."""
+    if activity.payments:
+        await asyncio.wait(activity.payments)
+        await asyncio.wait([user], timeout=LAST_WORDS_S)
+    user.cancel()

@@ -7,8 +7,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
 from msgspec import Struct
 
-MIN_SHARE = 0.02  # of the full rate at the beginning of a ramp: a first event comes soon
-
 
 class Clock:
     """Seconds since the scenario began."""
@@ -25,21 +23,6 @@ class Clock:
 
     async def until(self, at_s: float) -> None:
         await asyncio.sleep(max(0.0, at_s - self.now_s()))
-
-
-async def ticks(
-    clock: Clock, rate_per_s: float, ramp_s: float, end_s: float, draw: random.Random
-) -> AsyncIterator[None]:
-    """Events of a Poisson process, its rate growing from next to nothing over the ramp, until `end_s`."""
-    began_s = due_s = clock.now_s()
-    while True:
-        share = min(1.0, (due_s - began_s) / ramp_s) if ramp_s else 1.0
-        due_s += draw.expovariate(rate_per_s * max(share, MIN_SHARE))
-        if due_s >= end_s:
-            await clock.until(end_s)
-            return
-        await clock.until(due_s)  # after a stall the events that were due come at once
-        yield
 
 
 class Slope(Struct, frozen=True):
@@ -64,19 +47,42 @@ class Slope(Struct, frozen=True):
         return self.from_per_s + share * (self.to_per_s - self.from_per_s)
 
 
-async def sloping(clock: Clock, slopes: Iterable[Slope], draw: random.Random) -> AsyncIterator[None]:
-    """Events of a Poisson process with these rates. Each slope is asked for when it begins."""
-    began_s, events = clock.now_s(), draw.expovariate(1.0)
+def ramped(rate_per_s: float, ramp_s: float, lasts_s: float) -> list[Slope]:
+    """A rate that rises from nothing for `ramp_s` and then stays; the end may cut the ramp short."""
+    if lasts_s < ramp_s:
+        return [Slope(0.0, rate_per_s * lasts_s / ramp_s, lasts_s)]
+    return [Slope(0.0, rate_per_s, ramp_s), Slope(rate_per_s, rate_per_s, lasts_s - ramp_s)]
+
+
+def ticks(
+    clock: Clock, rate_per_s: float, ramp_s: float, end_s: float, draw: random.Random
+) -> AsyncIterator[float]:
+    """Poisson arrivals from now until `end_s`."""
+    return sloping(clock, ramped(rate_per_s, ramp_s, max(0.0, end_s - clock.now_s())), draw)
+
+
+async def sloping(
+    clock: Clock, slopes: Iterable[Slope], draw: random.Random | None, start_s: float | None = None
+) -> AsyncIterator[float]:
+    """The one arrival process: Poisson with these rates, or evenly spaced without `draw`.
+
+    Yields each arrival's intended time, once that has come; after a stall the overdue ones come at once. Each slope is
+    asked for when it begins.
+    """
+    began_s = clock.now_s() if start_s is None else start_s
+    # even arrivals are in the middle of their intervals, so that none falls on the edge of a stage
+    events = 0.5 if draw is None else draw.expovariate(1.0)
     for slope in slopes:
         at_s = 0.0
         while events < slope.events(at_s):
             at_s = slope.until(at_s, events)
-            events = draw.expovariate(1.0)
             await clock.until(began_s + at_s)
-            yield
+            yield began_s + at_s
+            events = 1.0 if draw is None else draw.expovariate(1.0)
         events -= slope.events(at_s)
         began_s += slope.lasts_s
-        await clock.until(began_s)
+        if slope.lasts_s:
+            await clock.until(began_s)
 
 
 async def repeat(

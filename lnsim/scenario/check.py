@@ -24,7 +24,7 @@ from lnsim.scenario.model import (
     Scenario,
 )
 from lnsim.scenario.network import SHAPES, edges, mortals, pairs_of
-from lnsim.scenario.scopes import end_s, name_of
+from lnsim.scenario.scopes import WARMUP, end_s, name_of
 from lnsim.scenario.script import load_script
 from node.errors import Refused
 from node.runtime.config import BackendConfig, ChannelConfig, FeeConfig
@@ -37,6 +37,7 @@ MAX_COMPLAINTS = 10  # of one file: what is mended may mend others
 MODES = ("cluster", "world")
 CHANNEL_TYPES = ("anchors", "static_remotekey")
 AMOUNTS = ("log", "uniform")
+ARRIVALS = ("poisson", "fixed")
 CLOSERS = ("any", wl.HUB, "peer")
 STUCK_CLOSERS = ("deadline", wl.HUB, "peer", "race")
 DIRECTIONS = ("incoming", "outgoing")
@@ -63,7 +64,9 @@ def check(scenario: Scenario) -> None:
 
 def _lines(scenario: Scenario) -> Iterator[tuple[str, str]]:
     """What is wrong in a workload may have others of its fields look wrong, too: the first is told."""
-    names = set[str]()
+    names = {WARMUP.rstrip(".")} if scenario.warmup_s else set[str]()
+    if scenario.warmup_s >= scenario.duration_s:
+        yield "warmup_s", f"{scenario.warmup_s:g} s leaves nothing to measure; use less than duration_s"
     for number, workload in enumerate(scenario.workloads):
         for field, complaint in islice(chain(_workload(workload, scenario), _names(workload, names)), 1):
             yield f"workloads[{number}].{field}", complaint
@@ -81,7 +84,7 @@ def _expectation(line: str, scenario: Scenario) -> str:
     if window is not None and not window.from_s < window.until_s <= scenario.duration_s:
         return f"between: two moments in order, within the scenario's {scenario.duration_s:g} s"
     if is_metric(metric, scenario):
-        return ""
+        return wanted.misfit()
     meant = closest(metric, scenario)
     return f"no run measures {metric}; " + (
         f"is it {meant}?" if meant else "`lnsim run FILE --json` prints all that it measured"
@@ -407,6 +410,12 @@ def _payments(workload: wl.Payments, scenario: Scenario) -> Iterator[tuple[str, 
         yield from _stages(workload, scenario)
     elif (workload.rate_per_s is None) == (workload.users is None):
         yield "rate_per_s", "either rate_per_s or users"
+    yield from _one_of("arrivals", workload.arrivals, ARRIVALS)
+    if workload.users is not None and workload.arrivals != "poisson":
+        yield (
+            "arrivals",
+            "users pay as soon as their last payment ends; use rate_per_s, or leave arrivals out",
+        )
     if workload.amounts not in AMOUNTS:
         yield "amounts", f"one of {', '.join(AMOUNTS)}"
     if workload.keysend + workload.multipart > 1:

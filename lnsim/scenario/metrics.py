@@ -20,11 +20,19 @@ OF_A_FRONTEND = (
 ALL_FRONTENDS = "frontend"
 PROCESSES = (wl.BACKEND, "chain", "links", "workers", "tor", "lntor")
 
-DERIVED = ("success_ratio", "settled_per_s")  # of counts, and no count themselves
+DERIVED = ("pending", "success_ratio", "dropped_ratio", "offered_per_s", "settled_per_s")  # these may fall
+DROPS = ("dropped", "dropped_ratio", "shed")  # an expectation on one of them allows dropping
+UNEXPECTED_DROPS = "payments.dropped_unexpectedly"
+INTERRUPTED = "interrupted_turns"  # of a Python workload: how long they had lasted
+# A count of zero says nothing unless one of these happened.
+TRIALS = {"payments": ("attempted", "shed"), "ping": ("answered", "late", "wrong"), "hodl": ("attempted",)}
+MISHAPS = ("failed", "unknown", "dropped", "shed", "pending", "late", "wrong")
+PAYMENT_TIMES = ("payments", "payments.service", "payments.time_to_fail", "payments.pending_age")
 COUNTS = {
     "payments": (
-        "attempted", "settled", "failed", "unknown", "shed", "multipart", "sent_msat", "settled_unseen",
-        "success_ratio", "settled_per_s",
+        "offered", "started", "dropped", "settled", "failed", "unknown", "pending", "attempted", "shed", "multipart",
+        "sent_msat", "settled_unseen", "settled_in_window", "success_ratio", "dropped_ratio", "offered_per_s",
+        "settled_per_s",
     ),
     "backend": ("takeovers",),
     "hodl": ("attempted", "settled", "failed", "unknown"),
@@ -45,11 +53,12 @@ COUNTS = {
     "onion": ("streams", "streams_failed", "address_changes", "circuits_closed"),
 }  # fmt: skip
 TIMES = (
-    "payments", "reconnect", "handshake", "ping", "sync", "gossip.propagation",
+    *PAYMENT_TIMES, "generator.lag", "reconnect", "handshake", "ping", "sync", "gossip.propagation",
     "onion.stream", "onion.failing", "onion.reachable", "onion.put_back",
     *(f"rude.{way}" for way in wl.Rude().ways),
 )  # fmt: skip
 GAUGES = (
+    "payments.offered_per_s", "payments.dropped_per_s",
     "payments.settled_per_s", "payments.failed_per_s", "payments.in_flight", "payments.p50_s", "payments.p99_s",
     "backend.commits_per_s", "chain.height", "gossip.propagation.p50_s", "gossip.propagation.p99_s",
     "onion.client_circuits", "onion.targets_up", "generator.machine_share", "generator.busiest_share",
@@ -59,7 +68,8 @@ GAUGES = (
 
 def is_metric(name: str, scenario: Scenario) -> bool:
     own = tuple(f"{name_of(each)}." for each in scenario.workloads if isinstance(each, wl.Script))
-    return name.startswith((FAILURES, *own)) or _usual(name) in set(_names(scenario))
+    is_scripted = name.startswith(own) and not name.startswith(tuple(f"{each}payments." for each in own))
+    return is_scripted or name.startswith(FAILURES) or _usual(name) in set(_names(scenario))
 
 
 def closest(name: str, scenario: Scenario) -> str:
@@ -79,6 +89,13 @@ def shrinks(name: str, bound: float) -> bool:
     return name.endswith(".min") or (name.endswith("success_ratio") and bound >= 1)
 
 
+def trials(name: str) -> list[str]:
+    """For a count of mishaps, the counters of what could have gone wrong; nothing for any other metric."""
+    prefix, _, last = name.rpartition(".")
+    counters = TRIALS.get(prefix.rpartition(".")[2], ()) if last in MISHAPS else ()
+    return [f"{prefix}.{each}" for each in counters]
+
+
 def _usual(name: str) -> str:
     """Where there are some percentiles, there are all."""
     asked = PERCENTILE.fullmatch(name)
@@ -90,7 +107,8 @@ def _names(scenario: Scenario) -> Iterator[str]:
     yield from (f"{name}.{figure}" for name in TIMES for figure in OF_TIMES)
     yield from (f"{name}.{figure}" for name in _gauges(scenario) for figure in OF_A_GAUGE)
     for scope in scopes(scenario):
-        yield from (f"{scope}payments.{name}" for name in (*COUNTS["payments"], *OF_TIMES))
+        yield from (f"{scope}payments.{name}" for name in COUNTS["payments"])
+        yield from (f"{scope}{name}.{figure}" for name in PAYMENT_TIMES for figure in OF_TIMES)
 
 
 def _gauges(scenario: Scenario) -> Iterator[str]:

@@ -128,3 +128,4 @@ class Scenario(Section, frozen=True, kw_only=True):
     seed: int | None = None
     name: str = ""
     claim: str = ""
+    warmup_s: Seconds = 0.0  # payments that are due before this count as warmup.payments.* alone

@@ -8,6 +8,7 @@ from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import Scenario
 
 ALL = ""  # of the run; each other scope begins the names of its metrics: burst.payments.settled
+WARMUP = "warmup."  # payments that are due before warmup_s, which are in no other scope
 
 
 def scopes(scenario: Scenario) -> dict[str, Window]:
@@ -18,7 +19,12 @@ def scopes(scenario: Scenario) -> dict[str, Window]:
             found[f"{name}."] = Window(workload.start_s, end_s(workload, scenario))
         if isinstance(workload, wl.Payments):
             found |= {f"{stage.name}.": window for stage, window in timed(workload) if stage.name}
-    return found
+    if not (warmup_s := scenario.warmup_s):
+        return found
+    measured = {
+        name: Window(max(it.from_s, warmup_s), max(it.until_s, warmup_s)) for name, it in found.items()
+    }
+    return {WARMUP: Window(0.0, warmup_s), **measured}
 
 
 def name_of(workload: wl.Payments | wl.Script) -> str:

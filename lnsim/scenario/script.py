@@ -1,5 +1,6 @@
 """A workload of one's own: a Python file with `async def user(me)`. What is wrong in it is told with file and line."""
 
+import ast
 import inspect
 import runpy
 import traceback
@@ -25,6 +26,29 @@ def load_script(file: Path) -> Acts:
     if not inspect.iscoroutinefunction(found):
         raise Refused(f"{file.name}: has no `async def {USER}(me):`, which is what a user does")
     return found
+
+
+def counters_of(file: Path) -> set[str]:
+    """Names that the file may pass to `me.count`; where it passes a variable, any string that it does not measure."""
+    tree = ast.parse(file.read_bytes())
+    counted = _first_arguments(tree, "count")
+    if any(isinstance(each, ast.Name) for each in counted):
+        return _strings([tree]) - _strings(_first_arguments(tree, "measure"))
+    return _strings(counted)
+
+
+def _first_arguments(tree: ast.AST, method: str) -> list[ast.AST]:
+    return [
+        argument
+        for call in ast.walk(tree)
+        if isinstance(call, ast.Call) and isinstance(call.func, ast.Attribute) and call.func.attr == method
+        for argument in (*call.args[:1], *(each.value for each in call.keywords if each.arg == "figure"))
+    ]
+
+
+def _strings(trees: list[ast.AST]) -> set[str]:
+    nodes = (node for tree in trees for node in ast.walk(tree))
+    return {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
 
 
 def blame(file: Path, error: Exception) -> str:

@@ -55,8 +55,10 @@ class Payments(Lasting, frozen=True, kw_only=True, tag="payments"):
     prepared: bool = (
         False  # by routes that are found once, without invoices and retries: for load beyond that
     )
-    max_in_flight: Positive = 200
+    max_in_flight: Positive = 200  # at a rate, a payment beyond these is dropped
     timeout_s: Annotated[float, Meta(gt=0)] = 60.0
+    arrivals: str = "poisson"  # or fixed: at even intervals
+    count: Positive | None = None  # stop after offering so many
 
 
 class Script(Lasting, frozen=True, kw_only=True, tag="python"):

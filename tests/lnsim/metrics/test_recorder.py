@@ -2,7 +2,17 @@ import json
 
 import pytest
 
-from lnsim.metrics.recorder import MAX_MARKS, MAX_POINTS, MAX_REASONS, Mark, Recorder, Snapshot, failures
+from lnsim.metrics.histogram import Histogram
+from lnsim.metrics.recorder import (
+    MAX_MARKS,
+    MAX_POINTS,
+    MAX_REASONS,
+    Mark,
+    Measured,
+    Recorder,
+    Snapshot,
+    failures,
+)
 from lnsim.metrics.window import Window
 
 
@@ -142,3 +152,10 @@ def test_failures_are_counted_by_reason_however_each_is_worded(recorder):
     told = failures(recorder.metrics())
     assert len(told) == MAX_REASONS + 1
     assert sum(told.values()) == 4 + 2 * MAX_REASONS
+
+
+def test_a_histogram_without_samples_has_no_percentiles():
+    recorder = Recorder(lambda: 0.0)
+    recorder.merge(Snapshot({}, {"ping": Measured("s", Histogram())}))
+    assert recorder.metrics() == {"ping.count": 0}
+    assert recorder.figure("ping.p95_s") is None

@@ -89,7 +89,10 @@ def test_a_run_tells_workloads_and_windows_apart():
     assert result.holds, result
     assert result.metrics["burst.payments.settled"] == result.metrics["payments.settled"] > 10
     assert 0 < result.metrics["burst.payments.p95_s"] < 5
-    assert result.metrics["burst.payments.settled_per_s"] == result.metrics["burst.payments.settled"] / 4
+    assert (
+        result.metrics["burst.payments.settled_per_s"]
+        == result.metrics["burst.payments.settled_in_window"] / 4
+    )
 
 
 @pytest.mark.exploration

@@ -56,3 +56,22 @@ def test_nothing_runs_for_a_file_that_nobody_could_write(lnsim_run):
     done = lnsim_run("--out", "results.doc")
     assert done.exit_code == 2
     assert "--out results.doc: name a file that ends with .csv" in done.output
+
+
+@pytest.mark.parametrize("settings", ["{}", "{max_pending_per_peer: 1}"])
+def test_a_peer_gets_more_channels_than_may_be_pending(lnsim_run, settings):
+    changes = (
+        "topology.peers.shops.channels.each=4",
+        f"topology.cluster.channels={settings}",
+        "duration_s=1",
+    )
+    done = lnsim_run(*(f"--set={each}" for each in (*changes, "expect=[]")))
+    assert done.exit_code == 0, done.output
+    assert "8 of 8 channels funded" in done.output
+
+
+def test_a_bad_graph_file_is_invalid_input(lnsim_run, tmp_path):
+    (graph := tmp_path / "graph.json").write_text("{}")
+    done = lnsim_run("--set", f"topology.graph={{file: {graph}}}")
+    assert done.exit_code == 2
+    assert f"topology.graph: {graph}: no gossip message" in done.output

@@ -4,14 +4,16 @@ import random
 
 import pytest
 
-from lnsim.run.timing import Clock, Slope, sloping
+from lnsim.run.timing import Clock, Slope, ramped, sloping
 from lnsim.world.loop import run
 
 
 def arrivals(*slopes, seed=1):
+    draw = None if seed is None else random.Random(seed)
+
     async def collect():
         clock = Clock()
-        return [clock.now_s() async for _ in sloping(clock, slopes, random.Random(seed))] + [clock.now_s()]
+        return [clock.now_s() async for _ in sloping(clock, slopes, draw)] + [clock.now_s()]
 
     *times, end_s = run(collect())
     return times, end_s
@@ -33,3 +35,18 @@ def test_a_rate_jumps_and_rests():
     assert min(times) >= 5
     assert max(times) <= 10
     assert len(times) == pytest.approx(250, rel=0.2)
+
+
+@pytest.mark.parametrize(
+    ("rate_per_s", "ramp_s", "lasts_s", "integral"), [(1, 5, 40.5, 38), (4, 0, 5, 20), (10, 40, 20, 50)]
+)
+def test_arrivals_follow_the_integral_of_the_rate(rate_per_s, ramp_s, lasts_s, integral):
+    slopes = ramped(rate_per_s, ramp_s, lasts_s)
+    counts = [len(arrivals(*slopes, seed=seed)[0]) for seed in range(100)]
+    assert sum(counts) / len(counts) == pytest.approx(integral, rel=0.05)
+    assert min(counts) > integral / 3
+    assert len(arrivals(*slopes, seed=None)[0]) == integral
+
+
+def test_fixed_arrivals_are_evenly_spaced():
+    assert arrivals(Slope(2, 2, 2), seed=None)[0] == pytest.approx([0.25, 0.75, 1.25, 1.75])

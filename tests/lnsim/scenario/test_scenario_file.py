@@ -194,6 +194,26 @@ def test_a_number_may_have_its_unit(text, bound):
     assert parse(f"payments.x < {text} between 1s and 2").bound == pytest.approx(bound)
 
 
+@pytest.mark.parametrize(("text", "bound"), [("500ms", 500), ("2s", 2_000), ("40", 40)])
+def test_a_duration_is_converted_to_the_unit_of_its_metric(text, bound):
+    assert parse(f"f1.link_delay_ms.max < {text}").bound == pytest.approx(bound)
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ("payments.failed < 5%", "payments.failed is not measured in %; write the number alone"),
+        ("payments.p99_s < 5%", "payments.p99_s is not measured in %; use s or ms"),
+        ("payments.settled_per_s.min > 5s", "payments.settled_per_s.min is not measured in s"),
+        ("payments.success_ratio > 900ms", "payments.success_ratio is not measured in ms; use %"),
+        ("payments.dropped_ratio < 5", "payments.dropped_ratio is between 0 and 1, and never 5"),
+    ],
+)
+def test_a_number_that_does_not_fit_its_metric_is_refused(tmp_path, line, words):
+    text = GOOD.replace("payments.success_ratio >= 0.99", line)
+    assert refusal(tmp_path, text).startswith(f"expect[0]: {words}")
+
+
 def test_what_is_no_scenario_is_refused(tmp_path):
     assert "invalid YAML" in refusal(tmp_path, "a: [")
     assert "expected a YAML mapping" in refusal(tmp_path, "- 1")

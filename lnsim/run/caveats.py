@@ -1,0 +1,71 @@
+"""Warnings for a run whose figures describe a lighter or different load than its scenario asks for."""
+
+from collections.abc import Iterator, Mapping
+
+from lnsim.metrics.recorder import Series
+from lnsim.report.quantity import seconds
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.check import frontends
+from lnsim.scenario.expectation import parse
+from lnsim.scenario.metrics import INTERRUPTED
+from lnsim.scenario.model import Scenario
+from lnsim.scenario.scopes import name_of
+
+MAX_P99_LAG_S = 0.1
+MAX_LAG_S = 1.0
+UNSENT = {
+    "storm.held": "gossip updates were not sent, because no peer of the storm could write",
+    "rude.skipped": "misbehaving connections were not opened, because max_open were open",
+    "payments.short_of_count": "payments of a `count` were never offered, because their workload ended first",
+    "payments.pending": "payments were still pending when the run ended; see payments.pending_age.max_s",
+}
+
+
+def caveats(scenario: Scenario, metrics: Mapping[str, float], series: Mapping[str, Series]) -> Iterator[str]:
+    if lag := generator_lag(metrics):
+        yield lag
+    expected = {parse(line).metric for line in scenario.expect}
+    for name, what in UNSENT.items():
+        if metrics.get(name) and name not in expected:
+            yield f"{metrics[name]:,.0f} {what} ({name})"
+    for workload in scenario.workloads:
+        if isinstance(workload, wl.Script):
+            yield from _interrupted(name_of(workload), metrics)
+    yield from _spread(scenario, series)
+
+
+def generator_lag(metrics: Mapping[str, float]) -> str:
+    """Empty where payments started on time."""
+    p99_s, max_s = (metrics.get(f"generator.lag.{figure}", 0.0) for figure in ("p99_s", "max_s"))
+    if p99_s < MAX_P99_LAG_S and max_s < MAX_LAG_S:
+        return ""
+    return (
+        f"the load generator limits this run: it started payments up to {seconds(max_s)} late "
+        f"(p99 {seconds(p99_s)}), and their latency includes that"
+    )
+
+
+def _interrupted(name: str, metrics: Mapping[str, float]) -> Iterator[str]:
+    """The slowest turns are the likeliest to be cut off, and then they are missing from the script's percentiles."""
+    cut_off = f"{name}.{INTERRUPTED}.max_s"
+    measured = [
+        value
+        for metric, value in metrics.items()
+        if metric.startswith(f"{name}.") and metric.endswith(".max_s")
+        if metric != cut_off and not metric.startswith(f"{name}.payments.")
+    ]
+    if measured and metrics.get(cut_off, 0.0) > max(measured):
+        yield (
+            f"{name}: the end of the workload interrupted a user after {seconds(metrics[cut_off])}, "
+            "which is longer than any duration that the script measured"
+        )
+
+
+def _spread(scenario: Scenario, series: Mapping[str, Series]) -> Iterator[str]:
+    """Frontends share one port, and the kernel picks one for each connection."""
+    sampled = ((name, series.get(f"{name}.sessions")) for name in frontends(scenario))
+    sessions = {name: found.values[0] for name, found in sampled if found is not None}
+    least, most = min(sessions.values(), default=0), max(sessions.values(), default=0)
+    if most > 2 * least + 1:
+        counts = ", ".join(f"{name} had {count:.0f}" for name, count in sessions.items())
+        yield f"peers were spread unevenly over the frontends at the start: {counts}"
