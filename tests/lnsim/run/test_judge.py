@@ -108,7 +108,7 @@ def test_stages_have_metrics_of_their_own():
     begun = {stage.name: result.metrics[f"{stage.name}.payments.attempted"] for stage in stages}
     assert sum(begun.values()) == result.metrics["payments.attempted"]
     assert begun["rise"] < begun["peak"] > begun["fall"]
-    marks = [(mark.text, mark.at_s) for mark in result.marks]
+    marks = [(mark.text, round(mark.at_s, 6)) for mark in result.marks]
     assert marks == [("rise: 0 to 12/s", 0), ("peak: 12 to 12/s", 3), ("fall: 12 to 0/s", 6)]
 
 
