@@ -250,7 +250,7 @@ class LookBack:
         if not asked:
             return {}
         found = await self._client.unspent(list(asked.values()))
-        # a bitcoind that has begun to reindex lacks most outputs
-        if not all(found) and await self._client.block_hashes([tip.height]) != [tip.hash]:
+        # a bitcoind that is behind us, as in a reindex or after a failover, lacks outputs and has spent ones
+        if await self._client.block_hashes([tip.height]) != [tip.hash]:
             raise ChainUnavailable(f"bitcoind is no longer at block {tip.height}")
         return dict(zip(asked, found, strict=True))

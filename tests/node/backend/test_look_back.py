@@ -141,6 +141,24 @@ async def test_a_bitcoind_that_reindexes_is_no_reorg(node):
     assert (await news).height == 121
 
 
+async def test_a_bitcoind_that_is_behind_us_does_not_hide_a_spend(node):
+    """As after a failover between two calls."""
+    ((height, outpoint),) = (await spends_in_blocks(node, 1)).items()
+    client, block = node.client(""), tip_of(node).hash
+    unspent = client.unspent
+
+    async def lagging_unspent(outpoints):
+        node.chain.invalidate(block)
+        client.unspent = unspent
+        asyncio.get_running_loop().call_soon(node.chain.reconsider, block)
+        return await unspent(outpoints)
+
+    client.unspent = lagging_unspent
+    watch = Watch(node, client=client)
+    watch.watcher.watch_spent("close", *outpoint, since_height=height, mempool=False)
+    assert isinstance(await watch.next(Spent | Trail), Spent)
+
+
 @pytest.mark.parametrize("has_state", [True, False])
 async def test_it_knows_at_the_first_block_that_many_follow(node, has_state):
     core = CoreDouble(node)
