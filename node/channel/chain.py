@@ -51,13 +51,14 @@ def funding_unconfirmed(ch: Channel) -> tuple[Channel, Effects]:
 def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Whoever spent the funding output, and with what: once in a block, that transaction is the channel.
 
-    A commitment in the mempool ends nothing, since it may leave that again: until then no HTLC is added.
+    The peer's commitment in the mempool ends nothing, since it may leave that again: until then no HTLC is added.
+    Ours ends the channel at once: one more update would revoke it.
     """
     if ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN}:
         return ch, ()
     kind, number = classify(ch, event.tx, keys)
     after, effects = _spent(replace(ch, spent=funding_spent_by(ch, kind, number, event)), kind, event)
-    if kind == "local" and ch.phase not in ENDED and ch.spent is None:
+    if kind == "local" and ch.phase not in ENDED:
         # The database does not know that we broadcast it. It is stale, although this channel's state is the last.
         return replace(after, doubted_until=0), (*effects, DataLost(was_known=ch.unproven))
     if (ch.unproven and ch.phase in ENDED) or not _is_of_our_future(ch, kind, number):
@@ -71,7 +72,8 @@ def _is_of_our_future(ch: Channel, kind: str, number: int) -> bool:
     if ch.local_commit is None:
         return False
     if kind in {"mutual", "unknown"}:  # no close is signed before a shutdown, or while there are HTLCs
-        return ch.closing is None or bool(ch.offered or ch.received)
+        # those that we must fail prove nothing: the peer can add one after a reconnection, with our signature in hand
+        return ch.closing is None or bool(ch.offered) or any(not h.must_fail for h in ch.received.values())
     return kind == "future" or (kind == "own_old" and number > ch.local_commit.number)
 
 
@@ -83,7 +85,7 @@ def _spent(ch: Channel, kind: str, event: events.FundingSpent) -> tuple[Channel,
         return ch, (Store(), ForceClosed(reason)) if is_loss else (Store(),)
     if kind == "mutual":  # both have signed it: whoever saw it can see to it that it is mined
         return replace(ch, phase=Phase.CLOSING), (Store(), Publish(event.tx, "mutual close"))
-    if not event.height:
+    if not event.height and kind != "local":
         return ch, (Store(),)
     after, dropped = end_by_force(ch, Phase.FORCE_CLOSED, reason)  # bolt5.general.funding_spent
     return after, (Store(), *dropped, ForceClosed(reason))

@@ -95,6 +95,10 @@ def publish_again(ch: Channel, keys: ChannelKeys) -> Effects:
 def end_by_force(ch: Channel, phase: Phase, reason: str) -> tuple[Channel, Effects]:
     """The channel where no message counts any more: what was never signed will never be on the chain."""
     after, dropped = forget_uncommitted(ch)
+    if (
+        ch.unproven
+    ):  # they may have been signed after the copy was made, and the chain may show their preimages
+        after, dropped = replace(after, offered=ch.offered | after.offered), ()
     return replace(after, phase=phase, failure=reason), dropped
 
 
@@ -128,4 +132,8 @@ def receive_error(ch: Channel, message: bolt1.Error, keys: ChannelKeys) -> tuple
         return ch, ()
     if ch.phase in OPENING:
         return forget(ch, reason, tell=False)
+    if (
+        ch.is_pending and ch.is_doubted and not ch.unproven
+    ):  # the rescan after a start may still find its funding
+        return replace(ch, to_close=reason), (Store(),)
     return force_close(ch, keys, reason, tell=False)

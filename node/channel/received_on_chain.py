@@ -1,7 +1,8 @@
 """After a force close: whether the received HTLCs that we have fulfilled paid us."""
 
+from node.channel import views
 from node.channel.claims import outputs
-from node.channel.model import SAT, Channel, Fulfilled, Phase
+from node.channel.model import SAT, Channel, Fulfilled, Htlc, Phase
 from node.channel.onchain import JUDGED, SETTLED_BLOCKS
 from node.crypto.derivation import ChannelKeys
 
@@ -22,9 +23,8 @@ def outcomes(ch: Channel, keys: ChannelKeys, height: int) -> dict[int, bool]:
     for htlc in ch.received.values():
         if not isinstance(htlc.resolution, Fulfilled):
             continue
-        if (
-            spent.kind == "revoked"
-        ):  # the penalty takes the peer's balance, whichever HTLCs the commitment had
+        # the penalty takes the peer's balance, whichever HTLCs the commitment had
+        if spent.kind == "revoked" or _is_in_balance(ch, htlc, spent.kind):
             if is_deep(spent.height):
                 found[htlc.id] = True
             continue
@@ -43,3 +43,10 @@ def outcomes(ch: Channel, keys: ChannelKeys, height: int) -> dict[int, bool]:
         elif ch.phase is Phase.CLOSED:  # not worth its fee
             found[htlc.id] = False
     return found
+
+
+def _is_in_balance(ch: Channel, htlc: Htlc, kind: str) -> bool:
+    """Whether the commitment was signed after the HTLC was fulfilled off-chain."""
+    states = views.UNREVOKED if kind == "remote" else views.SIGNED
+    _, received = views.select(ch, states, local=kind == "local")
+    return htlc not in received

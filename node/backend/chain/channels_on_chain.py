@@ -31,7 +31,7 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.feerates import for_opening
 from node.channel.losses import lost_sat
-from node.channel.model import Channel, Funding, Phase
+from node.channel.model import ENDED, Channel, Funding, Phase
 from node.channel.onchain import watched_outputs
 from node.channel.opening import output_script
 from node.errors import Refused
@@ -231,7 +231,8 @@ class ChannelsOnChain:
                 if self._is_told:
                     self._journal.write(META.put, trail.KEY, trail.encode(news))
                 keys = () if (unread := self.unread) is None else unread.keys
-                self._handler.caught_up({key[1] for key in keys if isinstance(key, tuple)})
+                if self.failure is None:  # else the next block is unreadable, and may hold a preimage
+                    self._handler.caught_up({key[1] for key in keys if isinstance(key, tuple)})
             case NewTip(height, _, time_s):
                 await self._tip(height, time_s)
             case Confirmed((kind, channel_id), height, tx_index, tx) if kind == FUNDING:
@@ -279,6 +280,8 @@ class ChannelsOnChain:
         """All but those of which the chain holds a commitment: the sweeper does. Others have turns between."""
         await asyncio.sleep(0)  # a full block was looked through just now
         records = [record for record in self._channels.by_id.values() if not record.channel.is_on_chain]
+        if self._watcher.lag.unread:  # the blocks ahead may show that the database is stale
+            records = [record for record in records if not _may_close_unconfirmed(record.channel, height)]
         async for part in in_turns(records, CHANNELS_A_TURN):
             there = [each for each in part if self._channels.by_id.get(each.channel.channel_id) is each]
             self._channels.apply_all(there, ev.Block(height))
@@ -451,3 +454,9 @@ class ChannelsOnChain:
     def watch_public(self, short_channel_id: int) -> None:
         """Hear when a public channel's output is spent."""
         self.public.watch(short_channel_id)
+
+
+def _may_close_unconfirmed(channel: Channel, height: int) -> bool:
+    """Whether this new height could make us broadcast a state that the peer has not confirmed since our start."""
+    is_doubt_over = channel.is_unconfirmed and height >= channel.doubted_until
+    return is_doubt_over and height > channel.height and channel.phase not in ENDED

@@ -28,7 +28,7 @@ MAX_PAUSE_BLOCKS = 144  # between two tries of what spends nothing that exists
 MAX_CLOSES = 4  # of one channel: a peer can have us sign thousands, and one is enough
 MISSING_INPUTS = -25
 
-MUTUAL_CLOSE, CLAIM = "mutual close", "claim"
+MUTUAL_CLOSE, CLAIM, COMMITMENT = "mutual close", "claim", "commitment"
 
 log = logs.get("publish")
 
@@ -153,7 +153,10 @@ class Publisher:
         if waiting.why == CLAIM:
             return Need.SEND if waiting.spends & self._claimed else Need.KEEP
         records = (self._channels.by_id.get(each) for each in waiting.channel_ids)
-        return need(name, next((record.channel for record in records if record is not None), None))
+        channel = next((record.channel for record in records if record is not None), None)
+        if waiting.why == COMMITMENT and channel is not None and channel.unproven:
+            return Need.DROP  # since it was stored, the database has turned out stale: it may be revoked
+        return need(name, channel)
 
     def publish(self, tx: bytes, why: str) -> None:
         """Now, and at every block until it is in one; the row is in the store already."""
@@ -220,7 +223,7 @@ class Publisher:
 
     async def _try(self, name: bytes) -> None:
         waiting = self._waiting.get(name)
-        if waiting is None:
+        if waiting is None or (waiting.why == COMMITMENT and self._need(name) is Need.DROP):
             return
         try:
             await self._client.send_raw_transaction(waiting.tx)

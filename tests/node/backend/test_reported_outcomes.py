@@ -383,6 +383,29 @@ async def test_blocks_are_read_for_preimages_before_a_forward_is_failed(rig, whe
     assert await rig.ask("forwards", failed=True) == []
 
 
+async def test_a_forward_is_not_failed_while_the_next_block_is_unreadable(rig):
+    alice, bob, client = rig.alice, rig.bob, rig.bench.backend.client
+    for peer in (alice, bob):
+        await rig.bench.open_from(peer)
+    await rig.forward(PREIMAGE, 300_000_000, ahead=20)
+    last, commitment = rig.height + 100 - deadlines.STUCK_FAILURE_BLOCKS, rig.commitment_of(bob)
+    await rig.leave(bob)
+    bob.do(bob.half, ev.Fulfill(0, PREIMAGE))
+    rig.ledger.mine_only(commitment)
+    await rig.seen()
+    while rig.height < last:
+        rig.ledger.mine_only()
+    rig.ledger.mine_only(spending(bob.half, seen(bob.half, commitment, rig.height)["htlc_success"]))
+    tip, read, failures = bytes.fromhex(rig.ledger.rpc("getbestblockhash"))[::-1], client.block, [None]
+
+    async def fails_once(block_hash):
+        return failures.pop() if block_hash == tip and failures else await read(block_hash)
+
+    client.block = fails_once
+    await rig.bench.until(lambda: bool(alice.told(fx.HtlcFulfilled) or alice.told(fx.HtlcFailed)))
+    assert (len(alice.told(fx.HtlcFulfilled)), failures) == (1, [])
+
+
 async def test_a_close_keeps_to_max_fee_per_vbyte(rig, lnd):
     rig.ledger.give(2_000_000)
     await rig.bench.open_to(rig.bob, push_msat=0)

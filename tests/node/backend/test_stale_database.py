@@ -4,6 +4,7 @@ import asyncio
 import shutil
 
 import pytest
+from test_close_stories import seen, spending
 from test_intercepting import Listener
 
 from node.backend.payments.intercepting import RETURN_S
@@ -143,6 +144,51 @@ async def test_a_commitment_that_is_out_already_is_not_broadcast_again(rig, witn
     assert "commitment" not in rig.bench.backend.chain.publisher.waiting.values()
 
 
+@embedded_only
+async def test_our_own_commitment_in_the_mempool_is_never_revoked(rig):
+    alice = rig.alice
+    await rig.bench.open_from(alice)
+    await snapshot(rig)
+    await rig.blocks(DOUBT_BLOCKS)
+    await rig.ask("forceclose", channel_id=rig.id_of(alice))
+    ours = our_commitment(rig, alice)
+    await roll_back(rig)
+    await rig.bench.until(lambda: rig.channel(alice).spent)
+    await rig.meet(alice)
+    alice.do(alice.half, ev.Add(99, 20_000_000, sha256(SECRET), rig.height + 100, bytes(1_366)))
+    await rig.seen()
+    assert ours in rig.ledger.rpc("getrawmempool")
+    assert (our_commitment(rig, alice), rig.channel(alice).phase) == (ours, Phase.FORCE_CLOSED)
+
+
+@embedded_only
+async def test_a_commitment_that_waits_for_the_disk_is_not_broadcast_after_the_evidence(rig):
+    revoked = await revoke_both(rig)
+    await roll_back(rig)
+    await rig.blocks(DOUBT_BLOCKS)
+    channels = rig.bench.backend.channels
+    channels.apply(rig.bench.record(rig.bob), ev.ForceClose(0, "an HTLC has timed out"))
+    channels.apply(rig.bench.record(rig.alice), ev.FundingSpent(rig.commitment_of(rig.alice)))
+    await rig.seen()
+    await rig.restart()
+    assert revoked not in rig.ledger.rpc("getrawmempool")
+
+
+@embedded_only
+async def test_blocks_that_are_caught_up_with_are_read_before_an_unconfirmed_channel_is_closed(rig):
+    """bitcoind was in the snapshot too: it gets the missing blocks after our start."""
+    revoked = await revoke_both(rig)
+    newer = rig.commitment_of(rig.alice)
+    await roll_back(rig)
+    for _ in range(40):
+        rig.ledger.mine_only()
+    rig.ledger.mine_only(newer)
+    rig.ledger.mine_only()
+    await rig.seen()
+    assert revoked not in rig.ledger.rpc("getrawmempool")
+    assert rig.channel(rig.bob).is_stale
+
+
 # payouts
 
 
@@ -272,9 +318,7 @@ async def test_a_payment_that_settled_after_the_copy_stays_pending(rig):
     assert (await rig.ask("payment", payment_hash=HASH))["status"] not in ("failed", "settled")
 
 
-@embedded_only
-@pytest.mark.parametrize("was_signed", [True, False])
-async def test_an_htlc_that_is_unsigned_in_the_copy_is_dropped_only_on_the_peers_word(rig, was_signed):
+async def back_up_with_an_unsigned_htlc(rig):
     bob, backend = rig.bob, rig.bench.backend
     await rig.bench.open_from(bob)
     record, paying = rig.bench.record(bob), []
@@ -286,6 +330,31 @@ async def test_an_htlc_that_is_unsigned_in_the_copy_is_dropped_only_on_the_peers
             await asyncio.sleep(0)
     assert record.channel.offered[1].state is State.ADD_SENT
     backend.store.backup(rig.bench.directory.with_name("copy"))
+    return paying
+
+
+@embedded_only
+async def test_the_chain_settles_an_htlc_that_is_unsigned_in_the_copy(rig):
+    bob = rig.bob
+    paying = await back_up_with_an_unsigned_htlc(rig)
+    await rig.seen()
+    await restore(rig)
+    bob.do(bob.half, ev.Disconnected())
+    bob.do(bob.half, ev.Fulfill(1, SECRET))
+    commitment = rig.commitment_of(bob)
+    success = seen(bob.half, commitment, rig.height + 1)["htlc_success"]
+    rig.ledger.mine_only(commitment)
+    rig.ledger.mine_only(spending(bob.half, success))
+    await rig.seen()
+    assert (await rig.ask("payment", payment_hash=HASH))["status"] == "settled"
+    for each in paying:
+        each.cancel()
+
+
+@embedded_only
+@pytest.mark.parametrize("was_signed", [True, False])
+async def test_an_htlc_that_is_unsigned_in_the_copy_is_dropped_only_on_the_peers_word(rig, was_signed):
+    bob, paying = rig.bob, await back_up_with_an_unsigned_htlc(rig)
     if was_signed:
         bob.answers[sha256(SECRET)] = lambda number: ev.Fulfill(number, SECRET)
         await rig.seen()

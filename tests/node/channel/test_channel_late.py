@@ -1,22 +1,28 @@
 """What still counts after a channel has failed: preimages, and what its peer has to be told."""
 
 import pytest
-from channel_pair import ANCHORS, HEIGHT, Pair, assert_agree, preimage
+from channel_pair import ANCHORS, FEERATES, HEIGHT, ONION, Pair, assert_agree, preimage
 
 from node.bitcoin.transaction import Input, Output, Transaction
 from node.channel import effects as fx
 from node.channel.commitments import published
+from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.events import (
     Block,
     Disconnected,
     ForceClose,
+    FundingConfirmed,
     FundingSpent,
     OutputSpent,
     OutputUnspent,
     Received,
+    Shutdown,
+    Started,
 )
 from node.channel.model import Fulfilled, Phase, decode
 from node.channel.onchain import watched_outputs
+from node.channel.opening import output_script
+from node.channel.received_on_chain import outcomes
 from node.wire import bolt1, bolt2
 
 
@@ -148,3 +154,47 @@ def test_what_is_known_of_the_outputs_outlives_news_of_the_same_close():
     alice.do(OutputSpent(index, spend((b"sig", b"", b"script")), HEIGHT + 20))
     alice.do(FundingSpent(alice.channel.spent.tx, HEIGHT + 10))
     assert alice.channel.spent.outputs == {index: HEIGHT + 20}
+
+
+def test_an_htlc_added_after_our_closing_signature_is_no_evidence_of_a_stale_database():
+    """The peer holds a signed close, reconnects without a shutdown, adds an HTLC and broadcasts the close."""
+    pair = Pair().ready(ANCHORS)
+    alice, bob = pair.ends
+    alice.do(Shutdown(5, b"", FEERATES))
+    pair.settle(until=lambda: bool(bob.told(fx.Publish)))
+    pair.disconnect()
+    pair.reconnect()
+    pair.deliver(bob)
+    add = bolt2.UpdateAddHtlc(alice.channel.channel_id, 0, 10_000_000, preimage(1), HEIGHT + 200, ONION)
+    alice.do(Received(add))
+    assert alice.channel.received
+    alice.do(FundingSpent(bob.told(fx.Publish)[0].tx, HEIGHT + 9))
+    assert (alice.channel.phase, alice.told(fx.DataLost)) == (Phase.CLOSING, [])
+
+
+@pytest.mark.parametrize("is_funded", [True, False])
+def test_after_a_start_an_error_does_not_forget_a_pending_channel_before_the_rescan(is_funded):
+    pair = Pair().open()
+    pair.settle()
+    bob = pair.bob
+    bob.do(Started(HEIGHT + 500))
+    bob.do(Received(bolt1.Error(bob.channel.channel_id, b"the channel is closed")))
+    assert not bob.told(fx.Forget)
+    if is_funded:
+        bob.do(FundingConfirmed(HEIGHT + 1, 7, output_script(bob.channel), bob.channel.funding_sat))
+    bob.do(Block(HEIGHT + 500 + DOUBT_BLOCKS))
+    assert bob.channel.phase is (Phase.FORCE_CLOSED if is_funded else Phase.FORGOTTEN)
+
+
+def test_an_htlc_that_the_confirmed_commitment_has_in_our_balance_has_paid_us():
+    """The peer's commitment is in the mempool when we fulfill; the one that we sign then confirms instead."""
+    pair = Pair().ready(ANCHORS)
+    alice, bob = pair.ends
+    htlc_id = pair.add(alice)
+    pair.settle()
+    bob.do(FundingSpent(published(alice.channel, alice.keys)))
+    pair.fulfill(bob, htlc_id)
+    pair.settle(until=lambda: bool(alice.outbox))
+    bob.do(FundingSpent(published(alice.channel, alice.keys), HEIGHT + 9))
+    assert bob.channel.spent.kind == "remote_next"
+    assert outcomes(bob.channel, bob.keys, HEIGHT + 20) == {htlc_id: True}
