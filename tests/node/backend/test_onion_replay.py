@@ -1,7 +1,7 @@
 """A peer sends an onion a second time, to see where it goes or to have a keysend counted twice."""
 
 import pytest
-from backend_bench import Bench
+from backend_bench import Bench, FastStore
 from road import AMOUNT_MSAT, DELTA, FEE_MSAT, Road
 
 from node.backend.channels import replay_log
@@ -143,13 +143,23 @@ async def test_an_htlc_that_is_retransmitted_is_forwarded(road, exchanges):
     assert (len(road.bob.receives), outcomes(alice)) == (1, (0, 0))
 
 
-async def test_an_onion_is_stored_in_the_transaction_that_forwards_it(road, monkeypatch):
-    store, transactions = road.bench.backend.store, []
-    commit = store.commit
-    monkeypatch.setattr(store, "commit", lambda rows: (transactions.append(dict(rows)), commit(rows)))
+class RecordingStore(FastStore):
+    def __init__(self, path):
+        super().__init__(path)
+        self.transactions = []
+
+    def commit(self, statements):
+        self.transactions.append({sql for sql, _ in statements})
+        super().commit(statements)
+
+
+async def test_an_onion_is_stored_in_the_transaction_that_forwards_it(chain, tmp_path):
+    store = RecordingStore(tmp_path / "db.sqlite")
+    road = await Road(await Bench(tmp_path, chain).start(store)).build()
     await send(road, to_bob(road))
-    (with_onion,) = [each for each in transactions if SEEN_ONIONS.add in each]
+    (with_onion,) = [each for each in store.transactions if SEEN_ONIONS.add in each]
     assert FORWARDS.put in with_onion
+    await road.bench.drop()
 
 
 async def test_a_full_log_forgets_the_oldest_onion_and_refuses_no_new_one(road, monkeypatch):

@@ -330,9 +330,8 @@ def burning(**more):
 
 def test_nor_does_a_peer_burn_it_with_htlcs(monkeypatch):
     """Each adds to the weight, and so to what miners get."""
-    monkeypatch.setattr(
-        "node.channel.limits.MAX_FEE_EXPOSURE_SAT", 1_000_000
-    )  # or Alice would stop by herself
+    # or Alice would stop by herself
+    monkeypatch.setattr("node.channel.limits.MAX_FEE_EXPOSURE_SAT", 1_000_000)
     pair = burning(push_msat=0)
     for seed in range(30):
         if pair.bob.told(fx.Disconnect):
