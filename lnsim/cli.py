@@ -10,6 +10,7 @@ import msgspec
 import typer
 
 from lnsim.api_client import CallFailed
+from lnsim.capacity.command import capacity
 from lnsim.chain.command import chain
 from lnsim.cluster.process import ProcessFailed
 from lnsim.demo.demo import Stopped, holds, run
@@ -49,6 +50,7 @@ demo_app = typer.Typer(
 app.add_typer(demo_app, name="demo")
 app.command()(chain)
 app.command("run")(run_scenario)
+app.command()(capacity)
 app.command()(explore)
 app.command()(compare)
 app.command()(record)

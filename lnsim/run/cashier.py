@@ -12,6 +12,7 @@ from lnsim.metrics.recorder import Recorder
 from lnsim.metrics.window import Window
 from lnsim.run.context import Context
 from lnsim.run.figures import COUNTED
+from lnsim.run.payment_log import Line
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.foreign import leaves, rounded_msat
 from lnsim.scenario.metrics import DROPS, UNEXPECTED_DROPS
@@ -21,6 +22,7 @@ from lnsim.scenario.workloads import HUB
 INVOICE_EXPIRY_S = 3_600
 MULTIPART_SHARE = (1.1, 1.6)  # of the largest channel of the payer
 MAX_SPENDABLE_SHARE = 0.7  # of all that the payer can spend: room for what else is in flight
+DIGITS = 6  # of seconds, in the payment log
 NO_STAGES: Mapping[str, Window] = {}
 
 
@@ -87,6 +89,7 @@ class Cashier:
         self.in_flight = 0
         self._context = context
         self._recorder = context.stage.recorder
+        self._name = name
         self._timeout_s = timeout_s
         scenario = context.stage.scenario
         self._scopes = (ALL, f"{name}.") if name else (ALL,)
@@ -111,6 +114,8 @@ class Cashier:
         """Count a payment that was offered and not started."""
         tale = self._tale(due_s)
         tale.count("shed")
+        if (log := self._context.payment_log) is not None:
+            log(Line(at_s=round(due_s, DIGITS), workload=self._name, outcome="dropped"))
         names = {f"{scope}payments.{figure}" for scope in tale.scopes for figure in DROPS}
         if ALL in tale.scopes and not any(
             each.metric in names and (each.window is None or due_s in each.window) for each in self._expected
@@ -131,7 +136,9 @@ class Cashier:
             reason = "node not reachable" if isinstance(error, Unreachable) else str(error)
             outcome = Outcome("unknown", payment.amount_msat, reason=reason)
         except asyncio.CancelledError:
-            tale.observe("payments.pending_age", clock.now_s() - tale.at_s)
+            age_s = clock.now_s() - tale.at_s
+            tale.observe("payments.pending_age", age_s)
+            self._log(tale.at_s, payment, Outcome("pending", payment.amount_msat, latency_s=age_s))
             raise
         else:
             outcome = self._book(payment, amount_msat, result, service_s)
@@ -143,12 +150,32 @@ class Cashier:
         now_s = clock.now_s()
         outcome = replace(outcome, latency_s=now_s - tale.at_s)
         tale.ended(outcome)
+        self._log(tale.at_s, payment, outcome)
         if outcome.settled:
             self._context.rates.settled(outcome.latency_s)
             # throughput belongs to the moment of settling, and all else to the intended start
             current = tuple(scope for scope, window in self._windows.items() if now_s in window)
             Tale(self._recorder, current, now_s).count("settled_in_window")
         return outcome
+
+    def _log(self, due_s: float, payment: Payment, outcome: Outcome) -> None:
+        if (log := self._context.payment_log) is None:
+            return
+        log(
+            Line(
+                at_s=round(due_s, DIGITS),
+                workload=self._name,
+                outcome=outcome.status,
+                payer=payment.payer,
+                payee=payment.payee,
+                kind="prepared" if payment.payee in self._invoices else payment.kind,
+                amount_msat=outcome.amount_msat,
+                fee_msat=outcome.fee_msat if outcome.settled else None,
+                latency_s=round(outcome.latency_s, DIGITS),
+                service_s=round(outcome.service_s, DIGITS) if outcome.settled else None,
+                reason=outcome.reason,
+            )
+        )
 
     def _tale(self, due_s: float) -> Tale:
         if due_s < self._context.stage.scenario.warmup_s:

@@ -17,6 +17,7 @@ from lnsim.report import verdict
 from lnsim.report.outputs import Output, writable
 from lnsim.report.result import RunResult
 from lnsim.run.execute import Where, execute
+from lnsim.run.payment_log import payment_log
 from lnsim.run.show import Lines, Quiet, Screen, Show
 from lnsim.scenario.load import dump, load
 from node.errors import Refused
@@ -33,6 +34,9 @@ Outputs = Annotated[
         metavar="FILE",
         help="Write the result as .csv, .json, .xml (JUnit) or .prom. Repeatable.",
     ),
+]
+PaymentsFile = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="Write a line for each payment, as .csv or .jsonl.")
 ]
 TargetNode = Annotated[
     str,
@@ -68,6 +72,7 @@ def run(
         Path | None, typer.Option(help="Write report.html and result.json into this directory.")
     ] = None,
     out: Outputs = None,
+    payments: PaymentsFile = None,
     fail_fast: Annotated[
         bool, typer.Option("--fail-fast", help="Stop as soon as an expectation can no longer be met.")
     ] = False,
@@ -105,7 +110,8 @@ def run(
         )
         chosen = seed if seed is not None else scenario.seed
         chosen = secrets.randbelow(MAX_SEED) if chosen is None else chosen
-        result = execute(scenario, chosen, where, _again(chosen), Quiet() if json else _show())
+        with payment_log(payments) as log:
+            result = execute(scenario, chosen, where, _again(chosen), Quiet() if json else _show(), log)
         result = replace(result, scenario=dump(scenario) if overrides else file.read_text())
         if report is not None:
             reports.write(result, report)
@@ -137,9 +143,9 @@ def _again(seed: int) -> str:
     arguments = [each for each in sys.argv[1:] if each != "--json"]
     kept, skip = [], False
     for each in arguments:
-        if skip or each.startswith(("--seed=", "--report=", "--out=")):
+        if skip or each.startswith(("--seed=", "--report=", "--out=", "--payments=")):
             skip = False
-        elif each in ("--seed", "--report", "--out"):
+        elif each in ("--seed", "--report", "--out", "--payments"):
             skip = True
         else:
             kept.append(each)

@@ -10,6 +10,7 @@ from msgspec import Struct
 from lnsim.api_client import Node
 from lnsim.run.figures import Rates
 from lnsim.run.ledger import Ledger
+from lnsim.run.payment_log import PaymentLog
 from lnsim.run.timing import Clock
 from lnsim.scenario.scopes import end_s
 from lnsim.scenario.workloads import HUB, Lasting
@@ -24,6 +25,7 @@ class Context(Struct, frozen=True, eq=False):
     clock: Clock
     rates: Rates
     background: "Tasks"  # what goes on beside a workload: payments in flight
+    payment_log: PaymentLog | None = None
 
     def end_s(self, workload: Lasting) -> float:
         return end_s(workload, self.stage.scenario)

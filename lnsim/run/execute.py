@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from lnsim.metrics.recorder import Recorder
 from lnsim.report.result import RunResult
+from lnsim.run.payment_log import PaymentLog
 from lnsim.run.runner import STOPPED, Origin, Run
 from lnsim.run.show import Show
 from lnsim.run.timing import Clock
@@ -73,10 +74,17 @@ class Where(Struct, frozen=True, kw_only=True):
         return "target" if self.target else "world" if self.world else "cluster"
 
 
-def execute(scenario: Scenario, seed: int, where: Where, command: str, show: Show) -> RunResult:
+def execute(
+    scenario: Scenario,
+    seed: int,
+    where: Where,
+    command: str,
+    show: Show,
+    payment_log: PaymentLog | None = None,
+) -> RunResult:
     """One run in this process, with its children where it has any. Raises Refused for what can't be run there."""
     started = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
-    origin = Origin(where.mode, command, started)
+    origin = Origin(where.mode, command, started, payment_log)
     if where.target is not None:
         check(scenario, has_chain=where.chain is not None)
     elif where.mode not in scenario.modes:

@@ -35,6 +35,7 @@ from lnsim.run.leaks import leaks
 from lnsim.run.ledger import Ledger
 from lnsim.run.light import Crowd
 from lnsim.run.onion import OnionFault
+from lnsim.run.payment_log import PaymentLog
 from lnsim.run.payments import Workload as Paying
 from lnsim.run.reports import false_reports
 from lnsim.run.script import Scripted, ScriptFailed
@@ -60,6 +61,7 @@ class Origin(Struct, frozen=True):
     mode: str
     command: str
     started: str
+    payment_log: PaymentLog | None = None
 
 
 class Run:
@@ -132,7 +134,7 @@ class Run:
         if stage.scenario.topology.cluster.standby:
             stage.recorder.count(TAKEOVERS, 0)  # told also where there is none
         rates = Rates(stage.recorder, self._clock)
-        context = Context(stage, ledger, self._clock, rates, tasks)
+        context = Context(stage, ledger, self._clock, rates, tasks, self._origin.payment_log)
         self.phase = "running"
         given_up = await self._workloads(context)
         if stage.chain is not None and ledger.touched_the_chain:

@@ -20,12 +20,17 @@ from lnsim.scenario.model import (
     ONION,
     OURS,
     BetweenSpec,
+    ChannelsSpec,
     PeersSpec,
     Scenario,
 )
 from lnsim.scenario.network import SHAPES, edges, mortals, pairs_of
 from lnsim.scenario.scopes import WARMUP, end_s, name_of
 from lnsim.scenario.script import load_script
+from node.bitcoin.fees import opener_cost_sat
+from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY
+from node.channel.feerates import ANCHOR_FEERATE_PER_KW
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.runtime.config import BackendConfig, ChannelConfig, FeeConfig
 from tor.config import Check, Service
@@ -117,6 +122,7 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
             yield from _neighbour(path, spec, scenario)
         yield from _peer_settings(path, spec)
     yield from cluster_complaints(scenario)
+    yield from _balances(scenario)
     funded = [spec for spec in topology.peers.values() if spec.channels is not None]
     between_sat = sum(edge.spec.capacity_sat for edge in edges(topology))
     if sum(_funding_sat(spec) for spec in funded) + between_sat > MAX_TOTAL_SAT:
@@ -134,6 +140,26 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
             yield "modes", "[cluster] where topology.cluster.tor is set: world mode has no Tor"
         yield from _settings("topology.cluster.tor.service", cluster.tor.service, Service, OURS_OF_TOR)
         yield from _settings("topology.cluster.tor.check", cluster.tor.check, Check)
+
+
+def _balances(scenario: Scenario) -> Iterator[tuple[str, str]]:
+    """The opener of a channel pays its first commitment's fee out of what it keeps."""
+    topology = scenario.topology
+    terms: dict[str, ChannelsSpec | BetweenSpec] = {
+        f"topology.peers.{name}.channels": spec.channels
+        for name, spec in topology.peers.items()
+        if spec.channels is not None and spec.channels.each and spec.implementation == OURS
+    }
+    terms |= {f"topology.channels[{number}]": spec for number, spec in enumerate(topology.channels)}
+    estimate_per_kw = max(MIN_FEERATE_PER_KW, 2 * (topology.chain.min_feerate_per_kw or 0))
+    for path, spec in terms.items():
+        if spec.type == "anchors":
+            cost_sat = opener_cost_sat(ANCHORS, min(estimate_per_kw, ANCHOR_FEERATE_PER_KW), 0)
+        else:
+            cost_sat = opener_cost_sat(STATIC_REMOTEKEY, estimate_per_kw, 0)
+        if (kept_sat := spec.capacity_sat * (1 - spec.balance)) < cost_sat:
+            short = f"{spec.balance:g} leaves the opener {kept_sat:,.0f} sat, and the commitment fee is {cost_sat:,} sat"
+            yield f"{path}.balance", f"{short}; lower balance or raise capacity_sat"
 
 
 def _peer_settings(path: str, spec: PeersSpec) -> Iterator[tuple[str, str]]:

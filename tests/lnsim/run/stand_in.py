@@ -61,11 +61,11 @@ def scenario_of(*workloads, **fields):
     return scenario
 
 
-def measure(server, scenario, drain_s=90):
-    return run(_measure(server, scenario, drain_s))
+def measure(server, scenario, drain_s=90, log=None):
+    return run(_measure(server, scenario, drain_s, log))
 
 
-async def _measure(server, scenario, drain_s):
+async def _measure(server, scenario, drain_s, log):
     clock = server.clock = Clock()
     recorder = Recorder(clock.now_s)
     shops = SimpleNamespace(nodes=[SimpleNamespace(name=name) for name in NAMES])
@@ -73,7 +73,7 @@ async def _measure(server, scenario, drain_s):
         scenario=scenario, recorder=recorder, groups={"shops": shops}, random=random.Random
     )
     ledger = Ledger(dict.fromkeys(NAMES, server), {name: name for name in NAMES})
-    context = Context(stage, ledger, clock, Rates(recorder, clock), Tasks())
+    context = Context(stage, ledger, clock, Rates(recorder, clock), Tasks(), log)
     judge = Judge(scenario, recorder)
     judge.begin()
     sampling = asyncio.create_task(context.rates.run())

@@ -33,10 +33,19 @@ def lnsim_run(tmp_path):
 
 
 def test_a_run_that_falls_short_is_written_all_the_same(lnsim_run, tmp_path):
-    done = lnsim_run("--out", tmp_path / "junit.xml", "--out", tmp_path / "results.csv", "--json")
+    done = lnsim_run(
+        "--out",
+        tmp_path / "junit.xml",
+        "--out",
+        tmp_path / "results.csv",
+        "--payments",
+        tmp_path / "payments.csv",
+        "--json",
+    )
     assert done.exit_code == 1, done.output
     assert ET.parse(tmp_path / "junit.xml").getroot().get("failures") == "1"
     assert "payments.settled,," in (tmp_path / "results.csv").read_text()
+    assert ",settled,shops1,shops2," in (tmp_path / "payments.csv").read_text()
 
 
 def test_a_run_that_is_stopped_tells_what_it_has_measured(tmp_path):

@@ -214,6 +214,22 @@ def test_a_number_that_does_not_fit_its_metric_is_refused(tmp_path, line, words)
     assert refusal(tmp_path, text).startswith(f"expect[0]: {words}")
 
 
+@pytest.mark.parametrize(
+    ("override", "words"),
+    [
+        (
+            "topology.peers.payers.channels.balance=1",
+            "balance: 1 leaves the opener 0 sat, and the commitment fee is 944",
+        ),
+        ("warmup_s=9999", "warmup_s: 9999 s leaves nothing to measure"),
+        ("workloads[0].arrivals=even", 'arrivals: "even" is not one of poisson, fixed'),
+    ],
+)
+def test_what_could_not_run_is_refused(tmp_path, override, words):
+    with pytest.raises(Refused, match=words):
+        load(written(tmp_path, GOOD), [override])
+
+
 def test_what_is_no_scenario_is_refused(tmp_path):
     assert "invalid YAML" in refusal(tmp_path, "a: [")
     assert "expected a YAML mapping" in refusal(tmp_path, "- 1")

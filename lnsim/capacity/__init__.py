@@ -1,0 +1,1 @@
+"""The highest payment rate that a scenario sustains, and what limits it."""
