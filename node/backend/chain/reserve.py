@@ -47,8 +47,8 @@ class Reserve:
             if funding_sat > free_sat:
                 others = f", {self.promised_sat} go into other channels now" if self.promised_sat else ""
                 raise Refused(
-                    f"the wallet has {wallet_sat} sat{others}, and {kept_sat} of them are kept to bring closes into a "
-                    f"block: at most {max(0, free_sat)} sat can go into a channel"
+                    f"funding_sat: {funding_sat} is too much: the wallet has {wallet_sat} sat{others}, and {kept_sat} sat "
+                    f"are the anchor reserve; at most {max(0, free_sat)} sat, less the fee, can go into a channel"
                 )
             self.promised_sat += funding_sat
         try:

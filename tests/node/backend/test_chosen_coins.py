@@ -39,7 +39,7 @@ async def test_these_coins_are_sent_and_no_others(bench):
     assert spent(bench) == [name]
     (output,) = newest(bench).tx.outputs  # all that the coin held, less the fee
     assert 0 < 70_000 - output.sat < 1_000
-    with pytest.raises(Refused, match="none that the wallet can spend"):
+    with pytest.raises(Refused, match="not a UTXO that the wallet can spend"):
         await ask(bench, "withdraw", address=address, coins=[name])
 
 

@@ -123,7 +123,7 @@ async def test_killed_before_the_last_signature_nothing_was_published(bench):
 
 async def test_more_than_the_wallet_has_is_refused_before_anybody_is_asked(bench):
     channels = [Wanted(peer.node_id.hex(), 10**12) for peer in bench.peers]
-    with pytest.raises(Refused, match="kept to bring closes into a block"):
+    with pytest.raises(Refused, match="anchor reserve"):
         await bench.backend.commands.openmany(channels=channels)
     assert not any(
         peer.heard for peer in bench.peers if any(isinstance(m, bolt2.OpenChannel) for m in peer.heard)

@@ -41,7 +41,7 @@ async def test_two_withdrawals_at_once_leave_what_closes_need(bench):
     most = {"address": await little_left(bench), "amount_sat": 600_000}
     ended = await asyncio.gather(*(ask(bench, "withdraw", **most) for _ in range(2)), return_exceptions=True)
     assert [isinstance(each, Refused) for each in ended] == [False, True]
-    assert "kept to bring closes into a block" in str(ended[1])
+    assert "anchor reserve" in str(ended[1])
 
 
 async def test_a_withdrawal_and_a_channel_at_once_leave_what_closes_need(bench):

@@ -24,7 +24,7 @@ async def test_what_closes_need_stays(bench):
     held = await ask(bench, "wallet")
     assert held["free_sat"] == held["confirmed_sat"] - held["kept_for_closes_sat"] > 0
     address = (await ask(bench, "newaddress"))["address"]
-    with pytest.raises(Refused, match=f"amount_sat: 1 to {held['free_sat']}"):
+    with pytest.raises(Refused, match=rf"amount_sat: .* 1 to {held['free_sat']}"):
         await ask(bench, "withdraw", address=address, amount_sat=held["free_sat"] + 1)
     sent = await ask(bench, "withdraw", address=address, amount_sat=50_000)
     (entry,) = bench.chain.chain.mempool
@@ -128,5 +128,5 @@ async def test_what_was_cut_off_is_not_done_again(bench):
 async def test_what_a_transaction_has_to_pay(bench):
     soon, later = [await ask(bench, "feerate", blocks=blocks) for blocks in (2, 1_008)]
     assert soon["feerate_per_kw"] >= later["feerate_per_kw"] >= later["least_per_kw"] == 253
-    with pytest.raises(Refused, match="blocks: 1 to 1008"):
+    with pytest.raises(Refused, match=r"blocks: .* 1 to 1008"):
         await ask(bench, "feerate", blocks=0)

@@ -2,7 +2,7 @@
 
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
-from node.errors import Refused
+from node.errors import Invalid
 
 MAX_OUTPUTS = 10_000  # of transactions in one answer: a few megabytes
 
@@ -11,7 +11,7 @@ class CoinCalls(Calls):
     async def transactions(self, *, count: int = 1_000) -> list[View]:
         """List wallet transactions, newest first, up to `count` outputs. `sat` is negative for a spend."""
         if not 0 < count <= MAX_OUTPUTS:
-            raise Refused(f"count: 1 to {MAX_OUTPUTS}")
+            raise Invalid(f"count: {count} is out of range; use 1 to {MAX_OUTPUTS}")
         return [
             {
                 "txid": entry.txid[::-1].hex(),

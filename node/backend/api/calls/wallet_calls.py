@@ -7,7 +7,7 @@ from node.backend.chain.chain_client import ChainUnavailable, Outpoint
 from node.bitcoin.transaction import Output
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.spoken import speaker
-from node.errors import Refused
+from node.errors import ErrorCode, Invalid, Refused
 
 MAX_TEXT = 4_096  # characters that are signed
 MAX_BLOCKS = 1_008  # a week: bitcoind looks no further ahead
@@ -33,7 +33,7 @@ class WalletCalls(Calls):
     async def feerate(self, *, blocks: int = 6) -> View:
         """Return bitcoind's feerate estimate for confirmation within `blocks`, and the minimum relay feerate."""
         if not 0 < blocks <= MAX_BLOCKS:
-            raise Refused(f"blocks: 1 to {MAX_BLOCKS}")
+            raise Invalid(f"blocks: {blocks} is out of range; use 1 to {MAX_BLOCKS}")
         try:
             estimate = await self._node.client.fee_estimate(blocks)
         except ChainUnavailable as error:
@@ -76,7 +76,8 @@ class WalletCalls(Calls):
         sent_sat = all_sat if amount_sat is None else amount_sat
         if not 0 < sent_sat <= free_sat:
             raise Refused(
-                f"amount_sat: 1 to {free_sat}; the rest of the wallet is kept to bring closes into a block"
+                f"amount_sat: {sent_sat} is out of range; use 1 to {free_sat}, since the rest of the wallet is the "
+                "anchor reserve or funds channels that are being opened"
             )
         chain = self._node.chain
         rate = given.feerate(feerate_per_kw) if feerate_per_kw is not None else chain.feerate_per_kw
@@ -87,7 +88,8 @@ class WalletCalls(Calls):
             )
         except ChainUnavailable as error:
             raise Refused(
-                f"{error}; it may have been sent all the same: look at `transactions` before you ask anew"
+                f"{error}; it may have been sent all the same: check `transactions` before you retry",
+                error_code=ErrorCode.OUTCOME_UNKNOWN,
             ) from error
         return {"txid": txid[::-1].hex()}
 
@@ -95,18 +97,20 @@ class WalletCalls(Calls):
         known = {coin.outpoint: coin.output.sat for coin in await self._node.client.wallet_coins()}
         for txid, output in coins:
             if (txid, output) not in known:
-                raise Refused(f"coins: {txid[::-1].hex()}:{output} is none that the wallet can spend")
+                raise Refused(
+                    f"coins: {txid[::-1].hex()}:{output} is not a UTXO that the wallet can spend; see `coins`"
+                )
         return sum(known[coin] for coin in coins)
 
     async def signmessage(self, *, text: str) -> View:
         """Sign a message with the node key, in the format of LND and Core Lightning."""
         if len(text) > MAX_TEXT:
-            raise Refused(f"text: at most {MAX_TEXT} characters")
+            raise Invalid(f"text: has {len(text)} characters; use at most {MAX_TEXT}")
         return {"signature": self._node.sign_text(text)}
 
     async def verifymessage(self, *, text: str, signature: str) -> View:
         """Recover the signer of a message. Any signature yields some key, so check `node_id` or `known`."""
         node_id = speaker(text, signature)
         if node_id is None:
-            raise Refused("signature: none that a node makes")
+            raise Invalid("signature: not a valid `signmessage` signature")
         return {"node_id": node_id.hex(), "known": node_id in self._node.graph.nodes}
