@@ -61,7 +61,8 @@ def _code_payments(run: Run) -> None:
         for payment_hash, data in rows:
             assert isinstance(data, bytes)
             payment = msgspec.msgpack.decode(data)
-            if payment.get("phase") == "settled" or not (reason := payment.get("last_reason")):
+            reason = payment.get("last_reason") if isinstance(payment, dict) else None
+            if not reason or payment.get("phase") == "settled":
                 continue
             codes = (code for words, code in _FAILURE_WORDS.items() if words in reason)
             other = ErrorCode.ROUTE_FAILED if payment.get("route") else ErrorCode.PAYMENT_ERROR

@@ -45,7 +45,7 @@ class FakeChannel:
     def __init__(self, slots):
         self.slots = slots
         self.offers = []
-        self.height = 100
+        self.height = self.late_height = 100
 
     def tell(self, news):
         news()
