@@ -1,4 +1,4 @@
-"""`lnsim compare RUN1 RUN2`: two runs side by side."""
+"""`lnsim compare RUN1 RUN2`: two sets of runs, tested for significant changes."""
 
 from pathlib import Path
 from typing import Annotated
@@ -7,10 +7,13 @@ import typer
 from rich.console import Console
 
 from lnsim.report import compare_page, compare_table, directory
+from lnsim.report.compare import ADVISED_RUNS, MAX_NOTABLE, Comparison, regressions
 from lnsim.report.compare import compare as compare_results
 from node.errors import Refused
 
+REGRESSED = 1
 WRONG_FILE = 2
+MIN_GATE_RUNS = 3  # a side: with fewer, the test misses even large regressions
 PAGE = "compare.html"
 
 
@@ -19,8 +22,23 @@ def compare(
     run2: Annotated[Path, typer.Argument(help="The run or runs to compare it with.")],
     *,
     report: Annotated[Path | None, typer.Option(help="Write an HTML comparison into this directory.")] = None,
+    fail_on_regression: Annotated[
+        bool,
+        typer.Option(
+            "--fail-on-regression",
+            help="Exit with 1 if the second side is significantly worse, with 2 if there are too few runs.",
+        ),
+    ] = False,
+    tolerance: Annotated[
+        float,
+        typer.Option(
+            min=0, metavar="PERCENT", help="With --fail-on-regression: accept a worsening of up to this size."
+        ),
+    ] = 0.0,
 ) -> None:
-    """Compare runs, ignoring differences within run-to-run noise."""
+    """Test two sets of runs for significant changes. Make five runs a side."""
+    if tolerance and not fail_on_regression:
+        raise typer.BadParameter("has no effect alone; add --fail-on-regression", param_hint="--tolerance")
     try:
         comparison = compare_results(directory.read_all(run1), directory.read_all(run2))
         if report is not None:
@@ -31,3 +49,20 @@ def compare(
     Console().print(compare_table.render(comparison))
     if report is not None:
         typer.echo(f"report: {report / PAGE}")
+    if fail_on_regression:
+        _gate(comparison, tolerance / 100)
+
+
+def _gate(comparison: Comparison, tolerance: float) -> None:
+    if found := regressions(comparison, tolerance):
+        more = f" and {len(found) - MAX_NOTABLE} more" if len(found) > MAX_NOTABLE else ""
+        typer.echo(f"lnsim: regression: {', '.join(found[:MAX_NOTABLE])}{more}", err=True)
+        raise typer.Exit(REGRESSED)
+    if min(comparison.runs) < MIN_GATE_RUNS:
+        first, second = comparison.runs
+        typer.echo(
+            f"lnsim: --fail-on-regression: too few runs to tell ({first} and {second}); "
+            f"it needs {MIN_GATE_RUNS} a side, and {ADVISED_RUNS} are advised",
+            err=True,
+        )
+        raise typer.Exit(WRONG_FILE)

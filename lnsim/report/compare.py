@@ -1,14 +1,13 @@
-"""Runs beside each other: what was expected of them, payments, then whatever else has changed, and whether it is good."""
+"""Two sets of runs: which metrics changed significantly, and whether that is a regression."""
 
 import re
 from collections.abc import Iterator, Sequence
-from statistics import median
 from typing import Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.report.noise import MAX_OTHERS_SHARE, interval, others_share
+from lnsim.report.noise import MAX_OTHERS_SHARE, MIN_RUNS, Interval, Shift, holm, means, others_share, shift
 from lnsim.report.quantity import Direction, direction
 from lnsim.report.result import RunResult
 from lnsim.scenario.expectation import AT_LEAST, AT_MOST, Expectation, parse
@@ -23,6 +22,10 @@ FIRST_ASKED = (
     "payments.p99_s",
     "reconnect.p99_s",
 )
+# The chance of any false alarm in a comparison is at most their sum. The few key metrics get most of it.
+KEY_ALPHA, OTHER_ALPHA = 0.025, 0.005
+RESOLUTION = 0.2  # a metric is called unchanged only if its interval rules out a change of this size
+ADVISED_RUNS = 5
 MAX_IN_HEADLINE = 2
 MAX_SETTINGS = 12  # that differ: with more of them it is another scenario
 # Told by others well enough: one frontend by all of them, a series of percentiles by the percentiles, payments by their
@@ -31,13 +34,13 @@ REPEATS = re.compile(
     r"^f\d+\.|\.(min|last|count)$|\.(p90|mean)_s$|\.p[\d.]+_s\.|_(s|share|ms)\.max$|payments\.(attempted|settled|failed|unknown)$"
 )
 
-Judgement = Literal["better", "worse", "same", "other"]
+Judgement = Literal["better", "worse", "same", "unsure", "other"]
 
 
 class Difference(Struct, frozen=True):
-    """One metric, or one expectation with whether it held; `change` is relative, None where that says nothing.
+    """One metric, or one expectation with whether it held in every run. `change` and its `interval` are relative.
 
-    What repeated runs vary is the same, however large it is; `other` is neither good nor bad, or nobody can tell.
+    `unsure`: too few runs to tell. `other`: neither good nor bad, or missing on one side.
     """
 
     metric: str
@@ -46,6 +49,8 @@ class Difference(Struct, frozen=True):
     change: float | None
     judgement: Judgement
     held: tuple[bool, bool] | None = None
+    interval: Interval | None = None
+    p_value: float | None = None  # adjusted for the number of metrics tested
 
     @property
     def is_lost(self) -> bool:
@@ -61,21 +66,63 @@ class Condition(Struct, frozen=True):
 
 
 class Comparison(Struct, frozen=True):
-    """`one` and `two` are the runs, or of several the first with the medians of all."""
+    """`one` and `two` are the first run of each side, with the complaints of all."""
 
     one: RunResult
     two: RunResult
     conditions: list[Condition]
     expected: list[Difference]
     differences: list[Difference]
+    runs: tuple[int, int] = (1, 1)
+    broken: list[str] = []  # checks that every first run passed, and every second run failed
+
+
+class _Samples(Struct, frozen=True):
+    """The values of one metric, run by run."""
+
+    metric: str
+    ones: list[float]
+    twos: list[float]
+    way: Direction
 
 
 def compare(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> Comparison:
-    """Each side is one run or several of the same scenario; of several it is known how much they vary."""
+    """Each side is one or more runs of one set-up."""
+    others = {check.text for check in twos[0].expectations}
+    wanted = {check.text: parse(check.text) for check in ones[0].expectations if check.text in others}
     names = sorted({name for run in (*ones, *twos) for name in run.metrics})
-    differences = [_difference(name, ones, twos, direction(name)) for name in names]
+    samples = {
+        name: _Samples(name, _values(name, ones), _values(name, twos), direction(name)) for name in names
+    }
+    tested_as = {}  # an expectation on the whole run is tested once, as its metric
+    for text, each in wanted.items():
+        if each.window is None and each.metric in samples:
+            tested_as[text] = each.metric
+            samples[each.metric] = replace(samples[each.metric], way=_wished(each))
+        else:
+            tested_as[text] = text
+            samples[text] = _Samples(each.metric, _found(text, ones), _found(text, twos), _wished(each))
+    found = _differences(samples, {*FIRST_ASKED, *tested_as.values()})
+    expected = [
+        replace(found[name], metric=text, held=(_held(ones, text), _held(twos, text)))
+        for text, name in tested_as.items()
+    ]
     one, two = _typical(ones), _typical(twos)
-    return Comparison(one, two, list(_conditions(one, two)), list(_expected(ones, twos)), differences)
+    conditions = [*_conditions(one, two), *_mixed(ones, twos)]
+    runs = len(ones), len(twos)
+    return Comparison(
+        one, two, conditions, expected, [found[name] for name in names], runs, _broken(ones, twos)
+    )
+
+
+def regressions(comparison: Comparison, tolerance: float = 0.0) -> list[str]:
+    """What fails a CI job. `tolerance` is the relative worsening that is accepted, however significant."""
+    worse = [
+        each.metric.split()[0]
+        for each in (*comparison.expected, *comparison.differences)
+        if each.judgement == "worse" and (each.change is None or abs(each.change) > tolerance)
+    ]
+    return list(dict.fromkeys([*comparison.broken, *worse]))
 
 
 def headline(comparison: Comparison) -> str:
@@ -83,18 +130,36 @@ def headline(comparison: Comparison) -> str:
     if comparison.two.complaints and not comparison.one.complaints:
         return f"The second run failed: {comparison.two.complaints[0]}."
     if lost := [each for each in comparison.expected if each.is_lost]:
-        hair = "" if any(each.judgement == "worse" for each in lost) else ", though within run-to-run noise"
+        judgements = {each.judgement for each in lost}
+        hair = ", though within run-to-run noise" if judgements == {"same"} else ""
+        hair = "; too few runs to tell whether by chance" if judgements == {"unsure"} else hair
         return f"{' and '.join(each.metric for each in lost[:MAX_IN_HEADLINE])} no longer holds{hair}."
+    if comparison.broken:
+        return f"The second run failed: {comparison.broken[0]}."
     told = [each for each in notable(comparison) if each.judgement in ("better", "worse")]
-    first = [each for each in told if each.held is not None or each.metric in FIRST_ASKED][:MAX_IN_HEADLINE]
+    first = [each for each in told if _is_key(each)][:MAX_IN_HEADLINE]
     others = [each.judgement for each in told if each not in first]
     counts = [f"{others.count(which)} {which}" for which in ("better", "worse") if which in others]
     if not told:
-        return "Nothing changed beyond run-to-run noise."
+        return _no_change(comparison)
     if not first:
-        return f"Of the key metrics, {' and '.join(counts)}."
+        return f"Outside the key metrics, {' and '.join(counts)}."
     words = " and ".join(f"{each.metric.split()[0]} {_moved(each)}" for each in first)
     return f"{words}; of the others, {' and '.join(counts)}." if counts else f"{words}."
+
+
+def _no_change(comparison: Comparison) -> str:
+    if min(comparison.runs) < MIN_RUNS:
+        first, second = comparison.runs
+        return f"There are too few runs to tell ({first} and {second}): make {ADVISED_RUNS} a side."
+    unsure = [each.metric.split()[0] for each in notable(comparison) if each.judgement == "unsure"]
+    if unsure:
+        return f"There are too few runs to tell whether {' or '.join(dict.fromkeys(unsure))} changed."
+    return "No significant change."
+
+
+def _is_key(each: Difference) -> bool:
+    return each.held is not None or each.metric in FIRST_ASKED
 
 
 def _moved(each: Difference) -> str:
@@ -109,34 +174,25 @@ def notable(comparison: Comparison) -> list[Difference]:
     named = {each.metric.split()[0] for each in comparison.expected}
     others = {each.metric: each for each in comparison.differences if each.metric not in named}
     asked = [others.pop(metric) for metric in FIRST_ASKED if metric in others]
-    judged = [
-        each
-        for each in others.values()
-        if each.judgement in ("better", "worse") and REPEATS.search(each.metric) is None
-    ]
+    changed = [each for each in others.values() if each.judgement in ("better", "worse")]
+    judged = [each for each in changed if REPEATS.search(each.metric) is None]
+    for which in ("better", "worse"):  # a repeat is shown if nothing else tells of the change
+        if all(each.judgement != which for each in (*comparison.expected, *asked, *judged)):
+            judged += [each for each in changed if each.judgement == which]
     judged.sort(key=lambda each: (-abs(each.change) if each.change is not None else 0.0, each.metric))
     return (comparison.expected + asked + judged)[:MAX_NOTABLE]
 
 
 def _typical(runs: Sequence[RunResult]) -> RunResult:
-    first = runs[0]
-    if len(runs) == 1:
-        return first
-    values = {name: [run.metrics[name] for run in runs if name in run.metrics] for name in first.metrics}
-    complaints = [complaint for run in runs for complaint in run.complaints]
-    return replace(
-        first, metrics={name: median(found) for name, found in values.items()}, complaints=complaints
-    )
+    return replace(runs[0], complaints=[complaint for run in runs for complaint in run.complaints])
 
 
-def _expected(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> Iterator[Difference]:
-    """What both sides were held against: with the same words, each as the run found it."""
-    others = {check.text for check in twos[0].expectations}
-    for text in (check.text for check in ones[0].expectations if check.text in others):
-        wanted = parse(text)
-        sides = (ones, twos) if wanted.window is None else (_part(ones, text), _part(twos, text))
-        found = _difference(wanted.metric, *sides, _wished(wanted))
-        yield replace(found, metric=text, held=(_held(ones, text), _held(twos, text)))
+def _broken(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> list[str]:
+    checks = [check.text for check in (*ones[0].expectations, *ones[0].invariants)]
+    broken = [text for text in checks if _held(ones, text) and not any(_held([run], text) for run in twos)]
+    if all(run.complaints for run in twos) and not any(run.complaints for run in ones):
+        broken.append(twos[0].complaints[0])
+    return broken
 
 
 def _wished(wanted: Expectation) -> Direction:
@@ -146,44 +202,67 @@ def _wished(wanted: Expectation) -> Direction:
 
 
 def _held(runs: Sequence[RunResult], text: str) -> bool:
-    return all(check.holds for run in runs for check in run.expectations if check.text == text)
+    return all(
+        check.holds for run in runs for check in (*run.expectations, *run.invariants) if check.text == text
+    )
 
 
-def _part(runs: Sequence[RunResult], text: str) -> list[RunResult]:
-    """Of a part of each run no more is known than what was expected of it, and how busy the machine was."""
-    parts = []
-    for run in runs:
-        shares = {name: value for name, value in run.metrics.items() if name.endswith("share.mean")}
-        found = {
-            parse(text).metric: c.value
-            for c in run.expectations
-            if c.text == text and isinstance(c.value, float)
-        }
-        parts.append(replace(run, metrics=shares | found, histograms={}))
-    return parts
+def _values(metric: str, runs: Sequence[RunResult]) -> list[float]:
+    return [run.metrics[metric] for run in runs if metric in run.metrics]
 
 
-def _middle(metric: str, runs: Sequence[RunResult]) -> float | None:
-    values = [run.metrics[metric] for run in runs if metric in run.metrics]
-    return median(values) if values else None
+def _found(text: str, runs: Sequence[RunResult]) -> list[float]:
+    checks = (check for run in runs for check in run.expectations if check.text == text)
+    return [check.value for check in checks if isinstance(check.value, float)]
 
 
-def _difference(
-    metric: str, ones: Sequence[RunResult], twos: Sequence[RunResult], way: Direction
-) -> Difference:
-    one, two = (_middle(metric, runs) for runs in (ones, twos))
-    if one is None or two is None:
-        return Difference(metric, one, two, None, "other")
+def _differences(samples: dict[str, _Samples], key: set[str]) -> dict[str, Difference]:
+    """Key metrics and the others are two families of tests. A metric that never varies is in neither."""
+    varying = {name: each for name, each in samples.items() if len({*each.ones, *each.twos}) > 1}
+    shifts = {
+        name: found for name, each in varying.items() if (found := shift(each.metric, each.ones, each.twos))
+    }
+    tested = {
+        name: each.p_value for name, each in shifts.items() if samples[name].way is not Direction.NEITHER
+    }
+    adjusted = holm({name: p_value for name, p_value in tested.items() if name in key})
+    adjusted |= holm({name: p_value for name, p_value in tested.items() if name not in key})
+    return {
+        name: _difference(
+            each, shifts.get(name), adjusted.get(name), KEY_ALPHA if name in key else OTHER_ALPHA
+        )
+        for name, each in samples.items()
+    }
+
+
+def _difference(samples: _Samples, found: Shift | None, p_value: float | None, alpha: float) -> Difference:
+    if not samples.ones or not samples.twos:
+        sides = [means(side)[0] if side else None for side in (samples.ones, samples.twos)]
+        return Difference(samples.metric, sides[0], sides[1], None, "other")
+    one, two = means(samples.ones, samples.twos)
     change = (two - one) / abs(one) if one else None
-    if one == two:
-        return Difference(metric, one, two, change, "same")
-    before, after = interval(metric, ones), interval(metric, twos)
-    if way is Direction.NEITHER or before is None or after is None:
-        return Difference(metric, one, two, change, "other")
-    if before[0] <= after[1] and after[0] <= before[1]:
-        return Difference(metric, one, two, change, "same")
-    better = (two > one) == (way is Direction.UP)
-    return Difference(metric, one, two, change, "better" if better else "worse")
+    interval = None if found is None else found.interval
+    judgement: Judgement
+    if samples.way is Direction.NEITHER:
+        judgement = "other"
+    elif found is None:
+        judgement = "unsure" if min(len(samples.ones), len(samples.twos)) < MIN_RUNS else "same"
+    elif p_value is not None and p_value <= alpha:
+        judgement = "better" if found.is_up == (samples.way is Direction.UP) else "worse"
+    else:
+        judgement = "same" if interval is not None and max(map(abs, interval)) < RESOLUTION else "unsure"
+    return Difference(samples.metric, one, two, change, judgement, interval=interval, p_value=p_value)
+
+
+def _mixed(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> Iterator[Condition]:
+    """Runs that are not independent repeats of one set-up make the test unreliable."""
+    set_ups = [len({(run.mode, run.scenario) for run in side}) for side in (ones, twos)]
+    if max(set_ups) > 1:
+        yield Condition("set-ups mixed on one side; the test is unreliable", *map(str, set_ups))
+    seeds = [[run.seed for run in side if run.mode == "world"] for side in (ones, twos)]
+    repeats = [len(side) - len(set(side)) for side in seeds]
+    if any(repeats):
+        yield Condition("world runs that repeat a seed; the test is unreliable", *map(str, repeats))
 
 
 def _conditions(one: RunResult, two: RunResult) -> Iterator[Condition]:

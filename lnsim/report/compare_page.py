@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from html import escape
 
 from lnsim.report.compare import Comparison, Difference, headline, notable
-from lnsim.report.compare_table import cells, sign
+from lnsim.report.compare_table import LEGEND, cells, evidence, sign
 from lnsim.report.html import (
     figure_data,
     marks_part,
@@ -28,6 +28,8 @@ def render(comparison: Comparison) -> str:
         _head(comparison),
         _conditions(comparison),
         f"<h2>Key metrics</h2>{_table(notable(comparison))}",
+        f'<p class="note">{LEGEND}</p>',
+        '<p class="note">The plots show the first run of each side.</p>' if max(comparison.runs) > 1 else "",
         missing_plotly(),
         f"<h2>Over time</h2>{marks_part(happened)}{_plots(panels, 0)}" if panels else "",
         f"<h2>Latency distributions</h2>{_plots(shapes, len(panels))}" if shapes else "",
@@ -40,7 +42,7 @@ def render(comparison: Comparison) -> str:
 def _head(comparison: Comparison) -> str:
     names = dict.fromkeys((comparison.one.name, comparison.two.name))
     return (
-        f'<header><div class="eyebrow"><b>{escape(" and ".join(names))}</b> · two runs side by side</div>'
+        f'<header><div class="eyebrow"><b>{escape(" and ".join(names))}</b> · runs: {comparison.runs[0]} against {comparison.runs[1]}</div>'
         f"<h1>{escape(headline(comparison))}</h1></header>"
         f'<div class="runs">{_run("one", "First", comparison.one)}{_run("two", "Second", comparison.two)}</div>'
     )
@@ -69,17 +71,18 @@ def _table(differences: Iterable[Difference]) -> str:
     if not rows:
         return '<p class="note">No figure that is good or bad has changed.</p>'
     return (
-        '<div class="wide"><table><tr><th>metric</th><th>first</th><th>second</th><th>change</th></tr>'
+        '<div class="wide"><table><tr><th>metric</th><th>first</th><th>second</th><th>change</th>'
+        "<th>interval</th><th>p</th><th></th></tr>"
         f"{rows}</table></div>"
     )
 
 
 def _difference(each: Difference) -> str:
     one, two = map(escape, cells(each))
-    return (
-        f"<tr><td>{metric_name(each.metric)}</td><td>{one}</td><td>{two}</td>"
-        f'<td class="{each.judgement}">{sign(each)}</td></tr>'
+    judged = "".join(
+        f'<td class="{each.judgement}">{escape(cell)}</td>' for cell in (sign(each), *evidence(each))
     )
+    return f"<tr><td>{metric_name(each.metric)}</td><td>{one}</td><td>{two}</td>{judged}</tr>"
 
 
 def _plots(panels: list[Panel], first: int) -> str:

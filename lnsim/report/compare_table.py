@@ -5,16 +5,22 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from lnsim.report.compare import Comparison, Difference, headline, notable
+from lnsim.report.compare import KEY_ALPHA, OTHER_ALPHA, Comparison, Difference, headline, notable
 from lnsim.report.quantity import told
 from lnsim.report.result import RunResult
 
-STYLES = {"better": "green", "worse": "bold red", "same": "bright_black", "other": ""}
+STYLES = {"better": "green", "worse": "bold red", "same": "bright_black", "unsure": "yellow", "other": ""}
+VERDICTS = {"better": "better", "worse": "worse", "same": "~", "unsure": "?", "other": ""}
+LEGEND = (
+    "~ no significant change, ? too few runs to tell. Intervals are 95 % for each metric alone. p is adjusted for the "
+    f"number of metrics, and significant up to {KEY_ALPHA} for key metrics and {OTHER_ALPHA} for the others."
+)
 DIM = "bright_black"
 
 
 def render(comparison: Comparison) -> RenderableType:
-    parts = [Text(), _title("first ", comparison.one), _title("second", comparison.two), Text()]
+    titles = map(_title, ("first ", "second"), (comparison.one, comparison.two), comparison.runs)
+    parts = [Text(), *titles, Text()]
     parts += [Text(headline(comparison), "bold"), Text()]
     rows: list[RenderableType] = [*parts]
     if comparison.conditions:
@@ -23,6 +29,7 @@ def render(comparison: Comparison) -> RenderableType:
     rows += [
         _figures(told_first) if told_first else Text("No metric got better or worse."),
         Text(),
+        Text(LEGEND, DIM),
     ]
     more = len(comparison.differences) - len(told_first)
     rows.append(Text(f"{more} more figures are on the page: --report DIR", DIM) if more else Text())
@@ -42,6 +49,19 @@ def sign(difference: Difference) -> str:
     return f"{100 * difference.change:+.1f} %"
 
 
+def evidence(each: Difference) -> tuple[str, str, str]:
+    """The interval of the change, the p-value and the verdict."""
+    interval = p_value = ""
+    if each.interval is not None:
+        digits = 1 if max(map(abs, each.interval)) < 0.1 else 0
+        interval = (
+            "..".join(f"{100 * end:+.{digits}f}" if end < 1_000 else "∞" for end in each.interval) + " %"
+        )
+    if each.p_value is not None:
+        p_value = "<.001" if each.p_value < 0.001 else f"{each.p_value:.3f}"
+    return interval, p_value, VERDICTS[each.judgement]
+
+
 def cells(each: Difference) -> tuple[str, str]:
     """Both figures, of an expectation with whether it held."""
     one, two = value(each.metric, each.one), value(each.metric, each.two)
@@ -55,7 +75,11 @@ def value(metric: str, number: float | None) -> str:
     return "-" if number is None else told(metric.split(maxsplit=1)[0], number)
 
 
-def _title(which: str, result: RunResult) -> Text:
+def _title(which: str, result: RunResult, runs: int) -> Text:
+    if runs > 1:
+        return Text.assemble(
+            (f"{which}  ", DIM), (result.name, "bold"), (f"   {result.mode}, {runs} runs", DIM)
+        )
     word, style = ("passed", "green") if result.holds else ("failed", "red")
     return Text.assemble(
         (f"{which}  ", DIM),
@@ -74,15 +98,15 @@ def _conditions(comparison: Comparison) -> Table:
 
 
 def _figures(differences: list[Difference]) -> Table:
-    table = Table(box=None, pad_edge=False, header_style=DIM)
+    table = Table(box=None, pad_edge=False, header_style=DIM, collapse_padding=True)
     table.add_column("metric", overflow="fold")
-    for name in ("first", "second", "change"):
-        table.add_column(name, justify="right")
+    for name in ("first", "second", "change", "interval", "p", ""):
+        table.add_column(name, justify="right", no_wrap=True)
     for each in differences:
         style = STYLES[each.judgement]
         table.add_row(
             Text(each.metric),
             *cells(each),
-            Text(sign(each), style),
+            *(Text(cell, style) for cell in (sign(each), *evidence(each))),
         )
     return table

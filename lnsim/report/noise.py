@@ -1,44 +1,103 @@
-"""How far a figure may be off without anything having changed: what repeated runs of one scenario vary."""
+"""Statistics over repeated runs, with one run as one sample: confidence intervals, and tests for a change.
+
+Run-to-run noise is multiplicative, so metrics that are positive in every run are analysed as logarithms.
+"""
 
 import math
 import re
 from collections.abc import Mapping, Sequence
+from statistics import fmean, geometric_mean, stdev, variance
 
-from lnsim.metrics.histogram import Histogram
-from lnsim.metrics.recorder import PERCENTILE
+from msgspec import Struct
+
 from lnsim.report.result import RunResult
 
-SEVERAL_FACTOR = 1.1  # beyond all that several runs have shown
-SIGMAS = 2.0  # on either side, of what is counted: between two runs that makes 1 in 200
-# Of single runs, seen in repeated ones on a machine with nothing else to do: the larger is so many times the smaller.
-TIMES_FACTOR, MEAN_FACTOR, CPU_FACTOR, MEMORY_FACTOR = 1.5, 2.0, 1.5, 1.2
-MAX_OTHERS_SHARE = (
-    0.25  # of the machine, taken by others: beyond it times are theirs, and were seen to vary fivefold
-)
+CONFIDENCE = 0.95
+MIN_RUNS = 2  # a side: one run has no variance
+# Student's t-test is the more powerful; the rank test is not blinded by an outlier. They share the error rate.
+T_WEIGHT, RANK_WEIGHT = 0.8, 0.2
+MIN_RANKED_RUNS = 12  # of both sides: with fewer, no order of the runs is rare enough
+# Runs that agree exactly have still been rounded: to a histogram's bucket, or to a whole count.
+MIN_TIME_DEVIATION, MIN_DEVIATION, MIN_COUNT_DEVIATION = 0.01, 0.001, 0.5
+# Of the machine, taken by other programs: beyond it, times were seen to vary fivefold.
+MAX_OTHERS_SHARE = 0.25
 
-OF_A_MOMENT = (".last", ".min")
-COUNT = re.compile(
-    r"(.*)\.(attempted|settled|failed|unknown|shed|count|late|wrong|lost|refused|answered|errors)"
-)
-OF_COUNTS = re.compile(r"(.*payments)\.(success_ratio|settled_per_s)")
-MEMORY = re.compile(r"rss_mb\.(max|mean)|kib_per_session")
-CPU = re.compile(r"cpu_share\.mean|commits_per_s\.mean")
+TIME = re.compile(r"(?<!_per)_m?s(\.|$)")
+FRACTION = re.compile(r"(ratio|share)(\.|$)")
 PROCESSES = re.compile(r"(?!frontend|workers)[^.]+\.cpu_share\.mean")
 
 Interval = tuple[float, float]
 
 
-def interval(metric: str, runs: Sequence[RunResult]) -> Interval | None:
-    """Where the figure would be found again. None: nothing is known of that."""
-    if metric.endswith(OF_A_MOMENT):
+class Estimate(Struct, frozen=True):
+    """The mean of a metric over runs, with its confidence interval if there are several."""
+
+    mean: float
+    interval: Interval | None
+
+
+class Shift(Struct, frozen=True):
+    """A two-sided test of one metric. `interval` is of the relative change; None where that starts from 0."""
+
+    p_value: float
+    is_up: bool
+    interval: Interval | None
+
+
+def estimate(metric: str, values: Sequence[float]) -> Estimate:
+    is_positive = min(values) > 0
+    (mean,) = means(values)
+    if len(values) < MIN_RUNS:
+        return Estimate(mean, None)
+    deviation = stdev(map(math.log, values) if is_positive else values)
+    margin = _t_quantile(len(values) - 1) * deviation / math.sqrt(len(values))
+    low, high = (mean / _exp(margin), mean * _exp(margin)) if is_positive else (mean - margin, mean + margin)
+    low = max(low, 0.0) if min(values) >= 0 else low
+    high = min(high, 1.0) if metric.endswith("success_ratio") else high
+    return Estimate(mean, (low, high))
+
+
+def means(*samples: Sequence[float]) -> list[float]:
+    """Geometric means, or arithmetic ones if any value of any sample is not positive."""
+    mean = geometric_mean if all(min(values) > 0 for values in samples) else fmean
+    return [values[0] if len(set(values)) == 1 else mean(values) for values in samples]
+
+
+def shift(metric: str, ones: Sequence[float], twos: Sequence[float]) -> Shift | None:
+    """None with too few runs. The variance is pooled, since the null hypothesis is that the set-ups are identical."""
+    from scipy import stats  # noqa: PLC0415 - takes a second, which no other command should wait for
+
+    if min(len(ones), len(twos)) < MIN_RUNS:
         return None
-    having = [run for run in runs if metric in run.metrics]
-    values = [run.metrics[metric] for run in having]
-    if len(having) == 1:
-        return _of_one(metric, values[0], having[0])
-    low, high = min(values), max(values)
-    spread = high - low  # a few runs do not show all that there is
-    return _wider((max(0.0, low - spread), high + spread), SEVERAL_FACTOR)
+    is_positive = min(*ones, *twos) > 0
+    before, after = ([math.log(x) if is_positive else x for x in side] for side in (ones, twos))
+    freedom = len(ones) + len(twos) - 2
+    pooled = math.sqrt(sum((len(side) - 1) * variance(side) for side in (before, after)) / freedom)
+    size = fmean(abs(x) for x in (*ones, *twos)) or 1.0
+    least = _min_deviation(metric, [*ones, *twos], size) / (size if is_positive else 1.0)
+    error = max(pooled, least) * math.sqrt(1 / len(ones) + 1 / len(twos))
+    moved, margin = fmean(after) - fmean(before), _t_quantile(freedom) * error
+    p_value = 2 * float(stats.t.sf(abs(moved) / error, freedom)) / T_WEIGHT
+    low, high = moved - margin, moved + margin
+    if len(ones) + len(twos) >= MIN_RANKED_RUNS and pooled > least:
+        ranked = float(stats.mannwhitneyu(before, after, method="exact").pvalue) / RANK_WEIGHT
+        if ranked < min(p_value, 1 - CONFIDENCE):
+            p_value, (low, high) = ranked, _rank_interval(before, after)
+    interval = None
+    if is_positive:
+        interval = _exp(low) - 1, _exp(high) - 1
+    elif base := abs(fmean(ones)):
+        interval = low / base, high / base
+    return Shift(min(p_value, 1.0), low + high > 0, interval)
+
+
+def holm(p_values: Mapping[str, float]) -> dict[str, float]:
+    """Holm-Bonferroni adjusted p-values: the chance of any false alarm among all of them stays below the threshold."""
+    adjusted, highest = {}, 0.0
+    for rank, name in enumerate(sorted(p_values, key=p_values.__getitem__)):
+        highest = max(highest, min(1.0, p_values[name] * (len(p_values) - rank)))
+        adjusted[name] = highest
+    return adjusted
 
 
 def others_share(run: RunResult) -> float:
@@ -51,49 +110,26 @@ def others_share(run: RunResult) -> float:
     return max(0.0, busy - run.metrics.get("generator.machine_share.mean", 0.0) - own / cpus)
 
 
-def _of_one(metric: str, value: float, run: RunResult) -> Interval | None:
-    if MEMORY.search(metric):
-        return _wider((value, value), MEMORY_FACTOR)
-    if found := OF_COUNTS.fullmatch(metric):
-        return _of_counts(found[1], found[2], value, run.metrics)
-    if COUNT.fullmatch(metric):
-        return _of_count(value)
-    if others_share(run) > MAX_OTHERS_SHARE:
-        return None
-    if CPU.search(metric):
-        return _wider((value, value), CPU_FACTOR)
-    if found := PERCENTILE.fullmatch(metric):
-        measured, share = run.histograms.get(found["name"]), float(found["percent"]) / 100
-        low, high = (1.0, 1.0) if measured is None else _sampled(measured.histogram, share)
-        return _wider((value * low, value * high), TIMES_FACTOR)
-    return _wider((value, value), MEAN_FACTOR) if metric.endswith(".mean_s") else None
+def _min_deviation(metric: str, values: Sequence[float], size: float) -> float:
+    if TIME.search(metric):
+        return MIN_TIME_DEVIATION * size
+    is_count = not FRACTION.search(metric) and all(value == int(value) for value in values)
+    return max(MIN_DEVIATION * size, MIN_COUNT_DEVIATION if is_count else 0.0)
 
 
-def _of_count(value: float) -> Interval:
-    off = SIGMAS * math.sqrt(max(value, 1.0))
-    return max(0.0, value - off), value + off
+def _rank_interval(before: Sequence[float], after: Sequence[float]) -> Interval:
+    """The Hodges-Lehmann interval, which belongs to the Mann-Whitney test."""
+    steps = sorted(two - one for one in before for two in after)
+    deviation = math.sqrt(len(steps) * (len(before) + len(after) + 1) / 12)
+    outside = max(1, int(len(steps) / 2 - _t_quantile(math.inf) * deviation))
+    return steps[outside - 1], steps[-outside]
 
 
-def _of_counts(scope: str, figure: str, value: float, metrics: Mapping[str, float]) -> Interval:
-    """A share or a rate is as good as the number of payments it is made of."""
-    count = max(metrics.get(f"{scope}.attempted", 0.0), 1.0)
-    if figure == "settled_per_s":
-        off = value * SIGMAS / math.sqrt(count)
-        return max(0.0, value - off), value + off
-    failed = ((1 - value) * count + 1) / (count + 2)  # none of a few may still be one of many
-    off = SIGMAS * math.sqrt(failed * (1 - failed) / count)
-    return max(0.0, value - off), min(1.0, value + off)
+def _t_quantile(freedom: float) -> float:
+    from scipy import stats  # noqa: PLC0415 - takes a second, which no other command should wait for
+
+    return float(stats.t.ppf((1 + CONFIDENCE) / 2, freedom))
 
 
-def _sampled(histogram: Histogram, share: float) -> Interval:
-    """A percentile is between two of the values: these, as parts of it. Above the largest nothing is known."""
-    off = SIGMAS * math.sqrt(share * (1 - share) / max(histogram.count, 1))
-    middle = histogram.percentile(share) or 1.0
-    highest = histogram.percentile(share + off) / middle if share + off < 1 else math.inf
-    return histogram.percentile(max(0.0, share - off)) / middle, highest
-
-
-def _wider(found: Interval, factor: float) -> Interval:
-    """So that two of them are apart only where one is `factor` times the other."""
-    low, high = found
-    return low / math.sqrt(factor), high * math.sqrt(factor)
+def _exp(power: float) -> float:
+    return math.exp(min(power, 700.0))  # beyond it a float overflows

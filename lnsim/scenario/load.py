@@ -20,12 +20,14 @@ PATH = re.compile(r"([A-Za-z_]\w*)|\[(\d+)\]|\.")
 NUMBERED = re.compile(r"\.(\d+)(?=[.\[]|$)")  # workloads.0.rate_per_s is understood too
 
 
-def load(path: Path, overrides: Sequence[str] = ()) -> Scenario:
-    """`overrides` are "path=value" lines of the command line. Raises Refused."""
+def load(path: Path, overrides: Sequence[str] = (), varied: str = "") -> Scenario:
+    """`overrides` are "path=value" lines of --set, and `varied` is one of --vary. Raises Refused."""
     text = _read(path)
     raw = _parsed(text, path)
     for override in overrides:
-        _set(raw, override)
+        _set(raw, override, "--set")
+    if varied:
+        _set(raw, varied, "--vary")
     try:
         scenario = msgspec.convert(raw, Scenario)
     except msgspec.ValidationError as error:
@@ -67,6 +69,12 @@ def settings(text: str) -> dict[str, str]:
         scenario = msgspec.convert(yaml.safe_load(text), Scenario)
     except (yaml.YAMLError, msgspec.ValidationError):
         return {}
+    # As `load` completes it, so that a file and its `dump` agree wherever the file lay.
+    workloads = tuple(
+        msgspec.structs.replace(each, file=Path(each.file).name) if isinstance(each, Script) else each
+        for each in scenario.workloads
+    )
+    scenario = msgspec.structs.replace(scenario, topology=whole(scenario.topology), workloads=workloads)
     return dict(_flat(_without_defaults(scenario, msgspec.to_builtins(scenario)), ""))
 
 
@@ -143,31 +151,34 @@ def _parsed(text: str, path: Path) -> dict[str, Any]:
     return raw
 
 
-def _set(raw: Any, override: str) -> None:
+def _set(raw: Any, override: str, option: str) -> None:
     """One --set: the path as error messages print it."""
     path, equals, text = override.partition("=")
     keys = _keys(path)
     if not equals or not keys:
-        raise Refused(f"--set {override}: write PATH=VALUE, such as workloads[0].rate_per_s=50")
+        raise Refused(f"{option} {override}: write PATH=VALUE, such as workloads[0].rate_per_s=50")
     place = raw
     for depth, key in enumerate(keys[:-1]):
-        place = _step(place, key, keys[depth + 1], override)
+        place = _step(place, key, keys[depth + 1], f"{option} {override}")
     last = keys[-1]
     if not (isinstance(place, dict) if isinstance(last, str) else _holds(place, last)):
-        raise Refused(f"--set {override}: there is no {path} in the file")
-    place[last] = yaml.safe_load(text)
+        raise Refused(f"{option} {override}: there is no {path} in the file")
+    try:
+        place[last] = yaml.safe_load(text)
+    except yaml.YAMLError as error:
+        raise Refused(f"{option} {override}: invalid YAML: {getattr(error, 'problem', error)}") from error
 
 
 def _holds(place: Any, number: int) -> bool:
     return isinstance(place, list) and number < len(place)
 
 
-def _step(place: Any, key: str | int, following: str | int, override: str) -> Any:
+def _step(place: Any, key: str | int, following: str | int, argument: str) -> Any:
     if isinstance(key, int) and _holds(place, key):
         return place[key]
     if isinstance(place, dict) and isinstance(key, str):
         return place.setdefault(key, {}) if isinstance(following, str) else place.get(key)
-    raise Refused(f"--set {override}: there is no {key} at this place of the file")
+    raise Refused(f"{argument}: there is no {key} at this place of the file")
 
 
 def _keys(path: str) -> list[str | int]:
