@@ -29,6 +29,8 @@ from lnsim.explore.command import explore
 from lnsim.record.command import record
 from lnsim.report.command import compare
 from lnsim.run.command import run as run_scenario
+from lnsim.scenario.library import new, scenarios, schema
+from lnsim.sweep.command import sweep
 from lnsim.view.live import choose_show
 from node.errors import Refused
 
@@ -52,7 +54,11 @@ app.command()(chain)
 app.command("run")(run_scenario)
 app.command()(capacity)
 app.command()(explore)
+app.command()(sweep)
 app.command()(compare)
+app.command()(scenarios)
+app.command()(new)
+app.command()(schema)
 app.command()(record)
 
 

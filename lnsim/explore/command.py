@@ -12,6 +12,7 @@ import typer
 
 from lnsim.explore.search import Found, Runs, Tried, search, smallest
 from lnsim.explore.shrink import MAX_RUNS
+from lnsim.scenario.library import find
 from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import Scenario
 from lnsim.view.time_left import TimeLeft, spoken
@@ -41,7 +42,7 @@ def explore(
     from lnsim.explore.world import what_breaks  # noqa: PLC0415 - a whole node, which no other command waits for
 
     try:
-        scenario = None if file is None else load(file)
+        scenario = None if file is None else load(find(file))
         until_s = _seconds(time_) if time_ else None
     except Refused as error:
         _fail(str(error))

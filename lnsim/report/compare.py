@@ -154,7 +154,7 @@ def _no_change(comparison: Comparison) -> str:
         return f"There are too few runs to tell ({first} and {second}): make {ADVISED_RUNS} a side."
     unsure = [each.metric.split()[0] for each in notable(comparison) if each.judgement == "unsure"]
     if unsure:
-        return f"There are too few runs to tell whether {' or '.join(dict.fromkeys(unsure))} changed."
+        return f"There are too few runs to tell whether {', '.join(dict.fromkeys(unsure))} changed."
     return "No significant change."
 
 

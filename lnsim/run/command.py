@@ -19,6 +19,7 @@ from lnsim.report.result import RunResult
 from lnsim.run.execute import Where, execute
 from lnsim.run.payment_log import payment_log
 from lnsim.run.show import Lines, Quiet, Screen, Show
+from lnsim.scenario.library import ScenarioFile, find
 from lnsim.scenario.load import dump, load
 from node.errors import Refused
 
@@ -58,7 +59,7 @@ ListenHost = Annotated[
 
 
 def run(
-    file: Annotated[Path, typer.Argument(help="The scenario, a YAML file.")],
+    file: ScenarioFile,
     *,
     seed: Annotated[int | None, typer.Option(help="RNG seed. Default: the file's, or a random one.")] = None,
     world: Annotated[
@@ -95,6 +96,7 @@ def run(
     try:
         overrides = [*(set_ or ()), *(["fail_fast=true"] if fail_fast else [])]
         overrides += ON_BITCOIND if bitcoind else ()
+        file = find(file)
         scenario = load(file, overrides)
         outputs = [Output.parse(each) for each in out or ()]
         if report is not None:

@@ -1,0 +1,1 @@
+"""`lnsim sweep`: one scenario over several values of one field."""

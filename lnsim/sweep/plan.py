@@ -1,0 +1,88 @@
+"""What a sweep runs, and in which order. Every variant is validated before the first run."""
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+import yaml
+from msgspec import Struct
+
+from lnsim.scenario.load import load
+from lnsim.scenario.model import Scenario
+from node.errors import Refused
+
+MAX_VALUES = 32
+MAX_LABEL_LENGTH = 40  # in a directory's name
+EXAMPLE = "topology.cluster.frontends=1,2,4"
+PLAIN = re.compile(r"\w[\w.-]*", re.ASCII)
+
+
+class Variant(Struct, frozen=True):
+    """The scenario with one of the values. `folder` holds its runs."""
+
+    value: str
+    folder: str
+    scenario: Scenario
+
+
+class Plan(Struct, frozen=True):
+    path: str
+    variants: list[Variant]
+
+    def order(self, repeat: int) -> list[tuple[int, Variant]]:
+        """Rounds, counted from 1. Each begins with another value, so that a drifting machine favours none."""
+        count = len(self.variants)
+        return [
+            (turn + 1, self.variants[(turn + step) % count])
+            for turn in range(repeat)
+            for step in range(count)
+        ]
+
+
+def plan(file: Path, vary: str, overrides: Sequence[str]) -> Plan:
+    """Raises Refused."""
+    path, _, listed = vary.partition("=")
+    values = _values(listed, vary)
+    if not path or not 2 <= len(values) <= MAX_VALUES:
+        raise Refused(f"--vary {vary}: write PATH=A,B,C with 2 to {MAX_VALUES} values, such as {EXAMPLE}")
+    if path == "seed":
+        raise Refused(f"--vary {vary}: each round has its own seed already; use --repeat and --seed")
+    if any(each.partition("=")[0] == path for each in overrides):
+        raise Refused(f"--vary {vary}: {path} is also given to --set; leave one out")
+    _check_group(path, load(file, overrides))
+    are_plain = all(PLAIN.fullmatch(value) and len(value) <= MAX_LABEL_LENGTH for value in values)
+    variants: list[Variant] = []
+    for number, value in enumerate(values, 1):
+        scenario = _varied(file, overrides, f"{path}={value}")
+        if twin := next((each for each in variants if each.scenario == scenario), None):
+            raise Refused(f"--vary {vary}: {twin.value} and {value} give the same scenario; leave one out")
+        variants.append(Variant(value, value if are_plain else f"value-{number}", scenario))
+    return Plan(path, variants)
+
+
+def _values(listed: str, vary: str) -> list[str]:
+    """Split as a YAML list is, so that a value may itself be a list or a mapping."""
+    text = f"[{listed}]"
+    try:
+        nodes = yaml.compose(text, yaml.SafeLoader).value
+    except yaml.YAMLError as error:
+        problem = getattr(error, "problem", error)
+        raise Refused(
+            f"--vary {vary}: invalid YAML: {problem}; write PATH=A,B,C, such as {EXAMPLE}"
+        ) from error
+    return [text[node.start_mark.index : node.end_mark.index] for node in nodes]
+
+
+def _check_group(path: str, scenario: Scenario) -> None:
+    """A misspelt group would be valid, as a new group that no workload uses."""
+    found = re.match(r"topology\.peers\.(\w+)", path)
+    if found and found[1] not in scenario.topology.peers:
+        known = ", ".join(scenario.topology.peers) or "none"
+        raise Refused(f"--vary {path}: there is no group {found[1]}; known groups: {known}")
+
+
+def _varied(file: Path, overrides: Sequence[str], setting: str) -> Scenario:
+    try:
+        return load(file, overrides, setting)
+    except Refused as error:
+        raise Refused(f"--vary {setting}: {str(error).removeprefix(f'--vary {setting}: ')}") from error

@@ -1,0 +1,120 @@
+"""A sweep's results as one table: a row for each value, and each metric's mean with its confidence interval."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from difflib import get_close_matches
+
+from msgspec import Struct
+from rich.console import Group, RenderableType
+from rich.table import Table
+from rich.text import Text
+
+from lnsim.report.compare_table import DIM
+from lnsim.report.noise import MAX_OTHERS_SHARE, Estimate, estimate, others_share
+from lnsim.report.quantity import told
+from lnsim.report.result import RunResult
+from lnsim.scenario.expectation import parse
+from node.errors import Refused
+
+USUAL = (
+    "payments.settled_per_s",
+    "payments.success_ratio",
+    "payments.p50_s",
+    "payments.p99_s",
+    "backend.cpu_share.mean",
+)
+MAX_METRICS = 6  # that are shown unasked
+LEGEND = (
+    "Each figure is the mean of the runs (geometric if all are positive), with its 95% confidence interval."
+)
+
+
+class Row(Struct, frozen=True):
+    value: str
+    runs: int
+    passed: int
+    estimates: list[Estimate | None]  # by metric; None if no run has it
+
+
+class Summary(Struct, frozen=True):
+    name: str
+    mode: str
+    path: str
+    metrics: list[str]
+    rows: list[Row]
+    notes: list[str]  # what to know before the figures are believed
+
+
+def summarise(path: str, results: Mapping[str, Sequence[RunResult]], asked: Sequence[str]) -> Summary:
+    """`results` are by value. Raises Refused for a metric that no run has."""
+    every = [run for runs in results.values() for run in runs]
+    metrics = chosen_metrics(every, asked)
+    rows = [
+        Row(value, len(runs), sum(run.holds for run in runs), [_estimate(metric, runs) for metric in metrics])
+        for value, runs in results.items()
+    ]
+    notes = [f"{value}: {note}" for value, runs in results.items() for note in _notes(runs, metrics)]
+    if every[0].mode == "world":
+        notes.append("World mode: times are virtual, and say nothing about performance.")
+    if any(others_share(run) > MAX_OTHERS_SHARE for run in every):
+        notes.append(
+            f"Other programs used more than {MAX_OTHERS_SHARE:.0%} of the CPU: timings are unreliable."
+        )
+    return Summary(every[0].name, every[0].mode, path, metrics, rows, notes)
+
+
+def chosen_metrics(runs: Sequence[RunResult], asked: Sequence[str]) -> list[str]:
+    """Raises Refused for a metric that no run has."""
+    known = sorted({name for run in runs for name in run.metrics})
+    for name in asked:
+        if name not in known:
+            similar = ", ".join(get_close_matches(name, known)) or "none"
+            raise Refused(f"--metric {name}: no run has it; similar: {similar}. The finished runs are kept")
+    if asked:
+        return list(dict.fromkeys(asked))
+    expected = [parse(check.text).metric for check in runs[0].expectations]
+    return [name for name in dict.fromkeys([*USUAL, *expected]) if name in known][:MAX_METRICS]
+
+
+def cell(metric: str, found: Estimate | None) -> tuple[str, str]:
+    """The mean, and its interval."""
+    if found is None:
+        return "-", ""
+    interval = "" if found.interval is None else " to ".join(told(metric, end) for end in found.interval)
+    return told(metric, found.mean), interval
+
+
+def render(summary: Summary) -> RenderableType:
+    table = Table(box=None, pad_edge=False, header_style=DIM)
+    table.add_column(summary.path.rpartition(".")[2], overflow="fold")
+    for name in ("passed", *summary.metrics):
+        table.add_column(name.replace(".", ".\n", 1), justify="right", overflow="fold")
+    for row in summary.rows:
+        cells = map(cell, summary.metrics, row.estimates)
+        table.add_row(
+            Text(row.value, "bold"),
+            Text(f"{row.passed}/{row.runs}", "green" if row.passed == row.runs else "red"),
+            *(Text.assemble(mean, (_stacked(interval), DIM)) for mean, interval in cells),
+        )
+    return Group(Text(), table, Text(), Text(LEGEND, DIM), *(Text(note, "yellow") for note in summary.notes))
+
+
+def _stacked(interval: str) -> str:
+    """Each end on a line of its own, so that five metrics fit a terminal."""
+    return "\nfrom " + interval.replace(" to ", "\nto ") if interval else ""
+
+
+def _estimate(metric: str, runs: Sequence[RunResult]) -> Estimate | None:
+    values = [run.metrics[metric] for run in runs if metric in run.metrics]
+    return estimate(metric, values) if values else None
+
+
+def _notes(runs: Sequence[RunResult], metrics: Sequence[str]) -> Iterator[str]:
+    if len(runs) == 1:
+        yield "one run gives no interval; raise --repeat"
+    checks = (check for run in runs for check in (*run.expectations, *run.invariants))
+    yield from dict.fromkeys(f"failed: {check.text}" for check in checks if not check.holds)
+    yield from next((run.complaints for run in runs if run.complaints), ())
+    yield from next((run.warnings for run in runs if run.warnings), ())
+    for metric in metrics:
+        if 0 < (having := sum(metric in run.metrics for run in runs)) < len(runs):
+            yield f"only {having} of {len(runs)} runs have {metric}"
