@@ -65,7 +65,7 @@ def ask(settings: Backend, api: str, address: str = "", *, announce: bool) -> bo
     except ssl.SSLError as error:
         why = (error.reason or "hangs up").lower().replace("_", " ")
         raise Refused(
-            f"{api}: no TLS there ({why}); set api_tls at the backend, or mend backend.api"
+            f"{api}: no TLS there ({why}); set api_tls at the backend, or fix backend.api"
         ) from error
     except TimeoutError as error:
         raise Unavailable(f"{api}: nobody answers within {TIMEOUT_S:g} s") from error

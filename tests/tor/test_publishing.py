@@ -268,7 +268,7 @@ async def test_on_this_host_it_may_be_in_clear_or_a_socket(place, tmp_path):
         ("main", {"authority": "none.pem"}, "backend.authority: .*none.pem: No such file .*; copy the auth"),
         ("main", {"authority": "main.key"}, "backend.authority: .*main.key: holds no certificate; copy"),
         ("main", {"authority": ""}, "nobody answers|if the backend has api_tls, set backend.authority"),
-        (None, {}, "no TLS there .*; set api_tls at the backend, or mend backend.api"),
+        (None, {}, "no TLS there .*; set api_tls at the backend, or fix backend.api"),
     ],
 )
 async def test_what_is_wrong_is_said_with_its_remedy(place, certificate, more, says):
@@ -373,7 +373,7 @@ async def test_check_asks_each_of_them_and_changes_nothing(place, tmp_path):
         assert found[1][:2] == (BAD, f"backend {impostor}")
         assert "certificate is not a backend's of this authority" in found[1][2]
         assert found[2] == (
-            WARNING, f"backend {silent}", "nobody answers (Connection refused); right for a standby"
+            WARNING, f"backend {silent}", "nobody answers (Connection refused); expected for a standby"
         )  # fmt: skip
         assert {address for address, _ in node.told} == {""}
         wrong = await checked(settings_for(place, silent, leads, password="wrong"), tmp_path)
@@ -381,7 +381,7 @@ async def test_check_asks_each_of_them_and_changes_nothing(place, tmp_path):
         assert "wrong password" in wrong[0][2]
     (nobody,) = await checked(settings_for(place, leads), tmp_path)
     assert nobody[0] == BAD
-    assert nobody[2].endswith("start it, or mend backend.api or the firewall")
+    assert nobody[2].endswith("start it, or fix backend.api or the firewall")
 
 
 async def checked(settings, tmp_path):
