@@ -40,7 +40,7 @@ def answer(capacity: Capacity) -> list[str]:
     if capacity.stopped:
         lines.append(f"The search stopped: {capacity.stopped}")
     if high is not None:
-        lines += [f"At {number(high.rate_per_s)}/s, {high.shortfall}", f"Limited by {high.bottleneck}"]
+        lines += [f"At {number(high.rate_per_s)}/s, {high.shortfall}", f"Bottleneck: {high.bottleneck}"]
     warnings = (
         f"Warning at {number(each.rate_per_s)}/s: {text}"
         for each in (low, high)

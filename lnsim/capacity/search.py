@@ -19,7 +19,7 @@ PRECISION = 0.03  # between the highest rate that held and the lowest that faile
 MIN_PAYMENTS = 10  # fewer in a run say nothing
 # A short run hides a growing backlog from its percentiles, but not from its throughput.
 MIN_SETTLED_SHARE = 0.97
-IN_FLIGHT_AT_THE_END = 3  # payments that a slow run may be short besides
+SIGMAS = 3  # of the number in flight at the end, by which a run may be short besides
 
 
 class Trial(Struct, frozen=True):
@@ -70,11 +70,13 @@ def search(
     low: Trial | None = None
     high: Trial | None = None
     rate_per_s = min(rate_of(scenario), max_per_s)
+    unloaded_s = math.inf  # the lowest median latency so far
     while len(trials) < MAX_TRIALS:
         result = run(at_rate(scenario, rate_per_s))
         if result.complaints:
             return Capacity(trials, low, high, f"at {rate_per_s:g}/s: {result.complaints[0]}")
-        trials.append(trial := _trial(scenario, rate_per_s, result))
+        unloaded_s = min(unloaded_s, result.metrics.get("payments.p50_s", math.inf))
+        trials.append(trial := _trial(scenario, rate_per_s, result, unloaded_s))
         tell(trial)
         low, high = (low, trial) if trial.shortfall else (trial, high)
         if low is None:
@@ -94,8 +96,8 @@ def _has_rate(workload: wl.Workload) -> TypeGuard[wl.Payments]:
     return isinstance(workload, wl.Payments) and workload.rate_per_s is not None
 
 
-def _trial(scenario: Scenario, rate_per_s: float, result: RunResult) -> Trial:
-    metrics, shortfall = result.metrics, _shortfall(result)
+def _trial(scenario: Scenario, rate_per_s: float, result: RunResult, unloaded_s: float) -> Trial:
+    metrics, shortfall = result.metrics, _shortfall(result, rate_per_s * unloaded_s)
     return Trial(
         rate_per_s,
         metrics.get("payments.settled_per_s", 0.0),
@@ -107,7 +109,8 @@ def _trial(scenario: Scenario, rate_per_s: float, result: RunResult) -> Trial:
     )
 
 
-def _shortfall(result: RunResult) -> str:
+def _shortfall(result: RunResult, in_flight: float) -> str:
+    """`in_flight`: how many there would be on average without a backlog; it is Poisson distributed."""
     offered, dropped, settled = (
         result.metrics.get(f"payments.{name}", 0.0) for name in ("offered", "dropped", "settled_in_window")
     )
@@ -116,6 +119,10 @@ def _shortfall(result: RunResult) -> str:
     for check in (*result.expectations, *result.invariants):
         if not check.holds:
             return f"{check.text} failed: {found(check)}"
-    if not settled or settled < MIN_SETTLED_SHARE * offered - IN_FLIGHT_AT_THE_END:
+    if (
+        not settled
+        or math.isinf(in_flight)
+        or settled < MIN_SETTLED_SHARE * offered - SIGMAS * math.sqrt(1 + in_flight)
+    ):
         return f"only {settled:,.0f} of {offered:,.0f} payments settled within the run"
     return ""

@@ -8,7 +8,7 @@ from lnsim.report.result import RunResult
 COLUMNS = {
     "offered": "offered",
     "dropped": "dropped",
-    "begun": "attempted",
+    "started": "attempted",
     "settled": "settled_per_s",
     "succeed": "success_ratio",
     "p50": "p50_s",

@@ -7,15 +7,18 @@ from lnsim.report.quantity import seconds
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import frontends
 from lnsim.scenario.expectation import parse
-from lnsim.scenario.metrics import INTERRUPTED
+from lnsim.scenario.metrics import INTERRUPTED, UNEXPECTED_DROPS
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.scopes import name_of
 
 MAX_P99_LAG_S = 0.1
 MAX_LAG_S = 1.0
 UNSENT = {
-    "storm.held": "gossip updates were not sent, because no peer of the storm could write",
-    "rude.skipped": "misbehaving connections were not opened, because max_open were open",
+    UNEXPECTED_DROPS: (
+        "payments were never started; lower the rate, raise max_in_flight, or expect payments.dropped_ratio < 10%"
+    ),
+    "storm.held": "gossip updates were not sent, because no peer of the storm could write (storm.held)",
+    "rude.skipped": "misbehaving connections were not opened, because max_open were open (rude.skipped)",
     "payments.short_of_count": "payments of a `count` were never offered, because their workload ended first",
     "payments.pending": "payments were still pending when the run ended; see payments.pending_age.max_s",
 }
@@ -27,7 +30,7 @@ def caveats(scenario: Scenario, metrics: Mapping[str, float], series: Mapping[st
     expected = {parse(line).metric for line in scenario.expect}
     for name, what in UNSENT.items():
         if metrics.get(name) and name not in expected:
-            yield f"{metrics[name]:,.0f} {what} ({name})"
+            yield f"{metrics[name]:,.0f} {what}"
     for workload in scenario.workloads:
         if isinstance(workload, wl.Script):
             yield from _interrupted(name_of(workload), metrics)

@@ -66,10 +66,7 @@ class Judge:
         """At the end. Afterwards the recorder has all ratios and rates, too."""
         checks = [Check(each.text, each.holds, each.value) for each in self.standings(lasted_s)]
         if dropped := self._recorder.counter(UNEXPECTED_DROPS):
-            found = (
-                f"{dropped:,.0f} of {self._recorder.figure('payments.offered'):,.0f} were never started; lower the "
-                "rate, raise max_in_flight, or expect it: payments.dropped_ratio < 10%"
-            )
+            found = f"{dropped:,.0f} of {self._recorder.figure('payments.offered'):,.0f}"
             checks.append(Check(NO_DROPS, holds=False, value=found))
         return checks
 

@@ -125,6 +125,8 @@ def _payments(recorder: Recorder, series: Mapping[str, Series], width: int) -> l
         (f"{_last(series, 'payments.in_flight'):.0f}", style.TEXT),
         (" in flight", style.DIM),
     )
+    if dropped := value("payments.shed"):
+        counts.append(f"  {dropped:.0f} dropped", style.BAD)
     speed = Text.assemble(
         (f"{latest:.0f}", style.STRONG),
         ("/s   p50 ", style.DIM),

@@ -61,7 +61,8 @@ def test_the_counts_add_up_for_each_workload():
         assert (of["started"], of["dropped"]) == (of["attempted"], of["shed"])
     assert (metrics["calm.payments.dropped"], metrics["burst.payments.pending"]) == (0, 3)
     assert metrics["payments.pending_age.max_s"] == near(7)
-    assert "still pending" in result.warnings[0]
+    assert "never started" in result.warnings[0]
+    assert "still pending" in result.warnings[1]
     assert result.series["payments.offered_per_s"].values[:10] == [near(52)] * 10
 
 

@@ -1,5 +1,6 @@
 """`lnsim capacity` finds the service rate of a target for which it is known, and names what ran out."""
 
+import asyncio
 import json
 
 import pytest
@@ -34,6 +35,26 @@ def test_capacity_under_a_stall_is_what_the_expectation_allows():
     """
     found = capacity_of(40, 10, "payments.p80_s < 1", stall=(5, 7))
     assert found.sustained.rate_per_s == pytest.approx(30, rel=0.05)
+
+
+class Distant(Server):
+    """Answers after a second, however many ask."""
+
+    async def call(self, name, **arguments):
+        await asyncio.sleep(1)
+        return await super().call(name, **arguments)
+
+
+def test_payments_that_are_in_flight_by_chance_are_no_backlog():
+    scenario = scenario_of(paying(rate_per_s=1, arrivals="poisson"), duration_s=6, warmup_s=2)
+    for rate_per_s in range(5, 30):
+        found = search(
+            at_rate(scenario, rate_per_s),
+            lambda each: measure(Distant(1e6), each),
+            lambda _: None,
+            rate_per_s,
+        )
+        assert found.exceeded is None
 
 
 def test_a_search_without_both_bounds_says_so():
