@@ -104,7 +104,7 @@ def check_directory(directory: Path) -> None:
             )
         return
     if public is not None and (len(public) != 64 or not public.startswith(PUBLIC_HEADER)):
-        raise Refused(f"{directory / PUBLIC_FILE}: is damaged; move it away, tor makes it anew")
+        raise Refused(f"{directory / PUBLIC_FILE}: is damaged; move it away, and tor creates a new one")
 
 
 def address_in(directory: Path) -> str | None:
