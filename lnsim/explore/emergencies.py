@@ -132,33 +132,64 @@ def _aggregated(draw: Draw) -> Emergency:
     return ONE_UTXO, [contest, wl.WalletFault(how="unloaded", start_s=BURST_S, for_s=1.0)]
 
 
-def _data_loss(draw: Draw) -> Emergency:
-    """With HTLCs in flight; meanwhile a peer may close, or stay away until those HTLCs have expired."""
-    loss = wl.DataLoss(
-        restore=draw.choice(("static_backup", "static_backup", "database", "snapshot")),
-        start_s=round(draw.uniform(2.5, 4.0), 2),
-        age_s=round(draw.uniform(0.2, 2.0), 2),
-        for_s=draw.choice((1.0, 3.0)),
+def _lost_disk(draw: Draw) -> Emergency:
+    """Seed and static channel backup. A peer may close meanwhile, the disk fail again, and new channels follow."""
+    loss = replace(_loss(draw, "static_backup"), again_after_s=draw.choice((None, None, 1.0)))
+    workloads = [*_traffic(loss), loss]
+    if draw.random() < 0.7:
+        workloads += _close_while_down(loss, draw.choice((1, 30)))
+    if loss.again_after_s is None and draw.random() < 0.5:
+        back_s = round(loss.start_s + loss.for_s + 2.0, 2)
+        workloads.append(wl.ChannelChurn(group=GROUP, start_s=back_s, duration_s=2.0, rate_per_s=2.0))
+        later = replace(_payments(2.0), start_s=back_s + 2.5, keysend=0.0, amount_msat=(1_000, 1_000_000))
+        workloads.append(later)
+    return ONE_UTXO, workloads
+
+
+def _older_database(draw: Draw) -> Emergency:
+    """With HTLCs that have ended since. A peer may close meanwhile, or stay away until they have expired."""
+    loss = _loss(draw, draw.choice(("database", "snapshot")))
+    workloads = [*_traffic(loss), loss]
+    if draw.random() < 0.6:
+        workloads += _close_while_down(loss, 1)
+    if draw.random() < 0.7:
+        workloads.append(wl.PeerOffline(group=GROUP, start_s=round(loss.start_s + 0.7, 2), for_s=12.0))
+    if draw.random() < 0.8:
+        workloads.append(
+            wl.Mine(blocks=PAST_EXPIRY_BLOCKS, start_s=round(loss.start_s + loss.for_s + 4.0, 2))
+        )
+    return ONE_UTXO, workloads
+
+
+def _loss(draw: Draw, restore: str) -> wl.DataLoss:
+    return wl.DataLoss(
+        restore=restore,
+        start_s=round(draw.uniform(2.0, 3.0), 2),
+        age_s=round(draw.uniform(0.2, 1.5), 2),
+        for_s=draw.choice((1.0, 2.0)),
+        kills=draw.choice((0, 1, 2)),
     )
-    everybody = (GROUP, wl.HUB)
+
+
+def _traffic(loss: wl.DataLoss) -> list[wl.Workload]:
+    """So that HTLCs of every kind are in flight at the copy, and at the loss."""
+    everybody, amount_msat = (GROUP, wl.HUB), (20_000_000, 50_000_000)
     held = wl.Hodl(
         payers=everybody,
         payees=everybody,
-        in_flight=4,
-        hold_s=1.0,
-        amount_msat=(20_000_000, 50_000_000),
+        in_flight=6,
+        hold_s=0.8,
+        amount_msat=amount_msat,
         duration_s=loss.start_s,
     )
-    workloads: list[wl.Workload] = [_payments(loss.start_s + 0.5), held, loss]
-    if draw.random() < 0.5:
-        workloads.append(wl.ForceClose(group=GROUP, by="peer", start_s=round(loss.start_s + 0.6, 2)))
-        workloads.append(wl.Mine(blocks=draw.choice((1, 10)), start_s=round(loss.start_s + 0.9, 2)))
-    if draw.random() < (0.3 if loss.restore == "static_backup" else 0.7):
-        back_s = loss.start_s + loss.for_s
-        workloads.append(wl.PeerOffline(group=GROUP, start_s=round(loss.start_s + 1.0, 2), for_s=12.0))
-        if loss.restore != "static_backup":
-            workloads.append(wl.Mine(blocks=PAST_EXPIRY_BLOCKS, start_s=round(back_s + 4.0, 2)))
-    return ONE_UTXO, workloads
+    return [_payments(loss.start_s + 0.5), held]
+
+
+def _close_while_down(loss: wl.DataLoss, blocks: int) -> list[wl.Workload]:
+    return [
+        wl.ForceClose(group=GROUP, by="peer", start_s=round(loss.start_s + 0.6, 2)),
+        wl.Mine(blocks=blocks, start_s=round(loss.start_s + 0.9, 2)),
+    ]
 
 
 def _stuck(
@@ -190,5 +221,6 @@ KINDS: tuple[Callable[[Draw], Emergency], ...] = (
     _outgoing,
     *(_without_wallet,) * 2,
     _aggregated,
-    *(_data_loss,) * 5,
+    *(_lost_disk,) * 2,
+    *(_older_database,) * 3,
 )

@@ -82,18 +82,19 @@ class ByForce:
     # closes
 
     async def _force(self, spec: wl.ForceClose) -> None:
-        peer = await self._with_channel()
+        peer = await self._with_channel(may_be_offline=spec.by == "peer")
         if peer is None:
             return
         node, channel_id = peer
         by_hub = spec.by == "hub" or (spec.by == "any" and self._draw.random() < 1 / 2)
         await self._close(node, channel_id, by_hub=by_hub)
 
-    async def _with_channel(self) -> tuple[PeerNode, str] | None:
-        """Any peer of the group that has a usable channel, and one of these."""
+    async def _with_channel(self, *, may_be_offline: bool = False) -> tuple[PeerNode, str] | None:
+        """Any peer of the group that has a usable channel, or an open one while the hub is away, and one of these."""
         for node in self._draw.sample(self._peers, len(self._peers)):
-            if usable := [c["channel_id"] for c in await node.call("channels") if c["usable"]]:
-                return node, self._draw.choice(usable)
+            channels = await node.call("channels")
+            if found := [c for c in channels if c["usable"] or (may_be_offline and c["phase"] == PHASE_OPEN)]:
+                return node, self._draw.choice(found)["channel_id"]
         return None
 
     async def _close(self, node: PeerNode, channel_id: str, *, by_hub: bool) -> None:

@@ -32,12 +32,16 @@ class Recovering:
         context.stage.recorder.mark(
             "fault", f"data loss, restored from {spec.restore}", spec.start_s + spec.for_s
         )
-        await host.lose_disk(spec.restore, spec.for_s)
+        await host.lose_disk(spec.restore, spec.for_s, spec.kills)
         wallet_msat = 1_000 * host.wallet_sat()
         were_open = {c["channel_id"] for _, c in await self._peers_channels() if c["phase"] == PHASE_OPEN}
         await asyncio.sleep(min(DISCONNECT_S, spec.for_s))
         settled = (c["remote_msat"] for _, c in await self._peers_channels() if c["channel_id"] in were_open)
         context.ledger.lost_data(wallet_msat + sum(settled))
+        if spec.again_after_s is not None:
+            await context.clock.until(spec.start_s + spec.for_s + spec.again_after_s)
+            context.stage.recorder.mark("fault", "data loss again")
+            await host.lose_disk("static_backup", spec.for_s)
         await context.clock.until(context.stage.scenario.duration_s)
         await wait_until(self._is_decided, DECIDED_TIMEOUT_S, "every channel resumed or closed", POLL_S)
 

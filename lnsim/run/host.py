@@ -32,8 +32,11 @@ class Host(Protocol):
         """Keep the data directory as it is now, for `lose_disk`."""
         ...
 
-    async def lose_disk(self, restore: str, down_s: float) -> None:
-        """Kill all of the hub's processes; they start after `down_s` from what is restored."""
+    async def lose_disk(self, restore: str, down_s: float, kills: int = 0) -> None:
+        """Kill all of the hub's processes; they start after `down_s` from what is restored.
+
+        `kills`: so many of the backend's next lives end at one of their first commits.
+        """
         ...
 
     def mine_commitment(self, peer: str, channel_id: str) -> None:

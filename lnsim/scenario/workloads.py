@@ -270,6 +270,12 @@ class DataLoss(Timed, frozen=True, kw_only=True, tag="data_loss"):
     restore: str = "static_backup"
     age_s: Rate = 2.0
     for_s: Rate = 2.0
+    kills: Annotated[int, Meta(ge=0, le=10)] = (
+        0  # of the backend afterwards, each at one of its first commits
+    )
+    again_after_s: Rate | None = (
+        None  # so long after `for_s` the disk fails again; the static channel backup stays
+    )
 
 
 class PeerOffline(Fault, frozen=True, kw_only=True, tag="peer_offline"):

@@ -19,7 +19,7 @@ from lnsim.world.api import WorldApi
 from lnsim.world.chain import WorldChain
 from lnsim.world.database import LeasedStore, SharedDatabase
 from lnsim.world.fence import FencedTap
-from lnsim.world.runtime import WorldRuntime
+from lnsim.world.runtime import Moment, WorldRuntime
 from lnsim.world.service import START_TIMEOUT_S, Program, Service
 from lnsim.world.store import WorldStore
 from lnsim.world.world import World
@@ -40,6 +40,7 @@ RECONNECT_S = 0.1
 # A session's credit, drawn for each world: with little of it whatever is not given back is missed soon.
 WINDOWS_BYTES = (8_192, Limits().session_window_bytes)
 CHUNKS_BYTES = (200, CHUNK_BYTES)  # and so with the graph, of which these networks have little
+FIRST_COMMITS = 4  # and reads of a backend's life: a recovery stores its channels within them
 SHARED = "postgresql://world"  # nobody dials it; a backend that has one lets frontends wait for its standby
 
 
@@ -74,6 +75,7 @@ class WorldCluster:
         self._database = self._share() if spec.standby else None
         self._store: WorldStore | None = None  # without a standby: of the backend's last life
         self._terms = 0
+        self._doomed_lives = 0
         self._started: Backend | None = None  # the last whose start succeeded
         self._accepts_older = False  # until a start has succeeded with it
         self._disk_delay_s = 0.0
@@ -114,12 +116,12 @@ class WorldCluster:
         await self.service(what).restart()
         await wait_until(is_back, START_TIMEOUT_S, f"{what} back")
 
-    async def fail(self, down_s: float, *, accept_older: bool) -> None:
+    async def fail(self, down_s: float, kills: int, *, accept_older: bool) -> None:
         """The whole host, at a moment as for a kill. Frontends that stayed up would refuse the epoch of a backup."""
         await self.service(self._leader).kill()
         for service in self.services.values():
             service.keep_down(down_s)
-        self._accepts_older = accept_older
+        self._accepts_older, self._doomed_lives = accept_older, kills
         self.neighbour.forget()
 
     def set_disk_delay(self, delay_s: float) -> None:
@@ -147,6 +149,10 @@ class WorldCluster:
 
     def _backend(self, runtime: WorldRuntime) -> Program:
         runtime.disk_delay_s = self._disk_delay_s
+        if self._doomed_lives:
+            self._doomed_lives -= 1
+            passed = self._world.random(f"doom {runtime.process.life}").randrange(FIRST_COMMITS)
+            runtime.doom(Moment.AFTER_COMMIT, passed)
         if self._database is not None:
             return _StandingBy(runtime, self._database, self._config.lease_s, self._take_over)
         store = self._store = self._world.store(runtime.process, self._config.directory / DATABASE)

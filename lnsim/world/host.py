@@ -81,8 +81,8 @@ class WorldHost:
         """No commit is half done between two turns of the loop, so the files fit together."""
         shutil.copytree(self._hub.directory, self._copy)
 
-    async def lose_disk(self, restore: str, down_s: float) -> None:
-        await self._hub.fail(down_s, accept_older=restore == "database")
+    async def lose_disk(self, restore: str, down_s: float, kills: int = 0) -> None:
+        await self._hub.fail(down_s, kills, accept_older=restore == "database")
         self.has_lost_data = True
         self.broadcasts.knows_it_is_stale = restore == "database"
         directory = self._hub.directory

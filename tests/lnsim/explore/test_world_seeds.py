@@ -8,8 +8,8 @@ from lnsim.explore.world import what_breaks
 pytestmark = pytest.mark.exploration
 
 # A minute of one core; `lnsim explore` takes as many as one likes.
-# 0 and 7 lose the disk, 5 and 13 the wallet; in 12 and 28 HTLCs are claimed on-chain.
-SEEDS = (0, *range(2, 10), 12, 13, 28)
+# 0 loses the disk and 43 the wallet; in 5, 7, 12 and 19 HTLCs are claimed on-chain.
+SEEDS = (0, *range(2, 10), 12, 19, 43)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
