@@ -1,6 +1,7 @@
 """bitcoind as the backend's chain and wallet."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
@@ -33,6 +34,8 @@ TRANSACTION_FAILED = "transaction failed"
 UNCONFIRMED_COINS = "package-not-child-with-unconfirmed-parents"
 WEIGHT_PER_VBYTE = 4
 ABOVE_FLOOR = 2  # times what a full mempool takes at all, to be mined and not only taken
+# bitcoind raises its estimates to the floor exactly. A fee by weight then falls short: it counts whole vbytes.
+FLOOR_MARGIN = Decimal("1.02")
 FUNDING_VERSION = 2
 NO_FEERATE_CAP = 0
 
@@ -160,6 +163,11 @@ class Bitcoind:
             mempool = await self.rpc.call("getmempoolinfo")
             if mempool["mempoolminfee"] > mempool["minrelaytxfee"]:
                 feerate = mempool["mempoolminfee"] * ABOVE_FLOOR
+        else:
+            with suppress(RpcError):
+                mempool = await self.rpc.call("getmempoolinfo")
+                if mempool["mempoolminfee"] > mempool["minrelaytxfee"]:
+                    feerate = max(feerate, mempool["mempoolminfee"] * FLOOR_MARGIN)
         return None if feerate is None else _sat(feerate) // WEIGHT_PER_VBYTE
 
     async def fund(

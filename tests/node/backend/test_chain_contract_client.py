@@ -148,6 +148,16 @@ async def test_a_lock_that_cannot_be_released_holds_up_no_other(ledger, wallet, 
     assert await client.locked() == {foreign.outpoint}
 
 
+async def test_a_fee_by_weight_at_the_estimate_enters_a_full_mempool(ledger, client):
+    (coin,) = confirmed(ledger, 500_000)
+    ledger.fill_mempool(20)
+    try:
+        feerate_per_kw = await client.fee_estimate(6)
+        send(ledger, spend(coin, fee=feerate_per_kw * spend(coin).parsed.weight // 1_000))
+    finally:
+        ledger.fill_mempool(0)
+
+
 async def test_the_client_loads_its_wallet_after_a_restart(ledger, wallet, client):
     wallet.given(100_000)
     tx = send(ledger, spend(*confirmed(ledger, 50_000)))
