@@ -64,13 +64,15 @@ def _values(listed: str, vary: str) -> list[str]:
     """Split as a YAML list is, so that a value may itself be a list or a mapping."""
     text = f"[{listed}]"
     try:
-        nodes = yaml.compose(text, yaml.SafeLoader).value
+        root = yaml.compose(text, yaml.SafeLoader)
     except yaml.YAMLError as error:
         problem = getattr(error, "problem", error)
         raise Refused(
             f"--vary {vary}: invalid YAML: {problem}; write PATH=A,B,C, such as {EXAMPLE}"
         ) from error
-    return [text[node.start_mark.index : node.end_mark.index] for node in nodes]
+    if not isinstance(root, yaml.SequenceNode):
+        return []
+    return [text[node.start_mark.index : node.end_mark.index] for node in root.value]
 
 
 def _check_group(path: str, scenario: Scenario) -> None:

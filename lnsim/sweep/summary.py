@@ -84,10 +84,10 @@ def cell(metric: str, found: Estimate | None) -> tuple[str, str]:
 
 
 def render(summary: Summary) -> RenderableType:
-    table = Table(box=None, pad_edge=False, header_style=DIM)
+    table = Table(box=None, pad_edge=False, header_style=DIM, collapse_padding=True)
     table.add_column(summary.path.rpartition(".")[2], overflow="fold")
     for name in ("passed", *summary.metrics):
-        table.add_column(name.replace(".", ".\n", 1), justify="right", overflow="fold")
+        table.add_column(name.replace(".", ".\n"), justify="right", overflow="fold")
     for row in summary.rows:
         cells = map(cell, summary.metrics, row.estimates)
         table.add_row(
@@ -100,7 +100,7 @@ def render(summary: Summary) -> RenderableType:
 
 def _stacked(interval: str) -> str:
     """Each end on a line of its own, so that five metrics fit a terminal."""
-    return "\nfrom " + interval.replace(" to ", "\nto ") if interval else ""
+    return "\n[" + interval.replace(" to ", ",\n") + "]" if interval else ""
 
 
 def _estimate(metric: str, runs: Sequence[RunResult]) -> Estimate | None:
