@@ -18,6 +18,7 @@ from lnsim.report.result import RunResult
 from lnsim.run.command import FALLS_SHORT, MAX_SEED, WRONG_FILE, ChainCookie, ChainUrl, TargetNode
 from lnsim.run.execute import Where, execute
 from lnsim.run.show import Quiet
+from lnsim.scenario.library import find
 from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import Scenario
 from node.errors import Refused
@@ -50,6 +51,7 @@ def capacity(
     Exits with 0 if it finds one, 1 if not, 2 if the file is invalid.
     """
     try:
+        file = find(file)
         scenario = load(file, set_ or ())
         rate_of(scenario)
         where = Where.of(

@@ -36,7 +36,7 @@ def test_a_file_hides_the_library_and_a_directory_does_not():
     assert find(Path("hodl")).name == "hodl.yaml"
 
 
-@pytest.mark.parametrize("command", ["run", "explore"])
+@pytest.mark.parametrize("command", ["run", "explore", "capacity"])
 def test_a_misspelt_name_gets_a_suggestion(command):
     answer = lnsim(command, "smoek")
     assert (answer.exit_code, "did you mean smoke?" in answer.output) == (2, True), answer.output
