@@ -6,6 +6,7 @@ tried again.
 
 import asyncio
 from collections import Counter, deque
+from collections.abc import Callable
 from typing import Any, Protocol
 
 import msgspec
@@ -240,8 +241,8 @@ class Courier:
         _end(ended, Ending(reason, effect.reason if isinstance(effect, fx.HtlcFailed) else b""))
         return True
 
-    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes) -> None:
-        self._payer.closed_part_fulfilled(key, preimage)
+    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None:
+        self._payer.closed_part_fulfilled(key, preimage, lost)
 
     def is_astray(self, payment_hash: bytes, channel_id: ChannelId) -> bool:
         return self._payer.is_astray(payment_hash, channel_id)

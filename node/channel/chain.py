@@ -14,7 +14,7 @@ from node.channel.model import ENDED, OPENING, Channel, Fulfilled, Link, Phase, 
 from node.channel.onchain import funding_spent_by
 from node.channel.opening import output_script
 from node.channel.parameters import Policy
-from node.channel.reestablish import outdated
+from node.channel.reestablish import drop_unsigned, outdated
 from node.crypto.derivation import ChannelKeys, per_commitment_point
 from node.crypto.hashes import sha256
 
@@ -178,7 +178,7 @@ def block(ch: Channel, event: events.Block, keys: ChannelKeys, policy: Policy) -
         return ch, ()
     # the peer may have what settles it
     due = "" if ch.is_doubted else ch.to_close or overdue(ch, policy) or disagreement(ch, policy)
-    return force_close(ch, keys, due) if due else (ch, ())
+    return force_close(ch, keys, due) if due else drop_unsigned(ch)
 
 
 def _is_never_funded(ch: Channel, policy: Policy) -> bool:

@@ -95,9 +95,8 @@ def publish_again(ch: Channel, keys: ChannelKeys) -> Effects:
 def end_by_force(ch: Channel, phase: Phase, reason: str) -> tuple[Channel, Effects]:
     """The channel where no message counts any more: what was never signed will never be on the chain."""
     after, dropped = forget_uncommitted(ch)
-    if (
-        ch.unproven
-    ):  # they may have been signed after the copy was made, and the chain may show their preimages
+    if ch.is_doubted:
+        # they may have been signed after the copy was made, and the chain may show their preimages
         after, dropped = replace(after, offered=ch.offered | after.offered), ()
     return replace(after, phase=phase, failure=reason), dropped
 

@@ -27,7 +27,7 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
     if ch.phase in ENDED:
         return replace(ch, link=Link.OFFLINE), ()
     silent = replace(ch, link=Link.OFFLINE, announcement_sent=False, early_announcement=None)
-    if ch.unproven and any(htlc.state is State.ADD_SENT for htlc in ch.offered.values()):
+    if ch.is_doubted and _has_unsigned(ch):
         return silent, ()  # it may have been signed after the copy was made: only the peer can tell
     after, dropped = forget_uncommitted(silent)
     if after.closing is not None:
@@ -35,6 +35,18 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
         after = replace(after, phase=phase, closing=reconnected(after.closing))
     # a start makes the same of what is stored: where nothing was under way, thousands of channels need not be written
     return after, dropped if after == silent else (Store(), *dropped)
+
+
+def _has_unsigned(ch: Channel) -> bool:
+    return any(htlc.state is State.ADD_SENT for htlc in ch.offered.values())
+
+
+def drop_unsigned(ch: Channel) -> tuple[Channel, Effects]:
+    """Once the wait for the peer after a start is over, HTLCs that were kept for its answer are dropped."""
+    if not ch.is_unconfirmed or ch.is_doubted or not _has_unsigned(ch):
+        return ch, ()
+    after, effects = disconnected(ch)
+    return replace(after, link=ch.link), effects
 
 
 def restored(ch: Channel) -> tuple[Channel, Effects]:
@@ -156,9 +168,9 @@ def receive_reestablish(
     resend_signature = _lacks_signature(ch, message)
     if ch.to_close:
         return force_close(replace(ch, unproven=False, doubted_until=0), keys, ch.to_close)
-    was_unproven = ch.unproven
+    was_kept = ch.unproven or _has_unsigned(ch)
     # the peer confirms the copy, so what is unsigned in it was never signed
-    ch, dropped = disconnected(replace(ch, unproven=False)) if was_unproven else (ch, ())
+    ch, dropped = disconnected(replace(ch, unproven=False, doubted_until=0)) if was_kept else (ch, ())
     signatures = _signed_again(ch, keys) if resend_signature else []
     revocations: list[Message] = [revocation(ch, keys)] if resend_revocation else []
     # bolt2.channel_reestablish.order
@@ -170,7 +182,7 @@ def receive_reestablish(
         messages.append(shutdown_message(ch))  # bolt2.channel_reestablish.shutdown
     after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, unproven=False, doubted_until=0))
     effects: list[Effect] = [Send(sent) for sent in messages + decisions]
-    return after, (Store(), *effects, *dropped) if decisions or was_unproven else tuple(effects)
+    return after, (Store(), *effects, *dropped) if decisions or was_kept else tuple(effects)
 
 
 def receive_late_reestablish(

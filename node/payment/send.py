@@ -94,6 +94,7 @@ class Payment(Struct, frozen=True, kw_only=True):
     is_in_doubt: bool = (
         False  # an older database lacks parts that may have been sent: only a preimage ends it
     )
+    is_restored: bool = False  # it was running in an older database, which lacks any later retry
 
     @property
     def missing_msat(self) -> int:
@@ -365,9 +366,10 @@ def _fulfilled(payment: Payment, part_id: int, preimage: bytes) -> Step:
 
 def _closed_part_fulfilled(payment: Payment, event: ClosedPartFulfilled) -> Step:
     part = next((part for part in payment.closed_parts if part.key == event.key), None)
-    if part is None or payment.preimage is not None:
-        return payment, ()
-    return _settle(payment, part, event.preimage)
+    if part is None or (payment.preimage is not None and part.amount_msat > payment.missing_msat):
+        return payment, ()  # a retry has paid its share
+    others = tuple(each for each in payment.closed_parts if each is not part)
+    return _settle(replace(payment, closed_parts=others), part, event.preimage)
 
 
 def _settle(payment: Payment, part: Part | ClosedPart, preimage: bytes) -> Step:

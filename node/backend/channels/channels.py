@@ -190,11 +190,11 @@ class Channels:
 
         `undone`: what a reorganisation has changed; before the height, by which depths are judged.
         """
+        self.apply_all(self.by_id.values(), ev.Started(height))  # first: a doubted channel drops no HTLC
         # the held ones first: what the end of another's channel fails upstream must find them silent
         for node_id in sorted(self.by_peer, key=lambda peer: not held(peer)):
             self.apply_all(self.of_peer(node_id), ev.Held() if held(node_id) else ev.Disconnected())
         self.gone.clear()  # now that is everybody, and nobody comes first
-        self.apply_all(self.by_id.values(), ev.Started(height))
         for record, event in undone:
             self._apply_safely(record, event)
         self.apply_all(self.by_id.values(), ev.Block(height))

@@ -5,7 +5,7 @@ adds the downstream HTLC, and a preimage in the one that settles upstream.
 """
 
 from collections.abc import Callable, Collection, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Protocol, assert_never
 
 import msgspec
@@ -20,7 +20,19 @@ from node.backend.store.tables import FORWARDED_IN_ORDER, LAST, Page
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.deadlines import LAST_FAILURE_BLOCKS, STUCK_FAILURE_BLOCKS
-from node.channel.model import ENDED, SAT, UPDATING, Channel, Failed, Fulfilled, Htlc, Link, Malformed, Phase
+from node.channel.model import (
+    ENDED,
+    SAT,
+    UPDATING,
+    Channel,
+    Failed,
+    Fulfilled,
+    Htlc,
+    Link,
+    Malformed,
+    Phase,
+    State,
+)
 from node.payment import forward, relay
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc
 from node.runtime import logs
@@ -50,7 +62,7 @@ class Payer(Protocol):
     """Owns HTLCs that are parts of our own payments."""
 
     def part_fulfilled(self, key: HtlcKey, preimage: bytes) -> bool: ...
-    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes) -> None: ...
+    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None: ...
     def part_failed(
         self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped
     ) -> bool: ...
@@ -168,6 +180,12 @@ class Htlcs:
             record = self._channels.by_id.get(tie.upstream.channel_id)
             if tie.preimage is not None and record is not None:
                 self._channels.apply_all([record], ev.Fulfill(tie.upstream.htlc_id, tie.preimage))
+        for record in self._channels.closing.values():  # a kill may have cut a payment's correction short
+            for htlc_id in record.channel.given_up:
+                htlc = record.channel.offered.get(htlc_id)
+                if htlc is not None and isinstance(htlc.resolution, Fulfilled):
+                    key = HtlcKey(record.channel.channel_id, True, htlc_id)
+                    self.payer.closed_part_fulfilled(key, htlc.resolution.preimage, lambda: None)
 
     def reach(self, height: int) -> None:
         """A new height; its block has not been read yet."""
@@ -190,10 +208,14 @@ class Htlcs:
                 continue
             is_late = height >= tie.cltv_expiry_in - STUCK_FAILURE_BLOCKS
             is_left = self._is_open(key.channel_id)  # to a silent peer's return
-            if is_left or (
-                is_late and self._is_open(tie.upstream.channel_id) and self._has_ended(key.channel_id)
-            ):
+            is_stuck = self._has_ended(key.channel_id) or self._is_unsigned(key)
+            if is_left or (is_late and self._is_open(tie.upstream.channel_id) and is_stuck):
                 self._advance(key, tie, forward.Abandoned())
+
+    def _is_unsigned(self, key: HtlcKey) -> bool:
+        channel = self.channel_of(key)
+        htlc = None if channel is None else channel.offered.get(key.htlc_id)
+        return htlc is not None and htlc.state is State.ADD_SENT
 
     def _has_ended(self, channel_id: ChannelId) -> bool:
         record = self._channels.by_id.get(channel_id)
@@ -356,8 +378,11 @@ class Htlcs:
         key = HtlcKey(record.channel.channel_id, True, effect.htlc_id)
         tie = self._ties.get(key)
         if tie is None:
-            if not self.payer.part_fulfilled(key, effect.preimage):
-                self.payer.closed_part_fulfilled(key, effect.preimage)
+            if self.payer.part_fulfilled(key, effect.preimage):
+                return
+            if effect.htlc_id in record.channel.given_up:
+                self.payer.closed_part_fulfilled(key, effect.preimage, partial(self._lose, record, effect))
+            else:
                 self._lose(record, effect)
                 self._end_abuse(record, effect)
             return

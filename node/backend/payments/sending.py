@@ -129,14 +129,12 @@ class Sending:
 
     def restored(self) -> Statements:
         """After `load`, of an older copy: a payment that was still looking for a route may have found one since."""
-        searching = [
-            each
-            for each in self._running.values()
-            if each.payment.missing_msat and not each.payment.giving_up
-        ]
-        for outgoing in searching:
-            outgoing.payment = msgspec.structs.replace(outgoing.payment, is_in_doubt=True)
-        return [(PAYMENTS.put, [outgoing.statement()()[1] for outgoing in searching])]
+        trying = [each for each in self._running.values() if not each.payment.giving_up]
+        for outgoing in trying:
+            payment = outgoing.payment
+            is_in_doubt = payment.is_in_doubt or bool(payment.missing_msat)
+            outgoing.payment = msgspec.structs.replace(payment, is_in_doubt=is_in_doubt, is_restored=True)
+        return [(PAYMENTS.put, [outgoing.statement()()[1] for outgoing in trying])]
 
     def resume(self) -> None:
         """After the channels have resumed: parts without an HTLC were never sent; then on with every payment."""
@@ -258,24 +256,27 @@ class Sending:
             self._advance(found[0], send.PartFulfilled(found[1], preimage))
         return found is not None
 
-    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes) -> None:
-        """The preimage for an HTLC that nobody waits for: a payment that wrote it off has succeeded after all."""
-        self._runtime.spawn(self._correct(send.ClosedPartFulfilled(key, preimage)), "late preimage")
+    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None:
+        """The preimage for an HTLC that nobody waits for: a payment that wrote it off has succeeded after all.
 
-    async def _correct(self, event: send.ClosedPartFulfilled) -> None:
+        `lost` is called if no payment counts the HTLC as sent.
+        """
+        self._runtime.spawn(self._correct(send.ClosedPartFulfilled(key, preimage), lost), "late preimage")
+
+    async def _correct(self, event: send.ClosedPartFulfilled, lost: Callable[[], None]) -> None:
         payment_hash = sha256(event.preimage)
         try:
             found = None if payment_hash in self._running else await self._read(payment_hash)
         except Refused as error:
             log.error("late_preimage_not_recorded", payment_hash=payment_hash.hex(), error=str(error))
-            return
+            found = None
         outgoing = self._running.get(payment_hash)
-        if outgoing is None:
-            ended = self._ended.get(payment_hash) or (found[1] if found else None)
-            if ended is None or ended.phase is not send.Phase.FAILED or not ended.closed_parts:
-                return
+        if outgoing is None and (ended := self._ended.get(payment_hash) or (found[1] if found else None)):
             outgoing = Outgoing(ended, self._runtime.now(), self._books.numbers.draw)
-        self._advance(outgoing, event)
+        if outgoing is None or send.step(outgoing.payment, event)[0] is outgoing.payment:
+            lost()
+        else:
+            self._advance(outgoing, event)
 
     def part_failed(self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped) -> bool:
         found = self._take(key)
@@ -293,8 +294,15 @@ class Sending:
                 failure = send.LocalRefusal("the connection was lost")
             case _:
                 assert_never(effect)
-        self._advance(found[0], send.PartFailed(found[1], failure, self._runtime.now()))
+        outgoing, part_id = found
+        if isinstance(effect, fx.HtlcDropped) and self._may_have_been_retried(outgoing.payment):
+            outgoing.payment = msgspec.structs.replace(outgoing.payment, is_in_doubt=True)
+        self._advance(outgoing, send.PartFailed(part_id, failure, self._runtime.now()))
         return True
+
+    def _may_have_been_retried(self, payment: send.Payment) -> bool:
+        """After the copy was made. Dropping an unsigned part leaves no trace in its channel; a retry does in another."""
+        return payment.is_restored and any(r.channel.is_stale for r in self._channels.by_id.values())
 
     def _take(self, key: HtlcKey) -> tuple[Outgoing, int] | None:
         found = self._parts.pop(key, None)

@@ -22,6 +22,7 @@ from node.backend.store.tables import CHANNEL_OF_ID
 from node.channel import effects as fx
 from node.channel.claims import claims
 from node.channel.model import Phase
+from node.channel.onchain import SETTLED_BLOCKS
 from node.channel.static_backup import Remains, StaticBackup, lost_channel, rescan_height, unpack
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
@@ -131,7 +132,7 @@ class Recovery:
         missing = [each for each in backup.channels if each.channel_id not in by_id]
         lost = await self._unknown(missing) if missing else []
         taken = [each for each in lost if each.channel_id not in by_id]
-        if taken:
+        if taken and not self._predates_a_channel(backup):
             self._channels.distrust()
         again = [each for each in backup.channels if self._reaches_further(each, backup.height)]
         for each in (*taken, *again):
@@ -141,6 +142,11 @@ class Recovery:
             # it may have said before where the channels stand, and heard that there are none
             self._channels.delivery.end_session(node_id, "channels were recovered")
         return bool(taken)
+
+    def _predates_a_channel(self, backup: StaticBackup) -> bool:
+        """Whether it is older than a channel that this database opened, and so no evidence that the database is stale."""
+        opened = (r.channel.funding for r in self._channels.by_id.values() if not r.channel.is_recovered)
+        return any(each is not None and backup.height + SETTLED_BLOCKS < each.first_height for each in opened)
 
     def _reaches_further(self, kept: Remains, height: int) -> bool:
         """Whether the channel was recovered from a backup whose rescan may have ended above the close."""

@@ -325,7 +325,8 @@ async def test_a_lookup_behind_a_stalled_disk_does_not_find_the_failed_attempt(r
     paying.cancel()
 
 
-async def test_a_late_preimage_corrects_a_dust_payment_written_off_in_a_force_close(rig):
+@pytest.mark.parametrize("is_killed", [False, True])
+async def test_a_late_preimage_corrects_a_dust_payment_written_off_in_a_force_close(rig, is_killed):
     bob = rig.bob
     await rig.bench.open_from(bob)
     order = {"node_id": bob.node_id.hex(), "amount_msat": 100_000, "preimage": PREIMAGE.hex()}
@@ -338,8 +339,14 @@ async def test_a_late_preimage_corrects_a_dust_payment_written_off_in_a_force_cl
     await rig.blocks(1, empty=True)
     assert (await paying)["status"] == "failed"
     bob.pump = pump
+    if is_killed:  # the channel has stored the preimage, and the payment is still being read
+        rig.bench.backend.sending._read = lambda _: asyncio.Event().wait()
     await rig.bench.settle()
+    if is_killed:
+        await rig.restart()
     assert (await rig.ask("payment", payment_hash=HASH.hex()))["preimage"] == PREIMAGE.hex()
+    totals = rig.bench.backend.books.totals.sum
+    assert (totals.sent, totals.sent_msat, totals.lost_sat) == (1, 100_000, 0)
     with pytest.raises(Already):
         await rig.ask("keysend", **order)
 

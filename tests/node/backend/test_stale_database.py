@@ -13,7 +13,7 @@ from node.bitcoin.transaction import txid
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
-from node.channel.deadlines import DOUBT_BLOCKS
+from node.channel.deadlines import DOUBT_BLOCKS, STUCK_FAILURE_BLOCKS
 from node.channel.model import Phase, State
 from node.crypto.hashes import sha256
 from node.errors import Refused
@@ -189,6 +189,22 @@ async def test_blocks_that_are_caught_up_with_are_read_before_an_unconfirmed_cha
     assert rig.channel(rig.bob).is_stale
 
 
+@embedded_only
+async def test_a_backup_from_before_a_recovery_from_the_seed_is_no_evidence(rig):
+    await rig.bench.open_from(rig.alice)
+    old = rig.bench.directory.with_name("old")
+    await rig.lose_disk()
+    (rig.bench.directory / FILE).rename(old)
+    rig.ledger.mine(10)
+    await rig.bench.start()
+    await rig.meet(rig.bob)
+    await rig.bench.open_from(rig.bob)
+    await rig.restart()
+    await rig.ask("recover", source=str(old))
+    assert rig.channel(rig.alice).phase is Phase.DATA_LOSS
+    assert not rig.channel(rig.bob).is_stale
+
+
 # payouts
 
 
@@ -237,6 +253,64 @@ async def test_a_forward_goes_on_once_its_peer_confirms_the_copy(rig):
     assert not rig.bob.receives
     await rig.meet(rig.alice)
     assert len(rig.bob.receives) == 1
+
+
+async def forward_unsigned(rig):
+    """Bob does not answer our signature for a keysend, so the forward behind it is stored unsigned."""
+    bob = rig.bob
+    for peer in (rig.alice, bob):
+        await rig.bench.open_from(peer)
+    pump, bob.pump = bob.pump, lambda: False
+    paying = keysend(rig, b"\1" * 32)
+    await rig.bench.until(lambda: rig.channel(bob).remote_next)
+    await rig.forward(SECRET, ahead=20)
+    assert rig.channel(bob).offered[1].state is State.ADD_SENT
+    bob.pump = pump
+    paying.cancel()
+
+
+@embedded_only
+@pytest.mark.parametrize("evidence", ["channel_reestablish", "commitment"])
+async def test_a_forward_that_is_unsigned_in_a_snapshot_is_settled_by_the_chain(rig, evidence):
+    alice, bob = rig.alice, rig.bob
+    await forward_unsigned(rig)
+    shutil.copytree(rig.bench.directory, rig.bench.directory.with_name("snapshot"))
+    await rig.seen()
+    await roll_back(rig)
+    await rig.meet(alice)
+    assert not alice.told(fx.HtlcFailed)
+
+    bob.do(bob.half, ev.Disconnected())
+    bob.do(bob.half, ev.Fulfill(1, SECRET))
+    commitment = rig.commitment_of(bob)
+    claim = spending(bob.half, seen(bob.half, commitment, rig.height + 1)["htlc_success"])
+    if evidence == "channel_reestablish":
+        await rig.meet(bob)
+    rig.ledger.mine_only(commitment)
+    await rig.seen()
+    rig.ledger.mine_only(claim)
+    await rig.seen()
+    assert alice.told(fx.HtlcFulfilled)
+
+
+@embedded_only
+@pytest.mark.parametrize("until", ["the peer is back", "the wait is over", "it is about to expire"])
+async def test_an_unsigned_forward_is_failed_in_time_after_a_restart(rig, until):
+    await forward_unsigned(rig)
+    expiry = rig.channel(rig.alice).received[0].cltv_expiry
+    rig.bob.place[0].wire.frames.clear()
+    await rig.bench.drop()
+    if until == "it is about to expire":
+        rig.ledger.mine(expiry - STUCK_FAILURE_BLOCKS - 1 - rig.height)
+    await rig.bench.start()
+    await rig.seen()
+    await rig.meet(rig.alice)
+    if until == "the peer is back":
+        await rig.meet(rig.bob)
+    else:
+        await rig.blocks(DOUBT_BLOCKS if until == "the wait is over" else 1)
+    assert len(rig.alice.told(fx.HtlcFailed)) == 1
+    assert rig.channel(rig.alice).phase is Phase.NORMAL
 
 
 # reports
@@ -368,6 +442,22 @@ async def test_an_htlc_that_is_unsigned_in_the_copy_is_dropped_only_on_the_peers
     assert (await rig.ask("payment", payment_hash=HASH))["status"] != "failed"
     await rig.meet(bob)
     assert ((await rig.ask("payment", payment_hash=HASH))["status"] == "failed") is not was_signed
+    for each in paying:
+        each.cancel()
+
+
+@embedded_only
+async def test_a_dropped_part_may_have_been_retried_in_a_channel_that_is_stale(rig):
+    await rig.bench.open_from(rig.alice)
+    paying = await back_up_with_an_unsigned_htlc(rig)
+    rig.bob.place[0].wire.frames.clear()
+    await restore(rig)
+    await rig.restart()
+    await rig.meet(rig.bob)
+    assert len(rig.bob.receives) == 1, "only the signed one"
+    rig.bench.runtime.time_s += 86_400
+    rig.bench.backend.sending.sweep()
+    assert (await rig.ask("payment", payment_hash=HASH))["status"] == "running"
     for each in paying:
         each.cancel()
 
