@@ -110,7 +110,9 @@ class WorldHost:
         key = HtlcKey(ChannelId(channel_id), True, htlc_id)
         for name, backend in self._backends().items():
             found = place(backend, "sending._parts").get(key) if (name != HUB) is by_hub else None
-            for part in found[0].payment.parts if found and not self.has_lost_data else ():
+            if found is None or self.has_lost_data:
+                continue
+            for part in found[0].payment.parts:
                 if part.part_id == found[1] and not _is_readable(part.shared_secrets, reason):
                     where = f"HTLC {htlc_id} of {channel_id.hex()[:8]}"
                     self._undecodable.append(f"{name}: cannot decode the failure of {where}")
