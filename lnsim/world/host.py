@@ -35,6 +35,7 @@ class WorldHost:
     ) -> None:
         self.reports: list[Mapping[str, Any]] = []
         self.has_lost_data = False
+        self.bypassed: set[str] = set()  # peers whose commitment was mined without their knowing
         self.broadcasts = Broadcasts(chain, backends)
         self._hub = hub
         self._node = chain.node
@@ -66,6 +67,7 @@ class WorldHost:
     def mine_commitment(self, peer: str, channel_id: str) -> None:
         record = self._backends()[peer].channels.by_id[ChannelId(bytes.fromhex(channel_id))]
         tx = published(record.channel, record.keys)
+        self.bypassed.add(peer)
         with suppress(Refused):  # the funding output is spent
             call(self._node.session(), "generateblock", [nobody(FIRST_TIP), [tx.hex()]])
 

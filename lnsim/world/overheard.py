@@ -33,6 +33,7 @@ class Overheard:
         self._complain = complain
         self._honest = honest
         self.is_silent = False  # none of them: among many runs they would bury what was found
+        self.bypassed: Collection[str] = ()  # nodes that find a close of their own which they never made
         self._passed: set[tuple[str, str]] = set()
         self._told: Counter[tuple[str, str]] = Counter()
 
@@ -40,7 +41,7 @@ class Overheard:
         name, gate = str(event["event"]), GATE.get()
         who = gate.name if isinstance(gate, Process) else "somebody"
         is_fault = name in OWN_FAULTS or (name == PEER_FAULT and event["peer"] in self._honest())
-        if is_fault and not (name in OF_DATA_LOSS and self._has_lost_data()):
+        if is_fault and not (name in OF_DATA_LOSS and (who in self.bypassed or self._has_lost_data())):
             self._tell(who, name, event)
         if method == "warning" or self.is_silent or (who, name) in self._passed:
             raise structlog.DropEvent

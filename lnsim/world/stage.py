@@ -101,6 +101,7 @@ class WorldStage:
         self.overheard = Overheard(self.world.complain, self._honest, self._has_lost_data)
         self.audit = Audit(self._backends, self.world.reader, self.world.complain, self._has_lost_data)
         self.host = WorldHost(self._hub, self._chain, self._backends)
+        self.overheard.bypassed = self.host.bypassed
         self._chain.on_publish = self._published
         self._auditing: asyncio.Task[None] | None = None
 
