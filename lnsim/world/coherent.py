@@ -27,7 +27,8 @@ def contradictions(backend: Backend) -> Iterator[str]:
             name = f"channel {channel.channel_id.hex()[:8]}"
             said = chain(_sums(channel), _unsaid(channel), _unowned(backend, channel))
             yield from (f"{name}: {complaint}" for complaint in said)
-    numbers = {channel.channel_id: channel.next_offered_id for channel in channels}
+    # a stale channel drops its unsigned HTLCs, whose payments stay pending: they may have been signed after the copy
+    numbers = {channel.channel_id: channel.next_offered_id for channel in channels if not channel.is_stale}
     for key in (*ties, *parts):
         if key.htlc_id >= numbers.get(key.channel_id, key.htlc_id + 1):
             yield f"HTLC {key.htlc_id} of {key.channel_id.hex()[:8]} has an owner, and was never offered"
