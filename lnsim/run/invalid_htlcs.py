@@ -11,7 +11,7 @@ from lnsim.run.context import Context
 from lnsim.run.timing import ticks
 from lnsim.scenario.workloads import HUB, InvalidHtlcs
 from lnsim.stage import PeerNode
-from lnsim.worker.courier import Offer, OnionHop
+from lnsim.worker.offer import Offer, OnionHop
 from node.runtime.config import FeeConfig
 
 ENFORCED = "the hub fails invalid HTLCs with the right code"

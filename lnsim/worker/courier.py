@@ -13,6 +13,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lnsim.worker.offer import Offer
 from node.backend.api import given
 from node.backend.backend import Backend
 from node.backend.channels.channels import Record
@@ -45,28 +46,6 @@ class Letter(Struct, frozen=True):
     height: int
     payment_hash: bytes
     onion: Onion
-
-
-class OnionHop(Struct, frozen=True):
-    """The HTLC that this node is told to expect, and the channel that it comes by."""
-
-    node_id: str
-    short_channel_id: str
-    amount_msat: int
-    cltv_expiry: int
-
-
-class Offer(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One HTLC and its onion exactly as given, valid or not; bytes in hex. The same offer makes the same onion."""
-
-    channel_id: str
-    amount_msat: int
-    cltv_expiry: int
-    payment_hash: str
-    hops: tuple[OnionHop, ...]
-    session_key: str
-    payment_secret: str | None = None
-    keysend_preimage: str | None = None
 
 
 class Ending(Struct, frozen=True):

@@ -16,6 +16,8 @@ from lnsim.capacity.search import at_rate, search
 from lnsim.scenario.workloads import RateStage
 from node.errors import Refused
 
+elapse = asyncio.sleep  # virtual time: nobody waits
+
 
 def capacity_of(per_s, from_per_s, *expect, stall=(0, 0), **more):
     scenario = scenario_of(paying(rate_per_s=from_per_s), duration_s=20, expect=expect)
@@ -41,7 +43,7 @@ class Distant(Server):
     """Answers after a second, however many ask."""
 
     async def call(self, name, **arguments):
-        await asyncio.sleep(1)
+        await elapse(1)
         return await super().call(name, **arguments)
 
 

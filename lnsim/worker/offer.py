@@ -1,0 +1,25 @@
+"""An HTLC that a simulated peer is told to send as it is. Apart from `courier`, which imports a whole node."""
+
+from msgspec import Struct
+
+
+class OnionHop(Struct, frozen=True):
+    """The HTLC that this node is told to expect, and the channel that it comes by."""
+
+    node_id: str
+    short_channel_id: str
+    amount_msat: int
+    cltv_expiry: int
+
+
+class Offer(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """One HTLC and its onion exactly as given, valid or not; bytes in hex. The same offer makes the same onion."""
+
+    channel_id: str
+    amount_msat: int
+    cltv_expiry: int
+    payment_hash: str
+    hops: tuple[OnionHop, ...]
+    session_key: str
+    payment_secret: str | None = None
+    keysend_preimage: str | None = None
