@@ -39,6 +39,7 @@ JSON_ARGUMENTS: dict[str, tuple[int, ...]] = {
     "gettransaction": (1, 2),
     "gettxout": (1, 2),
     "gettxspendingprevout": (0,),
+    "listsinceblock": (1, 2, 3, 4),
     "listtransactions": (1, 2, 3),
     "listunspent": (0, 1, 2, 3, 4),
     "loadwallet": (1,),
@@ -52,6 +53,7 @@ JSON_ARGUMENTS: dict[str, tuple[int, ...]] = {
     "unloadwallet": (1,),
     "utxoupdatepsbt": (1,),
     "walletcreatefundedpsbt": (0, 1, 2, 3, 4),
+    "walletpassphrase": (1,),
     "walletprocesspsbt": (1, 3, 4),
 }
 

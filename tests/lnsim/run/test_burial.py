@@ -35,8 +35,13 @@ class Node:
     async def call(self, name):
         is_left = self.best_per_kw is None or self.best_per_kw < self.chain.least_per_kw
         state = TOO_SMALL if self.feerate_per_kw is None else "waits for a block"
-        claim = {"state": state, "feerate_per_kw": self.feerate_per_kw, "deadline_height": 40}
-        close = {"channel_id": CHANNEL, "depth": self.chain.blocks, "claims": [claim]}
+        claim = {
+            "what": "to_local",
+            "state": state,
+            "feerate_per_kw": self.feerate_per_kw,
+            "deadline_height": 40,
+        }
+        close = {"channel_id": CHANNEL, "commitment": "local", "depth": self.chain.blocks, "claims": [claim]}
         return {
             "getinfo": {"block_height": self.chain.blocks},
             "channels": [{"channel_id": CHANNEL, "usable": False}] if is_left else [],
