@@ -214,11 +214,11 @@ class Announcer:
         raw = encode(effect.message)
         self._keeper.change(ChannelAdded(raw, record.channel.funding_sat))
         # LND drops a node with the block that closes its last channel; our own graph keeps both for a while
-        is_only = not any(map(self._is_open, self._updates))
+        was_dropped = bool(self._node) and not any(map(self._is_open, self._updates))
         self._update(record)
-        self._announce_node(again=is_only)
+        self._announce_node(again=was_dropped)
         session = self._channels.delivery.session_of(record.node_id)
-        if session is not None and self._node:  # the peer knows the channel, and need not wait for a flush
+        if session is not None and was_dropped:  # the peer knows the channel, and need not wait for a flush
             session.post(self._journal, decode_as(NodeAnnouncement, self._node))
         self._repeat_node_s = min(self._repeat_node_s, self._runtime.now() + REPEAT_NODE_AFTER_S)
 
