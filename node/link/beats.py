@@ -1,7 +1,7 @@
 """Signs of life on the link. Both sides say one each second, and end a link on which nothing was heard for a while.
 
 Who is cut off is to be noticed within 5 s: after `Limits.beat_timeout_s`, at the next beat. Neither side's beat waits
-for what may take long (disk, database, bitcoind, handshakes, routes): that runs in threads. A side that stood still
+for what may take long (disk, database, bitcoind, handshakes): that runs in threads. A side that stood still
 itself, because its host had no time for it, must not take that for the silence of the other.
 """
 

@@ -61,7 +61,7 @@ async def test_a_channel_after_the_last_one_has_closed_brings_a_new_node_announc
     bench = await Bench(tmp_path / "node", chain).start()
     peer = bench.peer("neighbour")
     await bench.connect(peer, bench.frontend())
-    heard = []
+    announced = []
     for _ in range(2):
         await bench.open_from(peer, announce=True)
         record = bench.record(peer)
@@ -69,10 +69,11 @@ async def test_a_channel_after_the_last_one_has_closed_brings_a_new_node_announc
         await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
         peer.do(peer.half, ev.Block(chain.chain.height))
         await bench.settle()
-        heard.append([message for message in peer.heard if isinstance(message, NodeAnnouncement)][-1])
-        assert bench.backend.graph.nodes[bench.backend.node_id].announcement == encode(heard[-1])
+        announced.append(bench.backend.graph.nodes[bench.backend.node_id].announcement)
         await ask(bench, "forceclose", channel_id=record.channel.channel_id.hex())
-    assert heard[1].timestamp > heard[0].timestamp
+    # the first goes with the next flush, behind its channel: alone it would be dropped further on
+    (heard,) = [message for message in peer.heard if isinstance(message, NodeAnnouncement)]
+    assert announced[0] != announced[1] == encode(heard)
     await bench.drop()
 
 
