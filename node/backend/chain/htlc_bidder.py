@@ -13,6 +13,7 @@ from node.backend.chain.bidder import MAX_TOGETHER, signed_by_us, target, unsign
 from node.backend.chain.bids import Bids, Due, Offer, is_replacement
 from node.backend.chain.fee_wallet import FeeWallet, Lent, added
 from node.channel.claim_fees import (
+    INCREMENT_PER_KW,
     URGENT_BLOCKS,
     fee_sat,
     is_urgent,
@@ -25,6 +26,10 @@ from node.channel.fee_inputs import CHANGE_WEIGHT, P2WPKH_INPUT_WEIGHT, Need, Se
 
 WALLET_WEIGHT = P2WPKH_INPUT_WEIGHT + CHANGE_WEIGHT
 MAX_VALUE_RATIO = 8  # within a batch: small HTLCs neither pay a large one's feerate nor hold it down
+# A wallet that cannot pay the estimate for all HTLCs:
+SHARED_PERCENT = 90  # of it is shared among them; the rest lets a last bid replace theirs
+MAX_SHORTFALL = 8  # times below the estimate; a lower bid would only tie up the UTXO
+LAST_BLOCKS = 6  # before the deadline it stops sharing
 NO_FUNDS = "the wallet has no UTXO to pay its fee"
 
 
@@ -91,7 +96,9 @@ class HtlcBidder:
         await self._wallet.spend(replaced, claimed, partial(self._fund, batch, offer, kept_sat))
 
     async def _fund(self, batch: Batch, offer: Offer, kept_sat: int, lent: Lent) -> None:
-        dues, chosen = _affordable(batch, offer, lent, kept_sat)
+        deadline, is_rejected = batch.deadline_height, batch.dues[0].claim.outpoint in self._bids.rejected
+        is_last = deadline is not None and deadline - self._bids.tip_height <= LAST_BLOCKS
+        dues, chosen = _affordable(batch, offer, lent, kept_sat, is_patient=not is_last and not is_rejected)
         if chosen is None or len(dues) < len(batch.dues) or chosen.feerate_per_kw < batch.market_per_kw:
             self._wallet.lacks(batch.market_fee_sat)
             self._bids.obstacles |= {due.claim.outpoint: NO_FUNDS for due in batch.dues}
@@ -106,28 +113,35 @@ class HtlcBidder:
 
 
 def _affordable(
-    batch: Batch, offer: Offer, lent: Lent, kept_sat: int
+    batch: Batch, offer: Offer, lent: Lent, kept_sat: int, *, is_patient: bool
 ) -> tuple[Sequence[Due], Selection | None]:
-    """Where the wallet cannot pay the market's feerate for all, it pays it for the largest."""
-    dues = batch.dues
+    """What to bid where the wallet may not reach the estimate for everything.
+
+    While there is time, all HTLCs share what there is, since fees may fall. In the last blocks, or once the mempool
+    has refused that, the largest get the estimate and the others nothing.
+    """
+    dues, market_sat = batch.dues, batch.market_fee_sat
+    least_per_kw, budget_sat = batch.market_per_kw, max(lent.sat - kept_sat, 2 * market_sat)
+    if is_patient:
+        least_per_kw = min(least_per_kw, max(INCREMENT_PER_KW, least_per_kw // MAX_SHORTFALL))
+        budget_sat = lent.sat - kept_sat
+        if budget_sat < market_sat:
+            share_sat = lent.sat * SHARED_PERCENT // 100 * market_sat // (market_sat + kept_sat)
+            budget_sat = max(share_sat, fee_sat(least_per_kw, batch.weight))
     while True:
         weight = _weight(dues)
-        market_sat = fee_sat(batch.market_per_kw, weight)
+        utmost_sat = fee_sat(utmost_per_kw(sum(due.claim.sat for due in dues), weight), weight)
         need = Need(
             weight=weight - WALLET_WEIGHT,
             feerate_per_kw=offer.feerate_per_kw,
-            max_fee_sat=min(
-                max(lent.sat - kept_sat, 2 * market_sat),
-                fee_sat(utmost_per_kw(sum(due.claim.sat for due in dues), weight), weight),
-            ),
+            max_fee_sat=min(budget_sat, utmost_sat),
             replaced_fee_sat=0 if offer.replaces is None else offer.replaces.descendant_fee_sat,
             change_outputs=lent.change_outputs,
         )
         chosen = select(need, lent.kept, lent.free)
-        if chosen is None or len(dues) == 1 or chosen.feerate_per_kw >= batch.market_per_kw:
+        if chosen is None or len(dues) == 1 or chosen.feerate_per_kw >= least_per_kw:
             return dues, chosen
-        fitting = len(dues) * chosen.feerate_per_kw // batch.market_per_kw
-        dues = dues[: max(1, fitting)]
+        dues = dues[: max(1, len(dues) * chosen.feerate_per_kw // least_per_kw)]
 
 
 def _weight(dues: Sequence[Due]) -> int:

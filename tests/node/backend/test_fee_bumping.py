@@ -86,16 +86,38 @@ async def test_the_reserve_alone_pays_for_commitment_and_htlc(rig, sat_per_vbyte
     assert await rig.claims("htlc_delayed")
 
 
-async def test_a_short_wallet_pays_the_market_feerate_for_the_largest_htlcs(rig):
+@pytest.mark.parametrize("is_mined", [True, False])
+async def test_a_short_wallet_bids_for_all_htlcs_and_at_last_for_the_largest(rig, is_mined):
     await two_channels(rig, 20_000)
     expiry = await rig.owed_by_alice(10, 100_000)
     await until_we_close(rig, expiry)
     rig.ledger.sat_per_vbyte = 25
     await rig.blocks(1)
+    assert "cannot pay" in await texts_of_alarms(rig)
+    if is_mined:
+        await rig.blocks(1)
+        assert len(await rig.claims("htlc_delayed")) == 10
+        return
+    await rig.blocks(expiry - rig.height - 6, empty=True)
     bids = [claim["feerate_per_kw"] for claim in await rig.claims("htlc_success") if claim["txid"]]
     assert 3 <= len(bids) < 10
     assert max(bids) >= 25 * 250
-    assert "cannot pay" in await texts_of_alarms(rig)
+
+
+@EMBEDDED
+async def test_a_short_wallet_is_shared_among_batches(rig):
+    await two_channels(rig, 20_000)
+    for n in range(3):
+        await rig.forward(sha256(bytes([n])), 100_000_000, ahead=20 + n)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.bob))
+    await rig.blocks(1)
+    await rig.bench.drop()
+    rig.ledger.mine(25)
+    rig.ledger.sat_per_vbyte = 100
+    await rig.bench.start()
+    await rig.seen()
+    await rig.blocks(1)
+    assert len(await rig.claims("htlc_delayed")) == 3
 
 
 @pytest.mark.parametrize("restarts", [False, True])
