@@ -9,10 +9,12 @@ from lnsim.run.books import PHASE_FORCED, PHASE_OPEN
 from lnsim.run.context import Context
 from lnsim.run.host import host_of
 from lnsim.scenario.workloads import HUB, DataLoss
+from node.channel.model import State
 
 DISCONNECT_S = 0.5  # for peers to notice, and to drop the updates that no signature covers
 DECIDED_TIMEOUT_S = 300.0  # for each channel to go on or be closed: peers dial with growing pauses
 POLL_S = 0.5
+REMOVING = frozenset(state.name.lower() for state in State if state > State.COMMITTED)
 
 
 class Recovering:
@@ -37,13 +39,21 @@ class Recovering:
         were_open = {c["channel_id"] for _, c in await self._peers_channels() if c["phase"] == PHASE_OPEN}
         await asyncio.sleep(min(DISCONNECT_S, spec.for_s))
         settled = (c["remote_msat"] for _, c in await self._peers_channels() if c["channel_id"] in were_open)
-        context.ledger.lost_data(wallet_msat + sum(settled))
+        context.ledger.lost_data(wallet_msat + sum(settled) - await self._being_removed_msat(were_open))
         if spec.again_after_s is not None:
             await context.clock.until(spec.start_s + spec.for_s + spec.again_after_s)
             context.stage.recorder.mark("fault", "data loss again")
             await host.lose_disk("static_backup", spec.for_s)
         await context.clock.until(context.stage.scenario.duration_s)
         await wait_until(self._is_decided, DECIDED_TIMEOUT_S, "every channel resumed or closed", POLL_S)
+
+    async def _being_removed_msat(self, channel_ids: set[str]) -> int:
+        """HTLCs that a channel's balances count as resolved, while a commitment may still hold them."""
+        peers = (node for name, node in self._context.ledger.nodes.items() if name != HUB)
+        htlcs = [htlc for node in peers for htlc in (await node.call("htlcs"))["htlcs"]]
+        return sum(
+            h["amount_msat"] for h in htlcs if h["channel_id"] in channel_ids and h["state"] in REMOVING
+        )
 
     async def _peers_channels(self) -> list[tuple[str, dict[str, Any]]]:
         """With the hub, as the peers see them."""
