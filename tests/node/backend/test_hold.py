@@ -164,7 +164,7 @@ async def test_what_is_held_goes_back_before_it_endangers_the_channel(stage):
     stage.bench.chain.mine(EXPIRY_BLOCKS - LAST_CLAIM_BLOCKS)
     backend = stage.bench.backend
     await stage.bench.until(lambda: backend.htlcs.height == release_height)
-    with pytest.raises(Refused, match="late"):
+    with pytest.raises(Refused, match=r"too late|is cancelled"):  # the sweep's timer may have come first
         await ask(stage.bench, "settle", preimage=PREIMAGE.hex())
     backend.receiving.sweep()
     await stage.bench.settle()
