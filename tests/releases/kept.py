@@ -6,6 +6,7 @@ from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 
+from packaging.version import Version
 from program import earlier
 from scene import ALICE
 from town import Town, elapse
@@ -14,11 +15,7 @@ HERE = Path(__file__).parent
 ARCHIVE, MANIFEST, FORMS, POSTGRES = "nodes.tar.xz", "manifest.json", "forms.txt", "postgres.sql"
 
 
-def _number(release: str) -> tuple[int, ...]:
-    return tuple(map(int, release.split(".")))
-
-
-RELEASES = sorted((path.parent.name for path in HERE.glob(f"*/{MANIFEST}")), key=_number)  # the newest last
+RELEASES = sorted((path.parent.name for path in HERE.glob(f"*/{MANIFEST}")), key=Version)  # the newest last
 SCRIPTS = 100  # of a wallet: more than any has used
 
 

@@ -128,6 +128,8 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
             "carrier INTEGER NOT NULL, PRIMARY KEY (expiry_height, number)) WITHOUT ROWID"
         ),
     ),
+    4: (  # 0.3.0.dev1
+    ),
 }
 
 
