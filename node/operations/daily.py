@@ -1,6 +1,7 @@
-"""The day's work with a running node: pay, be paid, open and close channels. Amounts are in satoshis, as people count."""
+"""The day's work with a running node: pay, be paid, open and close channels."""
 
 import json
+import math
 import sys
 import time
 from collections.abc import Iterable
@@ -12,6 +13,8 @@ import typer
 
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
+from node.inputs.amounts import parse_msat, parse_sat
+from node.inputs.text import printable, quoted
 from node.operations.asking import Node, asks
 from node.runtime.addresses import split_address
 
@@ -21,6 +24,7 @@ KW_PER_VBYTE = 250  # a feerate of one satoshi a virtual byte, by a thousand uni
 ANSWER_MARGIN_S = 10.0  # beyond the time that a payment may take
 OPEN_ANSWER_S = 90.0  # the slowest peer has a minute
 SHOWN = 20  # payments and invoices, unless more are asked for
+AMOUNT_HELP = "Amount in satoshis, or with a unit: 50,000, 50k, 1.5M, 1500msat, 0.01btc."
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print the API's JSON response.")]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
@@ -32,6 +36,9 @@ SatPerVbyte = Annotated[float | None, typer.Option(min=1, help="Feerate. Default
 Coins = Annotated[
     list[str] | None,
     typer.Option(metavar="TXID:OUTPUT", help="Spend only this UTXO. Repeatable."),
+]
+MaxFee = Annotated[
+    str | None, typer.Option(metavar="AMOUNT", help="Fee limit. Default: 1% or 10 sat, whichever is more.")
 ]
 ChannelName = Annotated[
     str, typer.Argument(help="Short channel id (BLOCKxTXxOUTPUT), or a unique prefix of the channel id.")
@@ -128,8 +135,8 @@ def open_channel(
         list[str],
         typer.Argument(
             metavar="PEER SAT ...",
-            help="PEER is NODE_ID@HOST:PORT or the id of a known node; SAT is the capacity. Several pairs "
-            "share one funding transaction.",
+            help="PEER is NODE_ID@HOST:PORT or the id of a known node; SAT is the capacity, such as 1,000,000 or 1M. "
+            "Several pairs share one funding transaction.",
         ),
     ],
     private: Annotated[bool, typer.Option("--private", help="Do not announce the channel.")] = False,
@@ -158,12 +165,14 @@ def open_channel(
 def _pairs(words: list[str]) -> list[tuple[str, int]]:
     """Raises Refused."""
     peers, amounts = words[::2], words[1::2]
-    if len(peers) != len(amounts) or not all(amount.isdecimal() for amount in amounts):
-        raise Refused(f'expected pairs of PEER SAT with whole satoshis, got "{" ".join(words)}"')
+    if len(peers) != len(amounts):
+        raise Refused(
+            f'expected pairs of PEER SAT, got "{" ".join(words)}"; join a unit to its number: 0.01btc'
+        )
     for peer in peers:
         if address := peer.partition("@")[2]:
             split_address(address)
-    return [(peer, int(amount)) for peer, amount in zip(peers, amounts, strict=True)]
+    return [(peer, parse_sat(amount, "capacity")) for peer, amount in zip(peers, amounts, strict=True)]
 
 
 def close(
@@ -197,11 +206,13 @@ def close(
 
 def pay(
     node: Node,
-    bolt11: Annotated[str, typer.Argument(metavar="INVOICE", help="A BOLT 11 invoice.")],
-    sat: Annotated[int | None, typer.Option(help="Amount, for an invoice without one.")] = None,
-    max_fee_sat: Annotated[
-        int | None, typer.Option(help="Fee limit. Default: 1% or 10 sat, whichever is more.")
+    bolt11: Annotated[
+        str, typer.Argument(metavar="INVOICE", help="A BOLT 11 invoice, or a lightning: or bitcoin: URI.")
+    ],
+    sat: Annotated[
+        str | None, typer.Option(metavar="AMOUNT", help="Amount, for an invoice without one.")
     ] = None,
+    max_fee_sat: MaxFee = None,
     by: Annotated[
         str | None, typer.Option(metavar="CHANNEL", help="Use only this channel as the first hop.")
     ] = None,
@@ -212,22 +223,22 @@ def pay(
     as_json: AsJson = False,
 ) -> None:
     """Pay an invoice. An invoice is never paid twice."""
+    limits = {} if max_fee_sat is None else {"max_fee_msat": parse_msat(max_fee_sat, "--max-fee-sat")}
+    amount = {} if sat is None else {"amount_msat": parse_msat(sat, "--sat")}
     wanted = node("decode", bolt11=bolt11)
-    asked_msat = sat * SAT if sat is not None else wanted["amount_msat"]
+    asked_msat = amount.get("amount_msat", wanted["amount_msat"])
     if not asked_msat:
         raise Refused("the invoice has no amount; pass --sat")
     way = {} if by is None else {"out_channel": find_channel(node("channels"), by)["channel_id"]}
-    text = f' for "{wanted["description"]}"' if wanted["description"] else ""
+    text = f" for {quoted(wanted['description'])}" if wanted["description"] else ""
     ask_first(f"Pay {shown_sat(asked_msat)} sat to {wanted['node_id']}{text}?", yes=yes)
-    limits = {} if max_fee_sat is None else {"max_fee_msat": max_fee_sat * SAT}
-    amount = {} if sat is None else {"amount_msat": sat * SAT}
     _pay(node, "pay", timeout_s, as_json=as_json, bolt11=bolt11, **amount, **limits, **way)
 
 
 def send(
     node: Node,
     to: Annotated[str, typer.Argument(metavar="NODE_ID", help="The payee.")],
-    sat: Annotated[int, typer.Argument(help="Amount in satoshis.")],
+    sat: Annotated[str, typer.Argument(help=AMOUNT_HELP)],
     timeout_s: Annotated[
         float, typer.Option(min=1, help="Start no new attempt after this many seconds.")
     ] = 60.0,
@@ -235,15 +246,14 @@ def send(
     as_json: AsJson = False,
 ) -> None:
     """Pay a node without an invoice (keysend)."""
-    ask_first(f"Send {sat:,} sat to {to}?", yes=yes)
-    _pay(node, "keysend", timeout_s, as_json=as_json, node_id=to, amount_msat=sat * SAT)
+    amount_msat = parse_msat(sat, "amount")
+    ask_first(f"Send {shown_sat(amount_msat)} sat to {to}?", yes=yes)
+    _pay(node, "keysend", timeout_s, as_json=as_json, node_id=to, amount_msat=amount_msat)
 
 
 def invoice(
     node: Node,
-    sat: Annotated[
-        int | None, typer.Argument(help="Amount in satoshis. If omitted, the payer chooses.")
-    ] = None,
+    sat: Annotated[str | None, typer.Argument(help=f"{AMOUNT_HELP} If omitted, the payer chooses.")] = None,
     description: Annotated[str, typer.Option("--for", help="Description shown to the payer.")] = "",
     expiry_s: Annotated[int, typer.Option(min=1, help="Seconds until the invoice expires.")] = 3_600,
     as_json: AsJson = False,
@@ -251,7 +261,7 @@ def invoice(
     """Create an invoice."""
     made = node(
         "invoice",
-        amount_msat=None if sat is None else sat * SAT,
+        amount_msat=None if sat is None else parse_msat(sat, "amount"),
         description=description,
         expiry_s=expiry_s,
     )
@@ -319,7 +329,7 @@ def _pay(node: Node, how: str, timeout_s: float, *, as_json: bool, **arguments: 
         )
         typer.echo(f"preimage {result['preimage']}")
     else:
-        typer.secho(f"not paid: {result['reason']}", fg="red", err=True)
+        typer.secho(f"not paid: {printable(result['reason'])}", fg="red", err=True)
     if result["status"] != "settled":
         raise typer.Exit(1)
 
@@ -338,6 +348,7 @@ def ask_first(question: str, *, yes: bool) -> None:
     """Before money moves."""
     if yes:
         return
+    question = printable(question)
     if not sys.stdin.isatty():
         raise Refused(f"{question} Cannot ask without a terminal; pass --yes")
     typer.confirm(question, abort=True)
@@ -362,6 +373,8 @@ def print_json(view: object) -> None:
 
 def per_kw(sat_per_vbyte: float) -> int:
     """1 sat/vB is 250 sat/kw, which weight rounding leaves just below the relay minimum."""
+    if not math.isfinite(sat_per_vbyte * KW_PER_VBYTE):
+        raise Refused(f"{sat_per_vbyte} is not a feerate; give a number of sat/vB")
     return max(MIN_FEERATE_PER_KW, int(sat_per_vbyte * KW_PER_VBYTE))
 
 
@@ -374,7 +387,7 @@ def spending(sat_per_vbyte: float | None, coins: list[str] | None) -> dict[str, 
 def print_pairs(pairs: dict[str, str]) -> None:
     width = max(map(len, pairs))
     for name, value in pairs.items():
-        typer.echo(f"{name:<{width}}  {value}")
+        typer.echo(f"{name:<{width}}  {printable(value)}")
 
 
 def print_table(columns: tuple[str, ...], rows: Iterable[tuple[str, ...]], empty: str) -> None:
@@ -384,7 +397,7 @@ def print_table(columns: tuple[str, ...], rows: Iterable[tuple[str, ...]], empty
 
     table = Table(*(Column(name, no_wrap=True) for name in columns), box=None, header_style="bold")
     for row in rows:
-        table.add_row(*map(Text, row))  # what peers wrote is no markup
+        table.add_row(*(Text(printable(cell)) for cell in row))  # what peers wrote is no markup
     if not table.row_count:
         typer.echo(empty)
         return

@@ -6,11 +6,14 @@ from typing import Annotated, Any
 import typer
 
 from node.errors import Refused
+from node.inputs.amounts import parse_msat
+from node.inputs.text import printable
 from node.operations.asking import Node, asks
 from node.operations.daily import (
+    AMOUNT_HELP,
     ANSWER_MARGIN_S,
-    SAT,
     AsJson,
+    MaxFee,
     Yes,
     ask_first,
     find_channel,
@@ -47,15 +50,17 @@ def fees(
         ),
     ] = None,
     ppm: Annotated[int | None, typer.Option(min=0, help="Proportional fee in millionths.")] = None,
-    base_sat: Annotated[float | None, typer.Option(min=0, help="Base fee.")] = None,
+    base_sat: Annotated[str | None, typer.Option(metavar="AMOUNT", help="Base fee.")] = None,
     delta: Annotated[int | None, typer.Option(min=1, help="cltv_expiry_delta in blocks.")] = None,
-    min_sat: Annotated[float | None, typer.Option(min=0, help="Smallest HTLC to forward.")] = None,
-    max_sat: Annotated[float | None, typer.Option(min=0, help="Largest HTLC to forward.")] = None,
+    min_sat: Annotated[str | None, typer.Option(metavar="AMOUNT", help="Smallest HTLC to forward.")] = None,
+    max_sat: Annotated[str | None, typer.Option(metavar="AMOUNT", help="Largest HTLC to forward.")] = None,
     discount_ppm: Annotated[
         int | None,
         typer.Option(min=0, help="Negative inbound fee (bLIP 18), in millionths."),
     ] = None,
-    discount_base_sat: Annotated[float | None, typer.Option(min=0, help="Negative inbound base fee.")] = None,
+    discount_base_sat: Annotated[
+        str | None, typer.Option(metavar="AMOUNT", help="Negative inbound base fee.")
+    ] = None,
     disabled: Annotated[
         bool | None, typer.Option("--disable/--enable", help="Stop or resume forwarding, and announce it.")
     ] = None,
@@ -71,10 +76,10 @@ def fees(
         "ppm": ppm,
         "cltv_delta": delta,
         "inbound_discount_ppm": discount_ppm,
-        "base_msat": _msat(base_sat),
-        "htlc_minimum_msat": _msat(min_sat),
-        "htlc_maximum_msat": _msat(max_sat),
-        "inbound_discount_base_msat": _msat(discount_base_sat),
+        "base_msat": _msat(base_sat, "--base-sat"),
+        "htlc_minimum_msat": _msat(min_sat, "--min-sat"),
+        "htlc_maximum_msat": _msat(max_sat, "--max-sat"),
+        "inbound_discount_base_msat": _msat(discount_base_sat, "--discount-base-sat"),
         "disabled": disabled,
     }
     changes = {name: value for name, value in wanted.items() if value is not None}
@@ -102,10 +107,8 @@ def rebalance(
     node: Node,
     out: Annotated[str, typer.Argument(metavar="FROM", help="The channel to send from.")],
     into: Annotated[str, typer.Argument(metavar="TO", help="The channel to receive on.")],
-    sat: Annotated[int, typer.Argument(min=1, help="Amount to move, in satoshis.")],
-    max_fee_sat: Annotated[
-        int | None, typer.Option(min=0, help="Fee limit. Default: 1% or 10 sat, whichever is more.")
-    ] = None,
+    sat: Annotated[str, typer.Argument(help=AMOUNT_HELP)],
+    max_fee_sat: MaxFee = None,
     timeout_s: Annotated[
         float, typer.Option(min=1, help="Start no new attempt after this many seconds.")
     ] = 60.0,
@@ -113,27 +116,29 @@ def rebalance(
     as_json: AsJson = False,
 ) -> None:
     """Move balance from one channel to another with a circular payment."""
+    amount_msat, max_fee_msat = parse_msat(sat, "amount"), _msat(max_fee_sat, "--max-fee-sat")
     known = node("channels")
     first, last = find_channel(known, out), find_channel(known, into)
-    limit = {} if max_fee_sat is None else {"max_fee_msat": max_fee_sat * SAT}
-    cost = "one percent" if max_fee_sat is None else f"{max_fee_sat:,} sat"
-    ask_first(f"Move {sat:,} sat from {_name(first)} to {_name(last)}, for fees of {cost} at most?", yes=yes)
+    limit = {} if max_fee_msat is None else {"max_fee_msat": max_fee_msat}
+    cost = "one percent" if max_fee_msat is None else f"{shown_sat(max_fee_msat)} sat"
+    moved = f"{shown_sat(amount_msat)} sat"
+    ask_first(f"Move {moved} from {_name(first)} to {_name(last)}, for fees of {cost} at most?", yes=yes)
     channels = {"out_channel": first["channel_id"], "in_channel": last["channel_id"]}
     with waiting("looking for a route"):
         result = node(
             "rebalance",
             answer_s=timeout_s + ANSWER_MARGIN_S,
             timeout_s=timeout_s,
-            amount_msat=sat * SAT,
+            amount_msat=amount_msat,
             **channels,
             **limit,
         )
     if as_json:
         print_json(result)
     elif result["status"] == "settled":
-        typer.echo(f"moved {sat:,} sat for {shown_sat(result['fee_msat'])} sat of fees")
+        typer.echo(f"moved {moved} for {shown_sat(result['fee_msat'])} sat of fees")
     else:
-        typer.secho(f"not moved: {result['reason']}", fg="red", err=True)
+        typer.secho(f"not moved: {printable(result['reason'])}", fg="red", err=True)
     if result["status"] != "settled":
         raise typer.Exit(1)
 
@@ -220,5 +225,5 @@ def _shown(msat: int | None) -> str:
     return "-" if msat is None else shown_sat(msat)
 
 
-def _msat(sat: float | None) -> int | None:
-    return None if sat is None else round(sat * SAT)
+def _msat(text: str | None, option: str) -> int | None:
+    return None if text is None else parse_msat(text, option)

@@ -4,9 +4,10 @@ from typing import Annotated, Any
 
 import typer
 
-from node.errors import Refused
+from node.inputs.amounts import parse_sat
 from node.operations.asking import Node, asks
 from node.operations.daily import (
+    AMOUNT_HELP,
     AsJson,
     Coins,
     SatPerVbyte,
@@ -17,6 +18,7 @@ from node.operations.daily import (
     print_table,
     spending,
 )
+from node.payment.request import onchain_address
 
 
 def register(app: typer.Typer) -> None:
@@ -68,20 +70,15 @@ def address(node: Node) -> None:
 
 def withdraw(
     node: Node,
-    to: Annotated[str, typer.Argument(metavar="ADDRESS", help="Destination address.")],
-    sat: Annotated[
-        str, typer.Argument(help="Amount in satoshis, or `all` for everything but the anchor reserve.")
-    ],
+    to: Annotated[str, typer.Argument(metavar="ADDRESS", help="Destination address, or a bitcoin: URI.")],
+    sat: Annotated[str, typer.Argument(help=f"{AMOUNT_HELP} `all` is everything but the anchor reserve.")],
     sat_per_vbyte: SatPerVbyte = None,
     coin: Coins = None,
     yes: Yes = False,
 ) -> None:
     """Send on-chain funds to an address."""
-    if sat != "all" and not sat.isdecimal():
-        raise Refused(f'"{sat}" is not an amount; use whole satoshis or `all`')
-    amount = {} if sat == "all" else {"amount_sat": int(sat)}
-    ask_first(
-        f"Send {'everything but the anchor reserve' if sat == 'all' else f'{int(sat):,} sat'} to {to}?",
-        yes=yes,
-    )
+    amount = {} if sat.lower() == "all" else {"amount_sat": parse_sat(sat, "amount")}
+    to = onchain_address(to, amount.get("amount_sat"))
+    what = f"{amount['amount_sat']:,} sat" if amount else "everything but the anchor reserve"
+    ask_first(f"Send {what} to {to}?", yes=yes)
     typer.echo(f"sent with {node('withdraw', address=to, **amount, **spending(sat_per_vbyte, coin))['txid']}")

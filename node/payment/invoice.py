@@ -43,7 +43,9 @@ def decode(text: str) -> Invoice:
         raise MalformedMessage(f"an invoice of {len(text)} characters")
     prefix, data = bech32_decode(text)  # bolt11.text.read
     if prefix is None or data is None:
-        raise MalformedMessage("not a bech32 text, or its checksum is wrong")
+        raise MalformedMessage(
+            "the checksum is wrong: a character is missing or mistyped; copy the invoice again"
+        )
     network, amount_msat = _decode_prefix(prefix)
     if len(data) < TIMESTAMP_SIZE + SIGNATURE_SIZE:
         raise MalformedMessage("too short to hold a timestamp and a signature")

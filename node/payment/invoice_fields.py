@@ -18,6 +18,7 @@ FALLBACK = 9
 DESCRIPTION = 13
 PAYMENT_SECRET = 16
 NODE_ID = 19
+BLINDED_PATH = 20  # bLIP 39
 DESCRIPTION_HASH = 23
 MIN_FINAL_CLTV_EXPIRY_DELTA = 24
 PAYMENT_METADATA = 27
@@ -39,6 +40,8 @@ UNDERSTOOD = Features.of(
         Feature.OPTION_PAYMENT_METADATA,
     )
 )
+
+AMP_REQUIRED, BLINDED_PATHS_REQUIRED = 30, 262  # feature bits of LND
 
 T = TypeVar("T")
 
@@ -83,6 +86,7 @@ def decode_fields(groups: list[int]) -> tuple[Fields, bytes | None]:
     found: dict[int, list[list[int]]] = {}
     for tag, data in _split(groups):
         found.setdefault(tag, []).append(data)
+    _refuse_other_kinds(found)
     fields = Fields(
         payment_hash=_required(_fixed(found, PAYMENT_HASH, HASH_SIZE), "payment hash"),
         # bolt11.reading.secret
@@ -124,6 +128,19 @@ def encode_fields(fields: Fields) -> list[int]:
     if fields.features.bits:  # bolt11.fields.no_features
         out += _tagged(FEATURES, _minimal(fields.features.bits))
     return out
+
+
+def _refuse_other_kinds(found: dict[int, list[list[int]]]) -> None:
+    """Before anything else, since a blinded invoice would be refused for its missing payment secret."""
+    bits = integer(found[FEATURES][0]) if FEATURES in found else 0
+    if bits >> BLINDED_PATHS_REQUIRED & 1 or (BLINDED_PATH in found and PAYMENT_SECRET not in found):
+        raise MalformedMessage(
+            "is an invoice with blinded paths, which this node cannot pay; ask the payee for one without"
+        )
+    if bits >> AMP_REQUIRED & 1:
+        raise MalformedMessage(
+            "is an AMP invoice, which this node cannot pay; ask the payee for one without AMP"
+        )
 
 
 def _split(groups: list[int]) -> Iterator[tuple[int, list[int]]]:

@@ -17,6 +17,7 @@ from starlette.routing import Route
 from node.backend.api.commands import CALLS, LISTS, READS, TELLS, Commands
 from node.backend.api.listing import encoded
 from node.errors import Already, ErrorCode, Invalid, Missing, Refused
+from node.inputs.amounts import parse_field
 from node.runtime import logs
 from node.runtime.http_body import read_body
 
@@ -145,7 +146,8 @@ class Api:
 def _checked(signature: inspect.Signature, arguments: dict[str, Any]) -> dict[str, Any]:
     """Arguments of the types that the call declares. Raises Refused naming the one that is not."""
     checked = {}
-    for name, value in arguments.items():
+    for name, given in arguments.items():
+        value = _with_amounts(name, given)
         try:
             checked[name] = msgspec.convert(value, signature.parameters[name].annotation, strict=True)
         except msgspec.ValidationError as error:
@@ -153,6 +155,20 @@ def _checked(signature: inspect.Signature, arguments: dict[str, Any]) -> dict[st
         if isinstance(value, int | float) and not 0 <= value <= MAX_NUMBER:
             raise Invalid(f"{name}: {value} is out of range; use 0 to {MAX_NUMBER}")
     return checked
+
+
+def _with_amounts(name: str, value: Any) -> Any:
+    """An amount may be a string, such as "50k": as an argument, or in a list of objects as `openmany` takes."""
+    if isinstance(value, list):
+        return [
+            {k: _amount(k, v) for k, v in each.items()} if isinstance(each, dict) else each for each in value
+        ]
+    return _amount(name, value)
+
+
+def _amount(name: str, value: Any) -> Any:
+    amount = parse_field(value, name) if isinstance(value, str) else None
+    return value if amount is None else amount
 
 
 async def _lines(entries: AsyncIterator[object]) -> AsyncIterator[bytes]:

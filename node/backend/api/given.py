@@ -9,8 +9,9 @@ from node.backend.store.tables import LAST, Page
 from node.channel.claim_fees import MAX_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.keys import is_valid_point
-from node.errors import Invalid, MalformedMessage, Refused
+from node.errors import Invalid, Refused
 from node.payment import invoice as bolt11
+from node.payment.request import parse_invoice
 from node.runtime.addresses import split_address
 from node.wire.features import ChannelType
 from node.wire.ids import NodeId
@@ -63,10 +64,7 @@ def address(text: str) -> str:
 
 
 def invoice(text: str) -> bolt11.Invoice:
-    try:
-        return bolt11.decode(text)
-    except MalformedMessage as error:
-        raise Invalid(f"bolt11: {error}") from error
+    return parse_invoice(text)
 
 
 def sale(preimage: str | None, payment_hash: str | None, *, hold: bool) -> Sale:
