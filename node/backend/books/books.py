@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from node.backend.books.events import Events
-from node.backend.books.numbers import Numbers
+from node.backend.books.numbers import PER_S, Numbers
 from node.backend.books.totals import Totals
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -51,9 +51,7 @@ class Books:
     def forwarded(
         self, in_channel: int, out_channel: int, in_msat: int, out_msat: int, begun_s: float
     ) -> None:
-        row = EndedForwardRow(
-            self.numbers.draw(), in_channel, out_channel, in_msat, out_msat, self._took_ms(begun_s)
-        )
+        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, "")
         self._journal.write(FORWARDED.put, *row)
         self.totals.add(forwarded=1, forwarded_msat=out_msat, forward_fees_msat=in_msat - out_msat)
         self.events.tell("forward", row)
@@ -61,16 +59,20 @@ class Books:
     def not_forwarded(
         self, in_channel: int, out_channel: int, in_msat: int, out_msat: int, begun_s: float, failure: str
     ) -> None:
-        row = EndedForwardRow(
-            self.numbers.draw(), in_channel, out_channel, in_msat, out_msat, self._took_ms(begun_s), failure
-        )
+        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, failure)
         self._journal.write(NOT_FORWARDED.put, *NotForwardedRow(self._slot, *row))
         self._slot = (self._slot + 1) % MAX_NOT_FORWARDED
         self.totals.add(not_forwarded=1)
         self.events.tell("forward", row)
 
-    def _took_ms(self, begun_s: float) -> int:
-        return int(1_000 * max(0.0, self.now() - begun_s)) if begun_s else 0
+    def _ended(
+        self, in_channel: int, out_channel: int, in_msat: int, out_msat: int, begun_s: float, failure: str
+    ) -> EndedForwardRow:
+        number, now_s = self.numbers.draw(), self.now()
+        took_ms = int(1_000 * max(0.0, now_s - begun_s)) if begun_s else 0
+        return EndedForwardRow(
+            number, in_channel, out_channel, in_msat, out_msat, took_ms, failure, int(now_s * PER_S)
+        )
 
     def sent(self, payment: Payment) -> None:
         """A payment of ours is over."""

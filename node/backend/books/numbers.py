@@ -3,12 +3,14 @@
 from collections.abc import Callable
 
 PER_S = 1_000_000
+MAX_LEAD_S = 60  # of the numbers over the clock; more means that the clock was set back
 
 
 class Numbers:
     """Microseconds since 1970, raised where that would not be more than the one before.
 
-    So a span of time is a span of numbers, and an older database that was restored gives no number a second time.
+    So an older database that was restored gives no number a second time. After the clock was set back they stay ahead
+    of it until it catches up, so an entry stores its time separately.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
@@ -18,6 +20,10 @@ class Numbers:
     def seen(self, number: int) -> None:
         """One that was given in an earlier life."""
         self._last = max(self._last, number)
+
+    def are_ahead_of(self, number: int) -> bool:
+        """Whether entries that are made now get numbers well beyond both the clock and this one."""
+        return self._last > max(number, self._now() * PER_S) + MAX_LEAD_S * PER_S
 
     def draw(self) -> int:
         self._last = max(self._last + 1, int(self._now() * PER_S))

@@ -9,7 +9,7 @@ from node.backend.store.tables import DAYS, DayRow, Parameters
 DAY_S = 86_400
 
 
-class _Today:
+class _Day:
     """Written once per transaction, with what it has come to."""
 
     def __init__(self, row: DayRow) -> None:
@@ -38,33 +38,42 @@ class Totals:
     def __init__(self, now: Callable[[], float], journal: Journal) -> None:
         self._now = now
         self._journal = journal
-        self._before = DayRow(0)  # the sum of all earlier days
-        self._today = _Today(DayRow(0))
+        self._days: dict[int, _Day] = {}
+        self._others = DayRow(0)  # the sum of all days but `_today`
+        self._today = _Day(DayRow(0))
 
     def load(self, store: Store) -> None:
-        for row in DAYS.all.read(store):
-            self._begin(row)
+        for row in sorted(DAYS.all.read(store)):
+            self._turn_to(row)
 
     @property
     def sum(self) -> DayRow:
         """Since the node's first day."""
-        return _sum(self._before, self._today.row)
+        return _sum(self._others, self._today.row)
 
     @property
     def today(self) -> DayRow:
         """Of the last day on which there was anything."""
         return self._today.row
 
+    @property
+    def days(self) -> list[DayRow]:
+        """Oldest first, including what is not durable yet."""
+        return sorted(each.row for each in self._days.values())
+
     def add(self, **amounts: int) -> None:
         """`amounts`: by fields of `DayRow`."""
-        if (day := int(self._now()) // DAY_S) > self._today.day:  # a clock that was set back changes nothing
-            self._begin(DayRow(day))
+        if (day := int(self._now()) // DAY_S) not in self._days or day != self._today.day:
+            self._turn_to(DayRow(day))
         self._today.add(amounts)
         self._journal.store(self._today)
 
-    def _begin(self, row: DayRow) -> None:
-        self._before = self.sum
-        self._today = _Today(row)
+    def _turn_to(self, row: DayRow) -> None:
+        """A new day, or a known one after the clock was set back."""
+        self._others = self.sum
+        if known := self._days.get(row.day):
+            self._others = _sum(self._others, DayRow(*(-amount for amount in known.row)))
+        self._today = self._days.setdefault(row.day, _Day(row))
 
 
 def _sum(first: DayRow, second: DayRow) -> DayRow:

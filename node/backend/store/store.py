@@ -36,11 +36,13 @@ CREATE TABLE forwards (
 CREATE UNIQUE INDEX forwards_in ON forwards (in_channel, in_id);
 CREATE TABLE forwarded (
     number INTEGER PRIMARY KEY, in_channel INTEGER NOT NULL, out_channel INTEGER NOT NULL,
-    in_msat INTEGER NOT NULL, out_msat INTEGER NOT NULL, took_ms INTEGER NOT NULL, failure TEXT NOT NULL
+    in_msat INTEGER NOT NULL, out_msat INTEGER NOT NULL, took_ms INTEGER NOT NULL, failure TEXT NOT NULL,
+    ended_us INTEGER NOT NULL DEFAULT 0
 );
 CREATE TABLE not_forwarded (
     slot INTEGER PRIMARY KEY, number INTEGER NOT NULL, in_channel INTEGER NOT NULL, out_channel INTEGER NOT NULL,
-    in_msat INTEGER NOT NULL, out_msat INTEGER NOT NULL, took_ms INTEGER NOT NULL, failure TEXT NOT NULL
+    in_msat INTEGER NOT NULL, out_msat INTEGER NOT NULL, took_ms INTEGER NOT NULL, failure TEXT NOT NULL,
+    ended_us INTEGER NOT NULL DEFAULT 0
 );
 CREATE INDEX not_forwarded_number ON not_forwarded (number);
 CREATE TABLE days (

@@ -61,6 +61,7 @@ class EndedForwardRow(NamedTuple):
     out_msat: int
     took_ms: int
     failure: str = ""  # BOLT 4's name of it, where it was not settled
+    ended_us: int = 0  # by the clock, which `number` may be ahead of; 0 in rows of older releases
 
 
 class NotForwardedRow(NamedTuple):
@@ -74,6 +75,7 @@ class NotForwardedRow(NamedTuple):
     out_msat: int
     took_ms: int
     failure: str
+    ended_us: int = 0
 
 
 class DayRow(NamedTuple):

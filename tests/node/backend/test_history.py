@@ -101,6 +101,37 @@ async def test_days_follow_each_other_and_add_up(road):
     assert (await road.ask("getinfo"))["forwards"]["settled"] == 3
 
 
+async def test_a_clock_that_jumped_ahead_misdates_nothing_later(road):
+    async def business(name: bytes) -> None:
+        road.bob.answers[sha256(name * 32)] = lambda number: ev.Fulfill(number, name * 32)
+        await road.forward(name * 32)
+        await road.forward(name, delta=5)
+        await road.ask("keysend", node_id=road.bench.peer("nobody").node_id.hex(), amount_msat=1_000)
+        await invoice(road.bench)
+
+    await business(b"a")
+    road.bench.runtime.time_s += 365 * DAY_S
+    await business(b"b")
+    road.bench.runtime.time_s = START_S + 10
+    await business(b"c")
+    today = {"after": int(START_S - 60) * 10**6, "before": int(START_S + 60) * 10**6}
+    for _ in range(2):
+        days = [(each["date"], each["forwarded"]) for each in await road.ask("days")]
+        assert days == [("2025-10-09", 2), ("2026-10-09", 1)]
+        assert (await road.ask("getinfo"))["forwards"]["settled"] == 3
+        for call, more, time_s in (
+            ("forwards", {}, "ended_s"),
+            ("forwards", {"failed": True}, "ended_s"),
+            ("payments", {}, "begun_s"),
+            ("invoices", {}, "created_s"),
+        ):
+            every = await road.ask(call, after=0, **more)
+            assert [each[time_s] - START_S for each in every] == [0, 365 * DAY_S, 10], "numbers still grow"
+            assert await road.ask(call, **today, **more) == every[::2]
+            assert await road.ask(call, **today | {"after": every[2]["number"]}, **more) == []
+        await restarted(road)
+
+
 async def test_who_resumes_misses_nothing_and_reads_nothing_twice(road):
     paid = [bytes([number]) * 32 for number in range(5)]
     for preimage in paid:

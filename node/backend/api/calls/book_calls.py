@@ -1,6 +1,6 @@
 """Calls about what came to pass. Entries have numbers that only grow: the microseconds since 1970 when they were made."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 
 from msgspec import msgpack
@@ -10,14 +10,17 @@ from node.backend.api.calls.calls import Calls
 from node.backend.api.listing import listed
 from node.backend.api.news import told
 from node.backend.api.views import View
+from node.backend.books.numbers import PER_S
 from node.backend.payments.receiving import OPEN_STATES, Received
 from node.backend.store.tables import (
     DAYS,
     FORWARDED_IN_ORDER,
     INVOICES_AS_MADE,
     INVOICES_AS_PAID,
+    LAST,
     NOT_FORWARDED_IN_ORDER,
     EndedForwardRow,
+    Page,
 )
 from node.errors import Invalid
 
@@ -45,15 +48,26 @@ class BookCalls(Calls):
             return await listed(map(shown, given.paged(open_ones, page, lambda row: row.made)))
         if state not in (None, SETTLED):
             raise Invalid(f"state: {state!r:.40} is unknown; use {', '.join(OPEN_STATES)} or {SETTLED}")
-        rows = await self._read(partial((INVOICES_AS_PAID if state else INVOICES_AS_MADE).read, page=page))
-        return await listed(shown(msgpack.decode(row.data, type=Received)) for row in rows)
+
+        async def read(page: Page) -> list[View]:
+            rows = await self._read(
+                partial((INVOICES_AS_PAID if state else INVOICES_AS_MADE).read, page=page)
+            )
+            return await listed(shown(msgpack.decode(row.data, type=Received)) for row in rows)
+
+        fields = ("paid_number", "received_s") if state else ("number", "created_s")
+        return await self._span(read, page, *fields)
 
     async def payments(
         self, *, after: int | None = None, before: int | None = None, count: int = MAX_LISTED
     ) -> list[View]:
         """List outgoing payments, including failed ones, in order of their last change."""
-        found = await self._node.sending.payments(given.page(after, before, count, MAX_LISTED))
-        return await listed(views.payment(payment, number) for number, payment in found)
+
+        async def read(page: Page) -> list[View]:
+            found = await self._node.sending.payments(page)
+            return await listed(views.payment(payment, number) for number, payment in found)
+
+        return await self._span(read, given.page(after, before, count, MAX_LISTED), "number", "begun_s")
 
     async def forwards(
         self,
@@ -64,17 +78,33 @@ class BookCalls(Calls):
         count: int = MAX_LISTED,
     ) -> list[View]:
         """List settled forwards, or with `failed` the failed ones that are still retained."""
-        page = given.page(after, before, count, MAX_LISTED)
-        if failed:
-            rows = await self._read(partial(NOT_FORWARDED_IN_ORDER.read, page=page))
-            return await listed(views.ended_forward(EndedForwardRow(*row[1:])) for row in rows)
-        return await listed(
-            map(views.ended_forward, await self._read(partial(FORWARDED_IN_ORDER.read, page=page)))
-        )
+
+        async def read(page: Page) -> list[View]:
+            if failed:
+                rows = await self._read(partial(NOT_FORWARDED_IN_ORDER.read, page=page))
+                return await listed(views.ended_forward(EndedForwardRow(*row[1:])) for row in rows)
+            settled = await self._read(partial(FORWARDED_IN_ORDER.read, page=page))
+            return await listed(map(views.ended_forward, settled))
+
+        return await self._span(read, given.page(after, before, count, MAX_LISTED), "number", "ended_s")
+
+    async def _span(
+        self, read: Callable[[Page], Awaitable[list[View]]], page: Page, number: str, time_s: str
+    ) -> list[View]:
+        """`after` and `before` together are also a span of time, which numbers overshoot once the clock was set back."""
+        found = await read(page)
+        if page.after is None or not self._node.books.numbers.are_ahead_of(page.before):
+            return found
+        since = page.after if page.after < page.before else 0  # else it is the number of the last entry read
+        after = max(page.after, page.before - 1, int(self._node.runtime.now() * PER_S))
+        while len(found) < page.most and (later := await read(Page(after, LAST, MAX_LISTED))):
+            found += [each for each in later if since < each[time_s] * PER_S < page.before]
+            after = later[-1][number]
+        return found[: page.most]
 
     async def days(self) -> list[View]:
         """List daily totals (UTC) of forwards, payments sent and payments received, oldest first."""
-        return [views.day(row) for row in await self._read(DAYS.all.read)]
+        return [views.day(row) for row in sorted(await self._read(DAYS.all.read))]
 
     async def events(self, *, kinds: list[str] | None = None) -> AsyncIterator[View]:
         """Stream forward, payment, invoice, channel, peer, block and note events once they are durable.
