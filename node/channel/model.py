@@ -280,6 +280,7 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     spent: Spent | None = None
     given_up: tuple[int, ...] = ()  # offered HTLCs of which it was told that they came to nothing
     height: int = 0  # of the newest block that we were told of
+    push_msat: int | None = None  # from the opener; None: opened by a release that did not store it
 
     @property
     def form(self) -> CommitmentFormat:

@@ -253,9 +253,8 @@ def _with_first_balances(ch: Channel) -> Channel:
     assert ch.opening is not None, "an opening channel knows what it opens"
     opener_msat, accepter_msat = ch.funding_sat * SAT - ch.opening.push_msat, ch.opening.push_msat
     view = View(opener_msat, accepter_msat) if ch.is_opener else View(accepter_msat, opener_msat)
-    return replace(
-        ch, local_view=view, remote_view=view, feerates={State.COMMITTED: ch.opening.feerate_per_kw}
-    )
+    feerates = {State.COMMITTED: ch.opening.feerate_per_kw}
+    return replace(ch, local_view=view, remote_view=view, feerates=feerates, push_msat=ch.opening.push_msat)
 
 
 def _sign_first(ch: Channel, keys: ChannelKeys) -> tuple[Channel, bytes]:

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from typing import Any
 
+from node.backend.api.channel_state import channel_state
 from node.backend.books.numbers import PER_S
 from node.backend.books.totals import DAY_S
 from node.backend.channels.channels import Channels, Record
@@ -13,7 +14,10 @@ from node.backend.payments.receiving import Received
 from node.backend.peers.peer import Peer
 from node.backend.store.tables import DayRow, EndedForwardRow
 from node.bitcoin.transaction import txid
+from node.channel.balance import expected_claims, is_close_confirmed, limbo_sat, owned_msat
+from node.channel.claims import Claim
 from node.channel.limits import receivable_msat, spendable_msat
+from node.channel.model import ENDED
 from node.channel.waiting import waits_for
 from node.errors import ErrorCode
 from node.gossip.graph import KnownChannel, KnownNode
@@ -42,6 +46,7 @@ def channel(record: Record, channels: Channels) -> View:
         "remote_alias": short_channel_id(ch.remote_alias),
         "node_id": record.node_id.hex(),
         "phase": ch.phase.value,
+        "state": channel_state(ch),
         "link": ch.link.value,
         "is_opener": ch.is_opener,
         "announce": ch.announce,
@@ -50,6 +55,7 @@ def channel(record: Record, channels: Channels) -> View:
         "capacity_sat": ch.funding_sat,
         "local_msat": ch.local_msat,
         "remote_msat": ch.remote_msat,
+        "balance_msat": 0 if ch.is_pending or ch.phase in ENDED or is_close_confirmed(ch) else owned_msat(ch),
         "spendable_msat": spendable_msat(ch, channels.policy) if usable else 0,
         "receivable_msat": receivable_msat(ch) if usable else 0,
         "offered": len(ch.offered),
@@ -97,7 +103,22 @@ def close(record: Record, claims: list[View]) -> View:
         "txid": spent.txid[::-1].hex() if spent else None,
         "depth": ch.height - spent.height + 1 if spent and spent.height else 0,
         "claims": claims,
+        "short_channel_id": short_channel_id(ch.short_channel_id),
+        "limbo_sat": limbo_sat(ch, record.keys),
+        "expected": [_expected(each, ch.height) for each in expected_claims(ch, record.keys)],
     }
+
+
+def _expected(claim: Claim, height: int) -> View:
+    """An output of a commitment that is still unconfirmed."""
+    delay = claim.from_height - height - 1
+    if delay <= 1:
+        state = "once the commitment confirms"
+    elif claim.locktime:
+        state = f"from block {claim.from_height}, once the commitment confirms"
+    else:
+        state = f"{delay} blocks after the commitment confirms"
+    return {"what": claim.what, "sat": claim.sat, "state": state}
 
 
 def peer(value: Peer, channels: int) -> View:
@@ -176,7 +197,7 @@ def held_forward(held: Held) -> View:
 def ended_forward(row: EndedForwardRow) -> View:
     return {
         "number": row.number,
-        "ended_s": row.number / PER_S,
+        "ended_s": (row.ended_us or row.number) / PER_S,
         "in_channel": short_channel_id(row.in_channel or None),
         "out_channel": short_channel_id(row.out_channel or None),
         "in_msat": row.in_msat,

@@ -1,0 +1,44 @@
+"""What of a channel is ours, before and after its close."""
+
+from msgspec.structs import replace
+
+from node.channel import views
+from node.channel.claims import Claim, claims, outputs
+from node.channel.commitments import local_commitment
+from node.channel.model import Channel, Fulfilled, Phase, Spent
+from node.crypto.derivation import ChannelKeys
+
+
+def owned_msat(ch: Channel) -> int:
+    """Our side before closing fees. An HTLC belongs to its sender until its preimage is known."""
+    offered, received = views.select(ch, views.NEXT, local=True)
+    unpaid = (htlc for htlc in offered if not isinstance(htlc.resolution, Fulfilled))
+    earned = (htlc for htlc in received if isinstance(htlc.resolution, Fulfilled))
+    return ch.local_msat + sum(htlc.amount_msat for htlc in (*unpaid, *earned))
+
+
+def is_close_confirmed(ch: Channel) -> bool:
+    return ch.spent is not None and ch.spent.height > 0
+
+
+def is_ours(ch: Channel, claim: Claim) -> bool:
+    """We could time out an offered HTLC whose preimage we know, but that amount is paid: the peer will claim it."""
+    return claim.htlc_id is None or not isinstance(ch.offered[claim.htlc_id].resolution, Fulfilled)
+
+
+def expected_claims(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
+    """What an unconfirmed force close will leave to sweep, if the next block confirms it."""
+    if is_close_confirmed(ch):
+        return ()
+    if ch.spent is not None:
+        spent = replace(ch.spent, height=ch.height + 1)
+    elif ch.phase is Phase.FORCE_CLOSED and ch.local_commit is not None and not ch.is_stale:
+        spent = Spent("local", local_commitment(ch, keys, ch.local_commit).tx, ch.height + 1)
+    else:
+        return ()
+    return outputs(replace(ch, spent=spent), keys)
+
+
+def limbo_sat(ch: Channel, keys: ChannelKeys) -> int:
+    """Our outputs of a force close that no confirmed transaction has swept yet."""
+    return sum(each.sat for each in (*claims(ch, keys), *expected_claims(ch, keys)) if is_ours(ch, each))
