@@ -56,6 +56,8 @@ class ChannelNews:
 
     def phase_changed(self, record: Record) -> None:
         self._events.tell("channel", record)
+        if (fees := self._openings.take_fees(record)) is not None:
+            self._announcer.own_terms.set(record.channel.channel_id, fees)
         self._announcer.phase_changed(record)
         funding = record.channel.funding
         if record.channel.phase is Phase.DATA_LOSS and funding is not None:

@@ -34,7 +34,10 @@ def shutdown(ch: Channel, event: events.Shutdown, keys: ChannelKeys) -> tuple[Ch
         raise Refused("the channel is shutting down already")
     remote_script = ch.closing.remote_script if ch.closing else b""
     received = ch.closing is not None and ch.closing.shutdown_received
-    closing = Closing(event.feerates, script, remote_script=remote_script, shutdown_received=received)
+    is_ours = ch.closing is None or ch.closing.is_ours
+    closing = Closing(
+        event.feerates, script, remote_script=remote_script, shutdown_received=received, is_ours=is_ours
+    )
     after = replace(ch, phase=Phase.SHUTTING_DOWN, closing=closing)
     return after, (Store(), Reply(event.command_id))
 
@@ -107,7 +110,7 @@ def receive_shutdown(ch: Channel, message: bolt2.Shutdown, policy: Policy) -> tu
         return warn(ch, "the shutdown script has no standard form")
     if ch.remote.upfront_shutdown_script not in (b"", script):  # bolt2.shutdown.promise
         return warn(ch, "the shutdown script is not the one promised")
-    closing = ch.closing or Closing(feerates.for_close(ch, policy), _own_script(ch, policy))
+    closing = ch.closing or Closing(feerates.for_close(ch, policy), _own_script(ch, policy), is_ours=False)
     after = replace(
         ch,
         phase=ch.phase if ch.phase in NEGOTIABLE else Phase.SHUTTING_DOWN,

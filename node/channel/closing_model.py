@@ -41,6 +41,7 @@ class Closing(Struct, frozen=True):
     agreed_height: int = 0  # when the first of them was signed
     raised_height: int = 0  # when we last offered to pay more of our own accord
     began_height: int = 0  # when the negotiation began, by our last wish, whatever connection it was on
+    is_ours: bool | None = None  # whether we began it; earlier releases did not store that
 
 
 def reconnected(closing: Closing) -> Closing:

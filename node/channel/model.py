@@ -174,6 +174,7 @@ class Opening(Struct, frozen=True):
     push_msat: int
     feerate_per_kw: int
     command_id: int | None = None
+    max_to_self_delay: int | None = None  # that the peer may ask of us, if below the policy's
 
 
 class RevokedHtlc(Struct, frozen=True, array_like=True):
@@ -193,6 +194,7 @@ class SecondStage(Struct, frozen=True, kw_only=True):
     sat: int
     height: int
     spent_height: int = 0
+    spender: bytes = b""  # txid; counts while spent_height is set
 
 
 class Spent(Struct, frozen=True, gc=False):
@@ -206,6 +208,7 @@ class Spent(Struct, frozen=True, gc=False):
     revoked_htlcs: tuple[RevokedHtlc, ...] | None = None  # those of a revoked one; None: not looked up yet
     second: tuple[SecondStage, ...] = ()  # what HTLC transactions made of some of the outputs
     preimage_outputs: tuple[int, ...] = ()  # outputs whose last confirmed spend revealed a preimage
+    spenders: dict[int, bytes] = {}  # txids, of those in `outputs`
 
     @property
     def txid(self) -> bytes:
@@ -281,6 +284,11 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     given_up: tuple[int, ...] = ()  # offered HTLCs of which it was told that they came to nothing
     height: int = 0  # of the newest block that we were told of
     push_msat: int | None = None  # from the opener; None: opened by a release that did not store it
+
+    # for reports; a channel that an earlier release opened counts from the upgrade
+    memo: str = ""
+    sent_msat: int = 0  # in fulfilled HTLCs
+    received_msat: int = 0
 
     @property
     def form(self) -> CommitmentFormat:

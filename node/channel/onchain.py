@@ -58,7 +58,7 @@ def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> t
         after, forgotten = output_unspent(ch, events.OutputUnspent(event.output_index, event.is_second))
         return after, effects or forgotten
     if event.is_second:
-        spent = _second_spent(ch.spent, event.output_index, event.height)
+        spent = _second_spent(ch.spent, event.output_index, event.height, transaction.txid(event.tx))
     else:
         outputs = ch.spent.outputs | {event.output_index: event.height}
         second = _second_stage(ch, keys, ch.spent, event)
@@ -70,6 +70,7 @@ def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> t
             outputs=outputs,
             second=(*_without(ch.spent, event.output_index), *second),
             preimage_outputs=tuple(sorted(revealed)),
+            spenders=ch.spent.spenders | {event.output_index: transaction.txid(event.tx)},
         )
     return replace(ch, spent=spent), effects or (Store(),)
 
@@ -106,9 +107,9 @@ def _without(spent: Spent, output_index: int) -> Iterator[SecondStage]:
     return (each for each in spent.second if each.from_output != output_index)
 
 
-def _second_spent(spent: Spent, output_index: int, height: int) -> Spent:
+def _second_spent(spent: Spent, output_index: int, height: int, spender: bytes = b"") -> Spent:
     second = [
-        replace(each, spent_height=height) if each.from_output == output_index else each
+        replace(each, spent_height=height, spender=spender) if each.from_output == output_index else each
         for each in spent.second
     ]
     return replace(spent, second=tuple(second))

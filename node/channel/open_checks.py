@@ -18,6 +18,8 @@ RESERVE_FLOOR_SAT = 1_000  # so that no peer's dust limit is above the reserve o
 
 def reserve_sat(terms: Terms, funding_sat: int, *dust_limits_sat: int) -> int:
     """What we make the peer keep: a share of the capacity, never below either side's dust limit."""
+    if terms.params.reserve_sat is not None:
+        return max(terms.params.reserve_sat, terms.params.dust_limit_sat, *dust_limits_sat)
     share_sat = funding_sat * terms.params.reserve_ppm // 1_000_000
     # bolt2.open_channel.our_reserve, bolt2.accept_channel.our_reserve
     return max(share_sat, RESERVE_FLOOR_SAT, terms.params.dust_limit_sat, *dust_limits_sat)
@@ -59,11 +61,24 @@ def check_request(request: OpenRequest, terms: Terms, channel_type: ChannelType,
             f"push_msat: at most {request.funding_sat * SAT * policy.max_push_ppm // 1_000_000}; "
             "pay the rest by keysend once the channel is ready: nobody but the peer can take that"
         )
+    if terms.params.commit_to_shutdown_script:
+        _check_close_script(terms)
     reserve = reserve_sat(terms, request.funding_sat)
     if not _is_affordable(
         request.funding_sat, request.push_msat, request.feerate_per_kw, channel_type, (reserve, reserve)
     ):
         raise Refused("the funding would not pay the first commitment's fee above the reserve")
+
+
+def _check_close_script(terms: Terms) -> None:
+    features = terms.features
+    if not features.upfront_shutdown_script:
+        raise Refused("close_address: the peer does not support upfront shutdown scripts; leave it out")
+    # no OP_RETURN: the close may be negotiated on a connection without option_simple_close
+    if not is_standard_shutdown_script(terms.params.shutdown_script, features.shutdown_anysegwit, False):
+        raise Refused(
+            "close_address: the peer would not accept this type of address; use a SegWit v0 address"
+        )
 
 
 def check_open(message: OpenChannel, terms: Terms, policy: Policy) -> ChannelType:
@@ -143,6 +158,9 @@ def check_accept(ch: Channel, message: AcceptChannel, policy: Policy) -> None:
     check_own_points(ch.local, message)
     check_upfront_script(message.upfront_shutdown_script, ch.features)
     assert ch.opening is not None, "an opening channel knows what it opens"
+    most = ch.opening.max_to_self_delay
+    if most is not None and message.to_self_delay > most:
+        raise PeerFault(f"to_self_delay of {message.to_self_delay} blocks is above our limit of {most}")
     if not _is_affordable(
         ch.funding_sat,
         ch.opening.push_msat,

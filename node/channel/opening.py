@@ -73,8 +73,11 @@ def open_outgoing(
         minimum_depth=0,
         alias=terms.alias,
         shutdown_script=terms.params.shutdown_script,
-        opening=Opening(request.push_msat, request.feerate_per_kw, request.command_id),
+        opening=Opening(
+            request.push_msat, request.feerate_per_kw, request.command_id, request.max_to_self_delay
+        ),
         height=terms.height,
+        memo=request.memo,
     )
     return ch, (Send(_open_message(ch, request, keys)),)
 

@@ -70,6 +70,7 @@ class LocalParams(Struct, frozen=True, kw_only=True):
     dust_limit_sat: int = 354  # the least that every standard output script allows
     max_htlc_value_in_flight_msat: int = 20_000_000_000
     reserve_ppm: int = 10_000  # of the capacity, never below either dust limit
+    reserve_sat: int | None = None  # instead of that share
     htlc_minimum_msat: int = 1
     to_self_delay: int = 144
     max_accepted_htlcs: int = 483
@@ -98,6 +99,8 @@ class OpenRequest(Struct, frozen=True, kw_only=True):
     feerate_per_kw: int
     announce: bool
     type: ChannelType | None = None  # None: the best that both sides know
+    max_to_self_delay: int | None = None  # that the peer may ask of us; None: as the policy says
+    memo: str = ""
 
 
 class Policy(Struct, frozen=True, kw_only=True):

@@ -57,9 +57,11 @@ def advance(ch: Channel, turn: Turn) -> tuple[Channel, Effects]:
         unsigned_changes=turn is not Turn.WE_SIGN and ch.unsigned_changes,
     )
     if turn is Turn.THEY_REVOKE:
-        after = replace(after, local_view=_moved_view(after, offered, received, local=True))
+        view = _moved_view(after, offered, received, local=True)
+        after = replace(after, local_view=view, sent_msat=ch.sent_msat + _paid_msat(offered))
     elif turn is Turn.THEY_SIGN:
-        after = replace(after, remote_view=_moved_view(after, offered, received, local=False))
+        view = _moved_view(after, offered, received, local=False)
+        after = replace(after, remote_view=view, received_msat=ch.received_msat + _paid_msat(received))
     if len(ch.feerates) > 1:
         after = _moved_feerates(after, moves)
     if turn is Turn.THEY_SIGN and not after.unsigned_changes:
@@ -126,6 +128,14 @@ def _moved(htlcs: dict[int, Htlc], moves: dict[State, State], number: int) -> li
         elif state is not None:
             moved.append(replace(htlc, state=state))
     return moved
+
+
+def _paid_msat(moved: list[Htlc]) -> int:
+    paid_msat = 0
+    for htlc in moved:
+        if htlc.state is State.REMOVED and isinstance(htlc.resolution, Fulfilled):
+            paid_msat += htlc.amount_msat
+    return paid_msat
 
 
 def _merged(htlcs: dict[int, Htlc], moved: list[Htlc]) -> dict[int, Htlc]:

@@ -24,6 +24,7 @@ class Purse(Struct, frozen=True):
 
     coins: tuple[tuple[bytes, int], ...] = ()  # txid and output; none: the wallet chooses
     feerate_per_kw: int | None = None  # none: what the chain asks for
+    min_confirmations: int = 0  # of each input
 
 
 class Batch:

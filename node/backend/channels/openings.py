@@ -3,6 +3,9 @@
 import asyncio
 from collections.abc import Callable
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from node.backend.channels.batch import Batch, Purse
 from node.backend.channels.channels import Channels, Record
 from node.backend.channels.places import Chain, Places
@@ -12,10 +15,11 @@ from node.channel import caution
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.failing import error_naming
-from node.channel.model import Phase
+from node.channel.model import OPENING, Phase
 from node.channel.opening import open_incoming, open_outgoing
 from node.channel.parameters import LocalParams, OpenRequest, Terms, negotiated
 from node.errors import Refused
+from node.payment.terms import Setting
 from node.runtime import logs
 from node.runtime.config import ChannelConfig
 from node.runtime.runtime import Runtime
@@ -29,6 +33,36 @@ FIRST_ALIAS = 0x700000 << 40
 ALIASES = 0x0FFFFF << 40
 
 log = logs.get("open")
+
+
+class Choices(Struct, frozen=True, kw_only=True):
+    """What the operator sets for one new channel. None: as configured."""
+
+    htlc_minimum_msat: int | None = None
+    max_htlc_value_in_flight_msat: int | None = None
+    max_accepted_htlcs: int | None = None
+    to_self_delay: int | None = None
+    reserve_sat: int | None = None
+    max_to_self_delay: int | None = None
+    close_script: bytes = b""
+    fees: Setting = Setting()
+    memo: str = ""
+
+    def applied(self, params: LocalParams) -> LocalParams:
+        limits = {
+            "htlc_minimum_msat": self.htlc_minimum_msat,
+            "max_htlc_value_in_flight_msat": self.max_htlc_value_in_flight_msat,
+            "max_accepted_htlcs": self.max_accepted_htlcs,
+            "to_self_delay": self.to_self_delay,
+            "reserve_sat": self.reserve_sat,
+        }
+        params = replace(params, **{name: value for name, value in limits.items() if value is not None})
+        if self.close_script:
+            return replace(params, shutdown_script=self.close_script, commit_to_shutdown_script=True)
+        return params
+
+
+AS_CONFIGURED = Choices()
 
 
 class Openings:
@@ -56,6 +90,7 @@ class Openings:
         self._next_command = 0
         # of channels that one transaction funds, until it is published
         self._batches: dict[Record, Batch] = {}
+        self._fees: dict[Record, Setting] = {}  # chosen for channels that have no permanent id yet
         # temporary_channel_id -> until when its funding_created may come
         self._waiting: dict[ChannelId, float] = {}
         self._places = Places(runtime, channels, config, chain)
@@ -113,6 +148,7 @@ class Openings:
         announce: bool,
         kind: ChannelType | None,
         batch: Batch,
+        choices: Choices = AS_CONFIGURED,
     ) -> Record:
         """A channel of our own, its funding transaction published; `batch`: of all that share it. Raises Refused."""
         self._chain().outlook.check_channels()
@@ -124,16 +160,20 @@ class Openings:
             feerate_per_kw=feerate_per_kw,
             announce=announce,
             type=kind,
+            max_to_self_delay=choices.max_to_self_delay,
+            memo=choices.memo,
         )
+        terms = self._terms(session, funding_sat)
+        terms = replace(terms, params=choices.applied(terms.params))
         key_index, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
-        channel, effects = open_outgoing(
-            request, self._terms(session, funding_sat), keys, self._channels.policy
-        )
+        channel, effects = open_outgoing(request, terms, keys, self._channels.policy)
         if channel is None:
             refusals = [effect.error for effect in effects if isinstance(effect, fx.Reply) and effect.error]
             raise Refused(refusals[0] if refusals else "refused")
         reply = self.expect(request.command_id)
         record = self._channels.add(channel, keys, key_index, effects)
+        if choices.fees.given:
+            self._fees[record] = choices.fees
         batch.add(record)
         self._batches[record] = batch
         await asyncio.wait({reply}, timeout=OPEN_TIMEOUT_S)
@@ -143,6 +183,13 @@ class Openings:
             self._channels.apply(record, ev.Abandon("the peer did not answer in time"))
         _check(await reply)
         return record
+
+    def take_fees(self, record: Record) -> Setting | None:
+        """The routing policy chosen at `open`, once: in the turn that first stores the channel."""
+        if record.channel.phase in OPENING:
+            return None
+        fees = self._fees.pop(record, None)
+        return None if record.channel.phase is Phase.FORGOTTEN else fees
 
     def batch(self, count: int, purse: Purse) -> Batch:
         """For so many channels that one transaction is to fund."""
