@@ -6,6 +6,7 @@ from node.backend.api.calls.cluster_calls import ClusterCalls
 from node.backend.api.calls.coin_calls import CoinCalls
 from node.backend.api.calls.fee_calls import FeeCalls
 from node.backend.api.calls.forward_calls import ForwardCalls
+from node.backend.api.calls.ledger_calls import LedgerCalls
 from node.backend.api.calls.lookup_calls import LookupCalls
 from node.backend.api.calls.payment_calls import PaymentCalls
 from node.backend.api.calls.route_calls import RouteCalls
@@ -19,6 +20,7 @@ class Commands(
     RouteCalls,
     FeeCalls,
     BookCalls,
+    LedgerCalls,
     WalletCalls,
     CoinCalls,
     LookupCalls,
@@ -46,6 +48,7 @@ READS = frozenset(
         "graphchannel",
         "forwards",
         "days",
+        "ledger",
         "events",
         "wallet",
         "transactions",
@@ -62,7 +65,7 @@ READS = frozenset(
 )
 
 # Answers so long that one is made after the other.
-LISTS = frozenset({"graph", "payments", "invoices", "forwards"})
+LISTS = frozenset({"graph", "payments", "invoices", "forwards", "ledger"})
 
 # What may be asked with the password of a host that runs lntor, which strangers may reach and even take over.
 TELLS = frozenset({"onion_address"})

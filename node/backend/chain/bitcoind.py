@@ -17,14 +17,18 @@ from node.backend.chain.chain_client import (
     WalletCoin,
     WalletEntry,
     WalletStatus,
+    WalletTransaction,
 )
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.scripts import is_witness_program
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output
 from node.errors import Refused
+from node.runtime.in_turns import in_turns
 
 COIN = 100_000_000
 MAX_SPENDERS_ASKED = 500  # outpoints in one request
+MAX_TRANSACTIONS_ASKED = 100
+UNSPENDABLE = ("immature", "orphan")  # coinbase outputs
 NOT_FOUND = (-5, -8)  # no such block or transaction; a height above the tip
 ALREADY_IN_CHAIN = -27
 VERIFY_REJECTED = -26
@@ -63,6 +67,11 @@ class Bitcoind:
     async def block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
         replies = await self.rpc.batch([("getblockhash", [height]) for height in heights])
         return [None if (found := _found(reply)) is None else _hash(found) for reply in replies]
+
+    async def block_times(self, heights: Sequence[int]) -> list[int | None]:
+        hashes = await self.block_hashes(heights)
+        replies = iter(await self.rpc.batch([("getblockheader", [_show(each)]) for each in hashes if each]))
+        return [result_of(next(replies))["time"] if each else None for each in hashes]
 
     async def block(self, block_hash: bytes) -> bytes | None:
         found = await self._look("getblock", _show(block_hash), 0)
@@ -256,6 +265,28 @@ class Bitcoind:
     async def wallet_transaction(self, txid: bytes) -> bytes:
         return bytes.fromhex((await self.rpc.call("gettransaction", _show(txid)))["hex"])
 
+    async def wallet_transactions(self) -> list[WalletTransaction]:
+        # the last argument includes change, without which a transaction may have no entry at all
+        listed = await self.rpc.call("listsinceblock", "", 1, False, False, True)
+        by_txid: dict[str, list[dict[str, Any]]] = {}
+        for entry in listed["transactions"]:
+            if entry["confirmations"] >= 0 and entry["category"] not in UNSPENDABLE:
+                by_txid.setdefault(entry["txid"], []).append(entry)
+        unconfirmed = [name for name, entries in by_txid.items() if not entries[0]["confirmations"]]
+        for name in unconfirmed:
+            # it may have been mined since the list was made
+            if await self.mempool_entry(_hash(name)) is None and not await self._is_confirmed(name):
+                del by_txid[name]
+        found = []
+        async for names in in_turns(by_txid, MAX_TRANSACTIONS_ASKED):
+            replies = await self.rpc.batch([("gettransaction", [name]) for name in names])
+            for name, reply in zip(names, replies, strict=True):
+                found.append(_wallet_transaction(result_of(reply), by_txid[name]))
+        return found
+
+    async def _is_confirmed(self, wallet_txid: str) -> bool:
+        return bool((await self.rpc.call("gettransaction", wallet_txid))["confirmations"] > 0)
+
     async def abandon(self, txid: bytes) -> None:
         await self.rpc.call("abandontransaction", _show(txid))
 
@@ -371,6 +402,16 @@ def _wallet_entry(entries: list[dict[str, Any]]) -> WalletEntry:
         time_s=first["time"],
         confirmations=first["confirmations"],
         block=BlockId(first["blockheight"], _hash(first["blockhash"])) if "blockheight" in first else None,
+    )
+
+
+def _wallet_transaction(found: dict[str, Any], entries: list[dict[str, Any]]) -> WalletTransaction:
+    return WalletTransaction(
+        tx=parse_transaction(bytes.fromhex(found["hex"])),
+        time_s=found["time"],
+        height=found.get("blockheight", 0),
+        ours=frozenset(entry["vout"] for entry in entries if entry["category"] != "send"),
+        addresses={entry["vout"]: entry["address"] for entry in entries if entry.get("address")},
     )
 
 

@@ -5,6 +5,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from node.bitcoin.block import ChainTransaction
 from node.bitcoin.transaction import Output
 from node.errors import Refused
 
@@ -67,6 +68,21 @@ class WalletCoin(Struct, frozen=True):
     output: UnspentOutput
 
 
+class WalletTransaction(Struct, frozen=True):
+    """One that a block or the mempool holds."""
+
+    tx: ChainTransaction
+    time_s: int  # when the wallet first saw it
+    height: int  # 0: in the mempool
+    ours: frozenset[int]  # output indexes
+    addresses: dict[int, str]  # by output index
+
+    @property
+    def sat(self) -> int:
+        """What it pays to the wallet."""
+        return sum(self.tx.outputs[index].sat for index in self.ours)
+
+
 class WalletStatus(Struct, frozen=True):
     is_locked: bool  # it signs nothing before it is given its passphrase
     has_private_keys: bool
@@ -104,6 +120,10 @@ class ChainClient(Protocol):
 
     async def block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
         """The active chain's hash at each height; None above its tip."""
+        ...
+
+    async def block_times(self, heights: Sequence[int]) -> list[int | None]:
+        """The timestamp of the active chain's block at each height; None above its tip."""
         ...
 
     async def block(self, block_hash: bytes) -> bytes | None:
@@ -206,6 +226,10 @@ class ChainClient(Protocol):
         ...
 
     async def wallet_transaction(self, txid: bytes) -> bytes: ...
+
+    async def wallet_transactions(self) -> list[WalletTransaction]:
+        """All that count towards its balance, confirmed or not."""
+        ...
 
     async def abandon(self, txid: bytes) -> None:
         """Have the wallet count its inputs as unspent. Raises RpcError where it is in the mempool or a block."""

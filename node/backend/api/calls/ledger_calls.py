@@ -1,0 +1,86 @@
+"""The call that accounts are made from."""
+
+from node.backend.api import views
+from node.backend.api.calls.calls import Calls
+from node.backend.api.listing import AT_ONCE, listed
+from node.backend.api.views import View
+from node.backend.books.entries import Entry
+from node.backend.books.ledger import Ledger
+from node.backend.store.tables import CHANNELS
+from node.channel.claims import outputs
+from node.channel.model import Channel, decode
+from node.runtime.in_turns import in_turns
+from node.wire.ids import ChannelId
+
+CHANNELS_A_TURN = 5  # a force-closed one has its commitment rebuilt
+
+
+class LedgerCalls(Calls):
+    async def ledger(self) -> View:
+        """List every deposit, withdrawal, open, push, close, CPFP and sweep, with its fee, oldest first.
+
+        Transactions in the mempool count; replaced and evicted ones do not. `channels_msat` (ours in channels, including
+        unswept outputs) and `days` are as of entry `number`, so payments, invoices and forwards below it add up with them.
+        """
+        node = self._node
+        await node.journal.stored()  # payments get their numbers when they are written
+        number, days = node.books.numbers.draw(), node.books.totals.days
+        live = {name: (record.channel, record.key_index) for name, record in node.channels.by_id.items()}
+        stranded = [row for row in node.receiving.unsettled() if row.state.awaits_chain]
+        channels = await self._closed() | live
+        wallet = await node.client.wallet_transactions()
+        ledger = Ledger(wallet)
+        async for some in in_turns(channels.values(), CHANNELS_A_TURN):
+            for ch, key_index in some:
+                claims = (
+                    outputs(ch, node.channels.keys(key_index, ch.remote_node_id)) if ch.is_on_chain else ()
+                )
+                ledger.add_channel(ch, claims)
+        async for transactions in in_turns(wallet, AT_ONCE):
+            for each in transactions:
+                ledger.add_transaction(each)
+        return {
+            "number": number,
+            "channels_msat": ledger.channels_msat,
+            "has_unknown_pushes": any(
+                ch.local_commit and ch.push_msat is None for ch, _ in channels.values()
+            ),
+            "entries": await self._dated(ledger.entries, {each.tx.txid: each.time_s for each in wallet}),
+            "stranded": [views.received(row) for row in stranded],
+            "days": [views.day(row) for row in days],
+        }
+
+    async def _closed(self) -> dict[ChannelId, tuple[Channel, int]]:
+        rows = [row for row in await self._read(CHANNELS.all.read) if row.closed]
+        return dict(await listed((row.channel_id, (decode(row.data), row.key_index)) for row in rows))
+
+    async def _dated(self, entries: list[Entry], wallet_times: dict[bytes, int]) -> list[View]:
+        heights = sorted({each.height for each in entries if each.txid not in wallet_times})
+        block_times = dict(zip(heights, await self._node.client.block_times(heights), strict=True))
+        now_s = int(self._node.runtime.now())  # for a block that a reorg has just removed
+
+        def time_s(entry: Entry) -> int:
+            return wallet_times.get(entry.txid) or block_times.get(entry.height) or now_s
+
+        def order(entry: Entry) -> tuple[int, bool, int, bytes, bool]:
+            is_from_wallet = entry.wallet_msat != 0
+            return time_s(entry), not entry.height, entry.height, entry.txid, not is_from_wallet
+
+        return await listed(_shown(each, time_s(each)) for each in sorted(entries, key=order))
+
+
+def _shown(entry: Entry, time_s: int) -> View:
+    peers = dict.fromkeys(ch.remote_node_id.hex() for ch in entry.channels)
+    return {
+        "time_s": time_s,
+        "what": entry.kind.value,
+        "wallet_msat": entry.wallet_msat,
+        "channels_msat": entry.channels_msat,
+        "fee_msat": entry.fee_msat,
+        "txid": entry.txid[::-1].hex(),
+        "block_height": entry.height or None,
+        "channel_ids": [ch.channel_id.hex() for ch in entry.channels],
+        "node_ids": list(peers),
+        "address": entry.address or None,
+        "description": entry.description,
+    }

@@ -1,0 +1,173 @@
+"""Where our balance went when a channel closed: to the wallet, into outputs to sweep, to fees, or to dust."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+
+from msgspec import Struct
+
+from node.backend.books.entries import Entry, Kind
+from node.backend.chain.chain_client import Outpoint, WalletTransaction
+from node.bitcoin.scripts import anchor, p2wsh
+from node.bitcoin.transaction import Output, parse
+from node.channel import views
+from node.channel.balance import is_ours, owned_msat
+from node.channel.claims import Claim
+from node.channel.model import SAT, Channel, Fulfilled, Phase, Spent
+
+Spenders = Mapping[Outpoint, WalletTransaction]
+
+CLOSES = {
+    "local": "force close by us",
+    "own_old": "force close with an outdated commitment of ours",
+    "revoked": "force close by the peer, with a revoked commitment",
+    "unknown": "close by an unknown transaction",
+}
+OUTPUTS = {
+    "to_local": "our delayed balance",
+    "to_remote": "our balance",
+    "htlc_timeout": "a timed-out HTLC",
+    "timeout": "a timed-out HTLC",
+    "htlc_success": "a received HTLC",
+    "success": "a received HTLC",
+    "penalty": "a revoked output",
+}
+SECOND_STAGE = "a second-stage HTLC output"
+
+
+class Limbo(Struct, frozen=True):
+    """An output of a force close that is ours. It counts as the channel's until it is swept."""
+
+    channel: Channel
+    name: str
+    sat: int
+    has_second_stage: bool = False  # its spend pays the output at the input's index back into limbo
+
+
+class Close(Struct, frozen=True):
+    entries: tuple[Entry, ...] = ()
+    limbo: dict[Outpoint, Limbo] = {}
+    left_msat: int = 0  # in the channel afterwards
+
+
+def close(ch: Channel, claims: Sequence[Claim], spenders: Spenders) -> Close:
+    """`claims`: all our outputs of its commitment, spent or not. A force close counts once it is confirmed."""
+    assert ch.funding is not None
+    # The wallet may know of a cooperative close, or of its replacement, before the channel does.
+    if (paying := spenders.get((ch.funding.txid, ch.funding.output_index))) is not None:
+        return Close(tuple(_cooperative(ch, paying.tx.txid, paying.height, paying.tx.outputs, paying.sat)))
+    spent = ch.spent
+    if spent is None or not spent.height:
+        return Close(left_msat=owned_msat(ch))
+    if spent.kind == "mutual":
+        return Close(tuple(_cooperative(ch, spent.txid, spent.height, parse(spent.tx).outputs, 0)))
+    return _forced(ch, spent, claims, spenders)
+
+
+def _cooperative(
+    ch: Channel, txid: bytes, height: int, outputs: Sequence[Output], wallet_sat: int
+) -> Iterator[Entry]:
+    entry = partial(Entry, txid=txid, height=height, channels=(ch,))
+    script = ch.closing.local_script if ch.closing else b""
+    elsewhere_sat = 0 if wallet_sat else sum(each.sat for each in outputs if each.script == script)
+    missing_msat = owned_msat(ch) - (wallet_sat + elsewhere_sat) * SAT
+    # With option_simple_close either side may pay the fee.
+    fee_msat = _fee_msat(missing_msat, ch.funding_sat - sum(each.sat for each in outputs))
+    if not wallet_sat and not elsewhere_sat and not ch.is_opener:
+        fee_msat = 0
+    moved_msat = wallet_sat * SAT
+    yield entry(
+        Kind.CLOSE,
+        "cooperative close",
+        wallet_msat=moved_msat,
+        channels_msat=-moved_msat - fee_msat,
+        fee_msat=fee_msat,
+    )
+    if elsewhere_sat:
+        text = "our balance, paid to an address outside the wallet"
+        yield entry(Kind.WITHDRAWAL, text, channels_msat=-elsewhere_sat * SAT)
+    yield from _remainder(ch, entry, missing_msat - fee_msat, 0)
+
+
+def _forced(ch: Channel, spent: Spent, claims: Sequence[Claim], spenders: Spenders) -> Close:
+    entry = partial(Entry, txid=spent.txid, height=spent.height, channels=(ch,))
+    staged = {each.from_output for each in spent.second}
+    limbo = {
+        each.outpoint: Limbo(ch, OUTPUTS[each.what], each.sat, each.pays is not None)
+        for each in claims
+        if each.txid == spent.txid
+        and (is_ours(ch, each) or each.outpoint in spenders or each.output_index in staged)
+    }
+    ours_msat = sum(each.sat for each in limbo.values()) * SAT
+    missing_msat, trimmed_msat = owned_msat(ch) - ours_msat, _trimmed_msat(ch, spent)
+    anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (ch.local, ch.remote)}
+    cost_sat = ch.funding_sat - sum(
+        each.sat for each in parse(spent.tx).outputs if each.script not in anchors
+    )
+    fee_msat = _fee_msat(missing_msat - trimmed_msat, cost_sat) if ch.is_opener else 0
+    text = CLOSES.get(spent.kind, "force close by the peer") + f"; {ours_msat // SAT:,} sat to sweep"
+    entries = [
+        entry(Kind.CLOSE, text, channels_msat=-fee_msat, fee_msat=fee_msat),
+        *_remainder(ch, entry, missing_msat - fee_msat, trimmed_msat),
+    ]
+    limbo |= {(each.txid, each.output_index): Limbo(ch, SECOND_STAGE, each.sat) for each in spent.second}
+    unswept = [each for outpoint, each in _without_wallet(spent, limbo) if outpoint not in spenders]
+    left_msat = ours_msat + sum(each.channels_msat for each in unswept)
+    return Close((*entries, *unswept), limbo, left_msat)
+
+
+def _without_wallet(spent: Spent, limbo: Mapping[Outpoint, Limbo]) -> Iterator[tuple[Outpoint, Entry]]:
+    """What became of each output, unless a transaction of the wallet spent it."""
+    staged = {(spent.txid, each.from_output): each for each in spent.second}
+    heights = {(spent.txid, index): height for index, height in spent.outputs.items()}
+    heights |= {(each.txid, each.output_index): each.spent_height for each in spent.second}
+    for outpoint, held in limbo.items():
+        entry = partial(Entry, txid=outpoint[0], channels=(held.channel,), channels_msat=-held.sat * SAT)
+        if (second := staged.get(outpoint)) is not None:
+            fee_msat = (held.sat - second.sat) * SAT
+            paid = partial(entry, txid=second.txid, channels_msat=-fee_msat, fee_msat=fee_msat)
+            yield outpoint, paid(Kind.SWEEP, f"HTLC transaction for {held.name}", height=second.height)
+        elif height := heights.get(outpoint):
+            yield outpoint, entry(Kind.LOST, f"{held.name}, spent to another wallet", height=height)
+        elif held.channel.phase is Phase.CLOSED:
+            yield outpoint, entry(Kind.DUST, f"{held.name}, not worth its sweep fee", height=spent.height)
+
+
+def _fee_msat(missing_msat: int, most_sat: int) -> int:
+    return max(0, min(missing_msat // SAT, most_sat)) * SAT
+
+
+def _remainder(ch: Channel, entry: partial[Entry], missing_msat: int, trimmed_msat: int) -> Iterator[Entry]:
+    """What the fee does not explain of the difference between our balance and our outputs."""
+    dust_limit_msat = max(ch.local.dust_limit_sat, ch.remote.dust_limit_sat) * SAT
+    if not missing_msat:
+        return
+    if ch.spent is not None and ch.spent.kind == "revoked" and missing_msat < 0:
+        kind, text = Kind.PENALTY, "the peer's balance, forfeited by its revoked commitment"
+    elif missing_msat < 0:
+        kind, text = Kind.RECOVERY, "paid by the close beyond the recorded balance"
+    elif missing_msat < SAT:
+        kind, text = Kind.DUST, "millisatoshis, which no on-chain output can hold"
+    elif missing_msat <= trimmed_msat + dust_limit_msat:
+        kind, text = Kind.DUST, "HTLCs or a balance below the dust limit, and millisatoshis"
+    else:
+        kind, text = Kind.LOST, "recorded balance that the close did not pay"
+    yield entry(kind, text, channels_msat=-missing_msat)
+
+
+def _trimmed_msat(ch: Channel, spent: Spent) -> int:
+    """HTLCs that were ours, and too small for an output of the commitment."""
+    commit = {"local": ch.local_commit, "remote": ch.remote_commit, "remote_next": ch.remote_next}.get(
+        spent.kind
+    )
+    if commit is None:
+        return 0
+    local = spent.kind == "local"
+    limits = views.dust(ch, local=local, feerate_per_kw=commit.feerate_per_kw)
+    offered, received = views.select(
+        ch, views.UNREVOKED if spent.kind == "remote" else views.SIGNED, local=local
+    )
+    unpaid = [h.amount_msat for h in offered if not isinstance(h.resolution, Fulfilled)]
+    earned = [h.amount_msat for h in received if isinstance(h.resolution, Fulfilled)]
+    return sum(each for each in unpaid if each < limits.offered_msat) + sum(
+        each for each in earned if each < limits.received_msat
+    )

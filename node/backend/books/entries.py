@@ -1,0 +1,41 @@
+"""The on-chain entries of the accounts. Each changes the wallet, the channels, or moves money between the two."""
+
+from collections.abc import Iterable
+from enum import StrEnum
+
+from msgspec import Struct
+
+from node.channel.model import Channel
+
+
+class Kind(StrEnum):
+    DEPOSIT = "deposit"
+    WITHDRAWAL = "withdrawal"
+    TRANSFER = "transfer"  # within the wallet
+    OPEN = "open"
+    PUSH = "push"
+    CLOSE = "close"
+    CPFP = "cpfp"
+    SWEEP = "sweep"
+    DUST = "dust"
+    PENALTY = "penalty"
+    LOST = "lost"
+    RECOVERY = "recovery"
+
+
+class Entry(Struct, frozen=True):
+    """`fee_msat` is part of the two changes. The time is the wallet's for the transaction, else that of the block."""
+
+    kind: Kind
+    description: str
+    txid: bytes
+    height: int  # 0: unconfirmed
+    wallet_msat: int = 0
+    channels_msat: int = 0
+    fee_msat: int = 0
+    channels: tuple[Channel, ...] = ()
+    address: str = ""
+
+
+def distinct(channels: Iterable[Channel]) -> tuple[Channel, ...]:
+    return tuple({each.channel_id: each for each in channels}.values())

@@ -1,0 +1,123 @@
+"""The on-chain side of the accounts, derived from the wallet's transactions and the channels as they are now.
+
+Nothing is stored, so a restart, a reorg, a replaced transaction and an older database need no care.
+"""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from node.backend.books.closes import Limbo, close
+from node.backend.books.entries import Entry, Kind, distinct
+from node.backend.chain.chain_client import Outpoint, WalletTransaction
+from node.bitcoin.scripts import anchor
+from node.channel.claims import Claim
+from node.channel.model import OPENING, SAT, Channel, Phase
+
+
+class Ledger:
+    """Takes every channel, and then every transaction of the wallet."""
+
+    def __init__(self, wallet: Sequence[WalletTransaction]) -> None:
+        self.entries: list[Entry] = []
+        self.channels_msat = 0  # ours in open channels and in limbo, after all entries
+        self._txids = {each.tx.txid for each in wallet}
+        self._spenders = {spent.outpoint: each for each in wallet for spent in each.tx.inputs}
+        self._coins = {(each.tx.txid, n): each.tx.outputs[n].sat for each in wallet for n in each.ours}
+        self._fundings: dict[Outpoint, Channel] = {}
+        self._limbo: dict[Outpoint, Limbo] = {}
+        self._anchors: dict[bytes, Channel] = {}  # by witness script
+
+    def add_channel(self, ch: Channel, claims: Sequence[Claim]) -> None:
+        """`claims`: all our outputs of its commitment, spent or not."""
+        funding = ch.funding
+        if funding is None or ch.phase in OPENING or ch.phase is Phase.FORGOTTEN or ch.is_pending:
+            return
+        is_from_wallet = ch.is_opener and funding.txid in self._txids
+        if ch.is_opener and not (is_from_wallet or funding.height or ch.is_recovered):
+            return  # the funding transaction is not in the mempool: the wallet has not paid
+        self._fundings[funding.txid, funding.output_index] = ch
+        self._anchors[anchor(ch.local.funding_pubkey)] = ch
+        closed = close(ch, claims, self._spenders)
+        self.entries += [*_opening(ch, is_from_wallet=is_from_wallet), *closed.entries]
+        self.channels_msat += closed.left_msat
+        self._limbo |= closed.limbo
+
+    def add_transaction(self, known: WalletTransaction) -> None:
+        if not any(each.outpoint in self._fundings for each in known.tx.inputs):  # else it is a close
+            self.entries += self._of_transaction(known)
+
+    def _of_transaction(self, known: WalletTransaction) -> list[Entry]:
+        tx = known.tx
+        entry = partial(Entry, txid=tx.txid, height=known.height)
+        wallet_msat = (known.sat - sum(self._coins.get(each.outpoint, 0) for each in tx.inputs)) * SAT
+        swept = {n: self._limbo[i.outpoint] for n, i in enumerate(tx.inputs) if i.outpoint in self._limbo}
+        if swept:
+            return [self._sweep(known, swept, wallet_msat)]
+        foreign = [each for each in tx.inputs if each.outpoint not in self._coins]
+        scripts = (each.witness[-1] for each in foreign if each.witness)
+        if bumped := distinct(self._anchors[script] for script in scripts if script in self._anchors):
+            text = "fee bump of a force close, less the anchor that it spends"
+            fee_msat = max(0, -wallet_msat)
+            return [entry(Kind.CPFP, text, wallet_msat=wallet_msat, fee_msat=fee_msat, channels=bumped)]
+        if foreign and wallet_msat >= 0:
+            address = known.addresses.get(min(known.ours, default=0), "")
+            return [entry(Kind.DEPOSIT, "on-chain deposit", wallet_msat=wallet_msat, address=address)]
+        if foreign:
+            text = "a transaction with inputs of others; its fee is unknown"
+            return [entry(Kind.WITHDRAWAL, text, wallet_msat=wallet_msat)]
+        first, *others = [*self._payments(known)] or [
+            entry(Kind.TRANSFER, "between the wallet's own addresses")
+        ]
+        fee_msat = sum(each.wallet_msat for each in (first, *others)) - wallet_msat
+        return [replace(first, wallet_msat=first.wallet_msat - fee_msat, fee_msat=fee_msat), *others]
+
+    def _payments(self, known: WalletTransaction) -> Iterator[Entry]:
+        """One for each output that leaves the wallet."""
+        for index, output in enumerate(known.tx.outputs):
+            entry = partial(Entry, txid=known.tx.txid, height=known.height, wallet_msat=-output.sat * SAT)
+            ch = self._fundings.get((known.tx.txid, index))
+            if ch is not None and ch.is_opener:
+                text = f"channel of {ch.funding_sat:,} sat"
+                yield entry(Kind.OPEN, text, channels_msat=output.sat * SAT, channels=(ch,))
+            elif index not in known.ours:
+                yield entry(Kind.WITHDRAWAL, "on-chain payment", address=known.addresses.get(index, ""))
+
+    def _sweep(self, known: WalletTransaction, swept: dict[int, Limbo], wallet_msat: int) -> Entry:
+        """`swept`: by input index."""
+        staged_sat = sum(
+            known.tx.outputs[index].sat for index, each in swept.items() if each.has_second_stage
+        )
+        channels_msat = (staged_sat - sum(each.sat for each in swept.values())) * SAT
+        self.channels_msat += channels_msat
+        names = ", ".join(dict.fromkeys(each.name for each in swept.values()))
+        return Entry(
+            Kind.SWEEP,
+            f"HTLC transaction for {names}" if staged_sat else f"sweep of {names}",
+            known.tx.txid,
+            known.height,
+            wallet_msat=wallet_msat,
+            channels_msat=channels_msat,
+            fee_msat=max(0, -wallet_msat - channels_msat),
+            channels=distinct(each.channel for each in swept.values()),
+        )
+
+
+def _opening(ch: Channel, *, is_from_wallet: bool) -> Iterator[Entry]:
+    """All but what the wallet paid."""
+    assert ch.funding is not None
+    height = ch.funding.height or (0 if is_from_wallet else ch.funding.first_height)
+    entry = partial(Entry, txid=ch.funding.txid, height=height, channels=(ch,))
+    size, funded_msat = f"channel of {ch.funding_sat:,} sat", ch.funding_sat * SAT
+    if not ch.is_opener:
+        yield entry(Kind.OPEN, f"{size}, opened by the peer")
+    elif not is_from_wallet:
+        yield entry(Kind.OPEN, f"{size}, funded by another wallet", channels_msat=funded_msat)
+    if ch.is_recovered and ch.is_opener:
+        text = "restored from a static channel backup; the balance is unknown until the peer closes"
+        yield entry(Kind.RECOVERY, text, channels_msat=-funded_msat)
+    elif ch.push_msat and ch.is_opener:
+        yield entry(Kind.PUSH, "given to the peer at the open", channels_msat=-ch.push_msat)
+    elif ch.push_msat:
+        yield entry(Kind.PUSH, "given by the peer at the open", channels_msat=ch.push_msat)
