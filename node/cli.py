@@ -34,6 +34,7 @@ from node.runtime.documented import documented_defaults
 from node.runtime.files import raise_file_limit, room_for
 from node.runtime.release import release
 from node.runtime.runtime import SystemRuntime
+from node.runtime.watchdog import feed_watchdog
 
 if TYPE_CHECKING:  # each command imports what its process runs, and nothing else
     from node.backend.backend import Backend
@@ -236,7 +237,9 @@ async def _supervised(work: Work) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    await work(SystemRuntime(failed), stop)
+    runtime = SystemRuntime(failed)
+    runtime.spawn(feed_watchdog(), "watchdog")
+    await work(runtime, stop)
     if failures:
         if isinstance(failures[0], Refused):  # what an operator can mend needs no traceback
             raise failures[0]

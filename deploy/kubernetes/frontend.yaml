@@ -1,12 +1,14 @@
-# Frontends: no state, no key; scale them as you like. One that ends is first taken out of the Service (preStop waits for
-# that to be known), then moves its peers away over drain_s, which the grace period must leave time for.
+# From `lnnode render kubernetes`. Frontends hold no state and no key, so scale them freely. One that stops first leaves
+# the Service (preStop waits for that), then moves its peers away over drain_s.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: lnnode-frontend}
 data:
   frontend.yaml: |
     listen: 0.0.0.0:9735
-    backend: lnnode-backend:9736
+    backend:
+      - lnnode-backend-0.lnnode-backends:9736
+      - lnnode-backend-1.lnnode-backends:9736
     admin: 0.0.0.0:9740
     drain_s: 60
     tls: {certificate: /tls/shared.pem, key: /tls/shared.key, authority: /tls/shared.pem}
@@ -15,7 +17,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {name: lnnode-frontend}
 spec:
-  replicas: 3
+  replicas: 2
   strategy: {rollingUpdate: {maxUnavailable: 1, maxSurge: 1}}
   selector: {matchLabels: {app: lnnode-frontend}}
   template:
@@ -24,17 +26,19 @@ spec:
       terminationGracePeriodSeconds: 90
       securityContext: {runAsNonRoot: true, runAsUser: 9735, fsGroup: 9735, seccompProfile: {type: RuntimeDefault}}
       automountServiceAccountToken: false
+      enableServiceLinks: false  # their variables would begin with LNNODE_
       initContainers:
-        # Secrets are mounted readable to the group; a key is to be its owner's alone.
+        # Secrets are mounted readable to the group, and the node refuses such a key.
         - name: tls
-          image: lnnode
+          image: "lnnode"
           command: [sh, -ec, install -m 600 /secret-tls/* /tls]
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: secret-tls, mountPath: /secret-tls, readOnly: true}
             - {name: tls, mountPath: /tls}
       containers:
         - name: frontend
-          image: lnnode
+          image: "lnnode"
           args: [frontend, /etc/lnnode/frontend.yaml]
           env: [{name: LNNODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
           ports: [{name: peers, containerPort: 9735}, {name: admin, containerPort: 9740}]
@@ -47,7 +51,7 @@ spec:
             - {name: tls, mountPath: /tls, readOnly: true}
       volumes:
         - {name: config, configMap: {name: lnnode-frontend}}
-        - {name: secret-tls, secret: {secretName: lnnode-tls, defaultMode: 0440}}
+        - {name: secret-tls, secret: {secretName: lnnode-tls, defaultMode: 288}}  # 0440
         - {name: tls, emptyDir: {medium: Memory}}
 ---
 apiVersion: v1
@@ -55,7 +59,7 @@ kind: Service
 metadata: {name: lightning}
 spec:
   type: LoadBalancer
-  externalTrafficPolicy: Local  # so that the peer's address is the peer's
+  externalTrafficPolicy: Local  # keeps the peer's source address
   selector: {app: lnnode-frontend}
   ports: [{name: peers, port: 9735, targetPort: peers}]
 ---
@@ -73,4 +77,4 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - {from: [{podSelector: {matchLabels: {app: lnnode-frontend}}}], ports: [{port: 9736}]}
-    - {from: [{namespaceSelector: {matchLabels: {name: monitoring}}}], ports: [{port: 9740}]}
+    - {from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}], ports: [{port: 9740}]}

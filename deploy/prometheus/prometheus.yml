@@ -1,4 +1,4 @@
-# promtool check config prometheus.yml
+# From `lnnode render prometheus`.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s

@@ -12,6 +12,7 @@ from node.errors import Refused
 from node.operations import care, daily, history, routing, wallet
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
+from node.operations.render import commands as render
 from node.runtime.config import BackendConfig, load
 from node.runtime.runtime import SystemRuntime
 
@@ -26,6 +27,7 @@ def register(app: typer.Typer) -> None:
     wallet.register(app)
     routing.register(app)
     care.register(app)
+    render.register(app)
     for asking in (cluster, drain, undrain):
         app.command(rich_help_panel="Cluster")(asks(asking))
     for command in (doctor, recover):

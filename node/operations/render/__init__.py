@@ -1,0 +1,1 @@
+"""`lnnode render`: deployment files from the membership."""

@@ -1,0 +1,25 @@
+"""prometheus.yml, with the alert rules and the Grafana dashboard that go with it."""
+
+from node.errors import Refused
+from node.operations.render.haproxy import METRICS_PORT, balancer_hosts
+from node.operations.render.membership import Membership, Rendered
+from node.operations.templating import TEMPLATES, filled
+from node.runtime.addresses import join_address
+
+JOBS = {"lnnode-frontend": "frontend", "lnnode-backend": "backend", "lntor": "tor"}
+
+
+def prometheus(cluster: Membership) -> Rendered:
+    jobs = {job: [each.admin for each in cluster.with_role(role) if each.admin] for job, role in JOBS.items()}
+    if not any(jobs.values()):
+        raise Refused(
+            "no member has an `admin` address that other hosts reach; set one, or start from --example"
+        )
+    jobs["haproxy"] = [join_address(host, METRICS_PORT) for host in balancer_hosts(cluster)]
+    files = {
+        "prometheus.yml": filled("prometheus.yml", jobs={job: found for job, found in jobs.items() if found}),
+        "alerts.yml": (TEMPLATES / "alerts.yml").read_text(),
+        "grafana.json": (TEMPLATES / "grafana.json").read_text(),
+    }
+    silent = (each.name for each in cluster.members if not each.admin and each.role != "tor")
+    return Rendered(files, tuple(f"{name} is left out: its `admin` is off or on loopback" for name in silent))
