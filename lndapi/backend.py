@@ -10,7 +10,7 @@ from typing import Any, Self
 import aiohttp
 import msgspec
 
-from lndapi.errors import Code, Failed
+from lndapi.errors import Code, Failed, NodeRefused
 from node.errors import ErrorCode, Refused
 from node.runtime.addresses import split_address
 
@@ -30,6 +30,7 @@ CODES = {
     409: Code.ALREADY_EXISTS,
     503: Code.UNAVAILABLE,
 }
+REFUSALS = frozenset({Code.INVALID_ARGUMENT, Code.NOT_FOUND, Code.ALREADY_EXISTS})
 # Whatever the status: these say nothing against the request, and a client must not take them for a failed payment.
 UNCERTAIN = frozenset({ErrorCode.OUTCOME_UNKNOWN, ErrorCode.DATABASE_UNAVAILABLE, ErrorCode.STOPPING})
 
@@ -87,7 +88,8 @@ class Backend:
                     answer = msgspec.json.decode(await response.read())
                     error_code, code = answer.get("code", ""), CODES.get(response.status, Code.INTERNAL)
                     code = Code.UNAVAILABLE if error_code in UNCERTAIN else code
-                    raise Failed(code, str(answer["error"]), error_code)
+                    kind = NodeRefused if code in REFUSALS else Failed
+                    raise kind(code, str(answer["error"]), error_code)
                 yield response
         except TimeoutError as error:
             raise Failed(Code.DEADLINE_EXCEEDED, "the node has not answered yet") from error

@@ -2,6 +2,8 @@
 
 from enum import IntEnum
 
+MAX_NAME_LENGTH = 100  # of a client's word that an error repeats
+
 
 class Code(IntEnum):
     UNKNOWN = 2
@@ -29,6 +31,24 @@ class Failed(Exception):  # noqa: N818 - the answer to a client, not a fault of 
         self.error_code = error_code
 
 
+class NodeRefused(Failed):
+    """The node's own answer. Unless a handler translates it, the client gets it as `wrong`."""
+
+
 def wrong(text: str) -> Failed:
-    """What was asked makes no sense; nothing was begun."""
+    """The request was refused and nothing was begun. LND gives nearly all its refusals no code of their own."""
+    return Failed(Code.UNKNOWN, text)
+
+
+def invalid(text: str) -> Failed:
+    """The request cannot be decoded."""
     return Failed(Code.INVALID_ARGUMENT, text)
+
+
+def unsupported(field: str, reason: str = "") -> Failed:
+    """LND would honour this field, and we cannot."""
+    return Failed(Code.UNIMPLEMENTED, f"{field}: {reason or 'not supported by this node'}; leave it out")
+
+
+def unknown_field(field: str) -> Failed:
+    return invalid(f"{field[:MAX_NAME_LENGTH]}: this call has no such field in LND 0.21; leave it out")

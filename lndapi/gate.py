@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from lndapi import macaroon
+from lndapi.calls import Call
 from lndapi.errors import Code, Failed
 from lndapi.node import now_s
-from lndapi.table import Call
 from node.runtime import logs
 
 WRONG_MACAROON_S = 1.0  # before the next guess, and as long for each

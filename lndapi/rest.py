@@ -1,31 +1,35 @@
 """The calls over HTTP and JSON, as the proxy in front of LND's gRPC has them."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from functools import partial
 from typing import Any
 
 import msgspec
+from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.message import Message
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
-from lndapi.codec.declaration import Message, Slot, slots
+from lndapi.calls import Call
+from lndapi.codec.declaration import by_name
 from lndapi.codec.plain import from_plain, to_plain
-from lndapi.errors import Code, Failed, wrong
+from lndapi.errors import Code, Failed, invalid
 from lndapi.gate import Gate
 from lndapi.news import STOPPING
 from lndapi.node import Node
-from lndapi.table import CALLS, Call
+from lndapi.table import CALLS
 from node.errors import Refused
-from node.runtime import logs
 from node.runtime.http_body import read_body
 
 MACAROON = "grpc-metadata-macaroon"
 JSON = "application/json"
 CLIENT_LEFT = 499
 INNER = "__"  # for the dot between a field and one within it, which Starlette's names can't have
+BOOLEANS = {"true": True, "t": True, "1": True, "false": False, "f": False, "0": False}  # as Go reads them
 
 STATUS = {
     Code.INVALID_ARGUMENT: 400,
@@ -42,7 +46,6 @@ STATUS = {
 
 Lines = AsyncIterator[tuple[bytes, int]]  # of a stream, each with the status that it would have as the first
 
-log = logs.get("rest")
 encode = msgspec.json.encode
 
 
@@ -72,18 +75,11 @@ async def _answered(node: Node, gate: Gate, call: Call, request: Request) -> Res
     try:
         await gate.admit(call, request.headers.get(MACAROON, ""), host)
         message = await _message(call, request)
+        if call.streams:
+            return await _stream(_lines(gate, call, call.stream(node, message)), request)
+        return Response(encode(to_plain(await call.answer(node, message))), media_type=JSON)
     except Failed as error:
         return _refusal(error)
-    if call.streams:
-        return await _stream(_lines(gate, call, call.handler(node, message)), request)  # type: ignore[arg-type]  # it streams
-    try:
-        made: Message = await call.handler(node, message)  # type: ignore[misc]  # it does not
-    except Failed as error:
-        return _refusal(error)
-    except Exception:
-        log.exception("call_failed", call=call.name)
-        return _refusal(Failed(Code.INTERNAL, "internal error, see the log"))
-    return Response(encode(to_plain(made)), media_type=JSON)
 
 
 def _refusal(error: Failed) -> Response:
@@ -118,16 +114,14 @@ async def _bytes(first: bytes, lines: Lines) -> AsyncIterator[bytes]:
         yield line
 
 
-async def _lines(gate: Gate, call: Call, messages: AsyncIterator[Message]) -> Lines:
+async def _lines(gate: Gate, call: Call, messages: AsyncGenerator[Message]) -> Lines:
     try:
         with gate.place(call):
-            async for message in messages:
-                yield encode({"result": to_plain(message)}) + b"\n", 200
+            async with aclosing(messages):
+                async for message in messages:
+                    yield encode({"result": to_plain(message)}) + b"\n", 200
     except Failed as error:
         yield encode({"error": _status(error)}) + b"\n", STATUS.get(error.code, 500)
-    except Exception:
-        log.exception("stream_failed", call=call.name)
-        yield encode({"error": _status(Failed(Code.INTERNAL, "internal error, see the log"))}) + b"\n", 500
 
 
 async def _message(call: Call, request: Request) -> Message:
@@ -135,35 +129,37 @@ async def _message(call: Call, request: Request) -> Message:
     try:
         body = await read_body(request)
     except Refused as error:
-        raise wrong(str(error)) from error
+        raise invalid(str(error)) from error
     try:
         fields = msgspec.json.decode(body) if body else {}
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise wrong(f"the body is no JSON: {error}") from error
+        raise invalid(f"the body is no JSON: {error}") from error
     if not isinstance(fields, dict):
-        raise wrong("the body: an object is needed")
+        raise invalid("the body: an object is needed")
     texts: dict[str, list[str]] = {}
     for name, text in (*request.query_params.multi_items(), *request.path_params.items()):
         texts.setdefault(name, []).append(text)
     for name, values in texts.items():
         _put(fields, call.request, name.replace(INNER, ".").split("."), values)
-    return from_plain(call.request, fields)
+    return from_plain(call.request, fields, call.fields.unknown_keys)
 
 
 def _put(fields: dict[str, Any], cls: type[Message], path: list[str], texts: list[str]) -> None:
-    """Set a field that the address names, also one of a message within; unknown ones are ignored."""
-    slot = next((each for each in slots(cls) if each.word == path[0]), None)
-    if slot is None or slot.keys is not None:
-        return
-    if len(path) > 1:
-        inner = fields.setdefault(path[0], {})
-        if isinstance(slot.kind, type) and issubclass(slot.kind, Message) and isinstance(inner, dict):
-            _put(inner, slot.kind, path[1:], texts)
-        return
-    values = [_read(slot, text) for text in texts]
-    fields[path[0]] = values if slot.many else values[-1]
-
-
-def _read(slot: Slot, text: str) -> object:
-    """As JSON would have it: all but truth values come as text there, too."""
-    return {"true": True, "false": False}.get(text, text) if slot.kind is bool else text
+    """Sets a field that the URL names, as JSON would have it: `a.b=1` within a message, `a[b]=1` in a map."""
+    name, _, key = path[0].removesuffix("]").partition("[")
+    slot = by_name(cls).get(name)
+    if slot is None or slot.is_map != bool(key) or (len(path) > 1 and (slot.message is None or slot.is_list)):
+        fields[".".join(path)] = texts[-1]  # refused as any unknown key is
+    elif key or len(path) > 1:
+        inner = fields.setdefault(slot.word, {})
+        if not isinstance(inner, dict):
+            raise invalid(f"{slot.word}: an object is needed")
+        if slot.message is None or key:
+            inner[key] = texts[-1]
+        else:
+            _put(inner, slot.message, path[1:], texts)
+    else:
+        is_bool = slot.kind == FieldDescriptor.TYPE_BOOL
+        values = [BOOLEANS.get(text.lower(), text) if is_bool else text for text in texts]
+        fields.pop(slot.json_name, None)
+        fields[slot.word] = values if slot.is_list else values[-1]

@@ -1,29 +1,26 @@
-"""The calls over gRPC. Bytes are read and written by our own declarations: there is no generated code."""
+"""The calls over gRPC."""
 
 from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing
 from itertools import groupby
 from typing import Any
 
 import grpc
+from google.protobuf.message import DecodeError, Message
 
-from lndapi.codec.declaration import Message
-from lndapi.codec.protobuf import decode, encode
-from lndapi.errors import Code, Failed
+from lndapi.calls import Call
+from lndapi.errors import Failed, invalid
 from lndapi.gate import Gate
 from lndapi.keyring import Keyring
 from lndapi.node import Node
-from lndapi.table import CALLS, Call
+from lndapi.table import CALLS
 from node.errors import Refused
-from node.runtime import logs
 from node.runtime.addresses import join_address, split_address
 
 MAX_REQUEST_BYTES = 1 << 20
 MAX_CALLS = 256  # at once, those that stream among them
-INTERNAL = Failed(Code.INTERNAL, "internal error, see the log")
 
 STATUS = {code.value[0]: code for code in grpc.StatusCode}
-
-log = logs.get("rpc")
 
 
 class RpcServer:
@@ -65,40 +62,39 @@ def _handler(node: Node, gate: Gate, call: Call) -> Any:
     async def heard(messages: AsyncIterator[bytes]) -> AsyncIterator[Message]:
         """Each is read once the last one is done with; the others wait with the client."""
         async for data in messages:
-            yield decode(call.request, data)
+            yield _decoded(call, data)
 
     async def answer(data: bytes, context: Any) -> bytes:
-        refusal = INTERNAL
         try:
             await admit(context)
-            return encode(await call.handler(node, decode(call.request, data)))  # type: ignore[misc]  # one answer
+            return (await call.answer(node, _decoded(call, data))).SerializeToString()
         except Failed as error:
-            refusal = error
-        except Exception:
-            log.exception("call_failed", call=call.name)
-        return await _refuse(context, refusal)
+            return await _refuse(context, error)
 
     async def stream(data: Any, context: Any) -> AsyncIterator[bytes]:
-        refusal = None
         try:
             await admit(context)
-            asked = heard(data) if call.hears else decode(call.request, data)
+            asked = heard(data) if call.hears else _decoded(call, data)
             with gate.place(call):
-                async for message in call.handler(node, asked):  # type: ignore[union-attr]  # it streams
-                    yield encode(message)
+                async with aclosing(call.stream(node, asked)) as messages:
+                    async for message in messages:
+                        yield message.SerializeToString()
         except Failed as error:
-            refusal = error
-        except Exception:
-            log.exception("stream_failed", call=call.name)
-            refusal = INTERNAL
-        if refusal is not None:
-            await _refuse(context, refusal)
+            await _refuse(context, error)
 
     if call.hears:
         return grpc.stream_stream_rpc_method_handler(stream)
     if call.streams:
         return grpc.unary_stream_rpc_method_handler(stream)
     return grpc.unary_unary_rpc_method_handler(answer)
+
+
+def _decoded(call: Call, data: bytes) -> Message:
+    """Only after the macaroon is checked. Raises Failed."""
+    try:
+        return call.request.FromString(data)
+    except DecodeError as error:
+        raise invalid(f"the request is not a valid {call.request.DESCRIPTOR.full_name}") from error
 
 
 async def _refuse(context: Any, error: Failed) -> bytes:

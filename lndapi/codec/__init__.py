@@ -1,1 +1,1 @@
-"""Messages are declared once, as classes; here they become JSON and protobuf, and come back."""
+"""Protobuf messages as LND's REST interface reads and writes them."""

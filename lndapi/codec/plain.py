@@ -1,136 +1,111 @@
-"""Messages as protobuf's JSON has them: 64 bits as text, bytes in base64, values of an enumeration by name."""
+"""Protobuf's JSON mapping, with the habits of LND's REST proxy and with errors that name the field."""
 
 import base64
-import binascii
 import math
-from collections.abc import Mapping
-from enum import IntEnum
-from functools import cache
-from typing import Any, TypeVar, cast
+from collections.abc import Container, Mapping
+from typing import Any, TypeVar
 
-from lndapi.codec.declaration import Int, Kind, Message, Slot, is_enum, is_message, slots
-from lndapi.errors import wrong
+from google.protobuf import json_format
+from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.message import Message
+
+from lndapi.codec.declaration import Slot, by_name, slots
+from lndapi.errors import invalid, unknown_field
 
 M = TypeVar("M", bound=Message)
 
-MAX_FIGURES = 40  # of a number that comes as text; Python's own limit would be an error of another kind
+NEEDED = {
+    FieldDescriptor.TYPE_BOOL: "true or false",
+    FieldDescriptor.TYPE_STRING: "text",
+    FieldDescriptor.TYPE_BYTES: "base64",
+    FieldDescriptor.TYPE_DOUBLE: "a number",
+    FieldDescriptor.TYPE_FLOAT: "a number",
+    FieldDescriptor.TYPE_INT32: f"a whole number from {-(2**31)} to {2**31 - 1}",
+    FieldDescriptor.TYPE_INT64: f"a whole number from {-(2**63)} to {2**63 - 1}",
+    FieldDescriptor.TYPE_UINT32: f"a whole number from 0 to {2**32 - 1}",
+    FieldDescriptor.TYPE_UINT64: f"a whole number from 0 to {2**64 - 1}",
+    FieldDescriptor.TYPE_MESSAGE: "an object",
+}
+DEFAULTS: tuple[object, ...] = (None, 0, "", "0", "false", [], {})  # of any type, in JSON or in a query
 
 
 def to_plain(message: Message) -> dict[str, Any]:
-    """For a JSON encoder. Every field is there, as LND has it; of several that exclude each other, the one that is set."""
-    made: dict[str, Any] = {}
-    for slot in slots(type(message)):
-        value = getattr(message, slot.name)
-        if value is None:
-            if is_message(slot.kind):
-                made[slot.word] = None
-        elif slot.many:
-            made[slot.word] = [_plain(slot.kind, each) for each in value]
-        elif slot.keys is not None:
-            made[slot.word] = {_key(key): _plain(slot.kind, each) for key, each in value.items()}
-        else:
-            made[slot.word] = _plain(slot.kind, value)
+    """For a JSON encoder. As in LND, every field is there, except the unset ones of a oneof."""
+    made = json_format.MessageToDict(
+        message, always_print_fields_with_no_presence=True, preserving_proto_field_name=True
+    )
+    _add_nulls(type(message), made)
     return made
 
 
-def _plain(kind: Kind, value: Any) -> Any:
-    if isinstance(kind, Int):
-        return str(value) if kind.bits == 64 else int(value)
-    if kind is bytes:
-        return base64.b64encode(value).decode()
-    if is_enum(kind):
-        return value.name
-    return to_plain(value) if is_message(kind) else value
+def _add_nulls(cls: type[Message], made: dict[str, Any]) -> None:
+    for slot in slots(cls):
+        if slot.message is None:
+            continue
+        if slot.word in made:
+            for each in _values(slot, made[slot.word]):
+                _add_nulls(slot.message, each)
+        elif not slot.oneof:
+            made[slot.word] = None
 
 
-def _key(key: Any) -> str:
-    return str(key).lower() if isinstance(key, bool) else str(key)
+def _values(slot: Slot, value: Any) -> Any:
+    return value.values() if slot.is_map else value if slot.is_list else (value,)
 
 
-def from_plain(cls: type[M], data: object, where: str = "") -> M:
-    """A message from what a JSON decoder made. Unknown fields are ignored, as LND does. Raises Failed."""
+def from_plain(cls: type[M], data: object, tolerated: Container[str] = ()) -> M:
+    """A message from decoded JSON. `tolerated`: unknown keys that may have a value. Raises Failed."""
     if not isinstance(data, Mapping):
-        raise wrong(f"{where or 'the body'}: an object is needed")
-    known = _names(cls)
-    fields = {}
+        raise invalid("the body: an object is needed")
+    return json_format.ParseDict(_checked(cls, data, "", tolerated), cls())
+
+
+def _checked(
+    cls: type[Message], data: Mapping[str, Any], prefix: str, tolerated: Container[str]
+) -> dict[str, Any]:
+    """Without nulls and unknown keys, and certain to parse."""
+    fields: dict[str, Any] = {}
+    taken: dict[str, str] = {}
     for name, value in data.items():
-        slot = known.get(name)
-        if slot is not None and value is not None:
-            fields[slot.name] = _field(slot, value, f"{where}.{name}" if where else str(name))
-    return cls(**fields)
+        slot = by_name(cls).get(name)
+        if slot is None and value not in DEFAULTS and prefix + name not in tolerated:
+            raise unknown_field(prefix + name)
+        if slot is None or value is None:
+            continue
+        if (other := taken.setdefault(slot.oneof or slot.word, name)) != name:
+            raise invalid(f"{prefix}{other} and {prefix}{name}: set only one of them")
+        fields[slot.word] = _field(cls, slot, value, prefix + slot.word, tolerated)
+    return fields
 
 
-@cache
-def _names(cls: type[Message]) -> dict[str, Slot]:
-    """Clients may write a field's name in either way."""
-    return {name: slot for slot in slots(cls) for name in (_camel(slot.word), slot.word)}
-
-
-def _camel(name: str) -> str:
-    first, *others = name.split("_")
-    return first + "".join(map(str.capitalize, others))
-
-
-def _field(slot: Slot, value: Any, where: str) -> Any:
-    if slot.many:
-        if not isinstance(value, list):
-            raise wrong(f"{where}: a list is needed")
-        return tuple(_value(slot.kind, each, where) for each in value)
-    if slot.keys is not None:
-        if not isinstance(value, Mapping):
-            raise wrong(f"{where}: an object is needed")
-        return {_value(slot.keys, key, where): _value(slot.kind, each, where) for key, each in value.items()}
-    return _value(slot.kind, value, where)
-
-
-def _value(kind: Kind, value: Any, where: str) -> Any:
-    if isinstance(kind, Int):
-        return _integer(kind, value, where)
-    if is_message(kind):
-        return from_plain(cast("type[Message]", kind), value, where)
-    if is_enum(kind):
-        return _member(cast("type[IntEnum]", kind), value, where)
-    if kind is bytes:
-        return _bytes(value, where)
-    if kind is float:
-        return _float(value, where)
-    if not isinstance(value, cast("type", kind)):
-        raise wrong(f"{where}: {'text' if kind is str else 'true or false'} is needed")
+def _field(cls: type[Message], slot: Slot, value: Any, path: str, tolerated: Container[str]) -> Any:
+    if slot.is_list and not isinstance(value, list):
+        raise invalid(f"{path}: a list is needed")
+    if slot.is_map and not isinstance(value, Mapping):
+        raise invalid(f"{path}: an object is needed")
+    needed = f"one of {', '.join(slot.members)}" if slot.members else NEEDED[slot.kind]
+    refusal = invalid(f"{path}: {needed} is needed" + (", under a valid key" if slot.is_map else ""))
+    try:
+        if not all(_is_exact(slot, each) for each in _values(slot, value)):
+            raise refusal
+        if slot.message is not None:
+            inner = [_checked(slot.message, each, f"{path}.", tolerated) for each in _values(slot, value)]
+            value = (
+                dict(zip(value, inner, strict=True)) if slot.is_map else inner if slot.is_list else inner[0]
+            )
+        json_format.ParseDict({slot.word: value}, cls())
+    except (json_format.ParseError, ValueError, TypeError, OverflowError, AttributeError) as error:
+        raise refusal from error
     return value
 
 
-def _integer(width: Int, value: Any, where: str) -> int:
-    """From a number, or from its text."""
-    if isinstance(value, str) and len(value) <= MAX_FIGURES and value.removeprefix("-").isdecimal():
-        value = int(value)
-    if isinstance(value, float) and value.is_integer():
-        value = int(value)
-    if isinstance(value, bool) or not isinstance(value, int) or not width.least <= value <= width.most:
-        raise wrong(f"{where}: a whole number from {width.least} to {width.most} is needed")
-    return value
-
-
-def _float(value: Any, where: str) -> float:
-    try:
-        number = float(value)
-    except (TypeError, ValueError, OverflowError):
-        number = math.nan
-    if not math.isfinite(number):
-        raise wrong(f"{where}: a number is needed")
-    return number
-
-
-def _member(kind: type[IntEnum], value: Any, where: str) -> IntEnum:
-    try:
-        return kind[value] if isinstance(value, str) else kind(value)
-    except (KeyError, ValueError, TypeError) as error:
-        raise wrong(f"{where}: one of {', '.join(kind.__members__)} is needed") from error
-
-
-def _bytes(value: Any, where: str) -> bytes:
-    """From base64, in its usual letters or those for URLs."""
-    try:
-        text = value.replace("-", "+").replace("_", "/").rstrip("=")
-        return base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
-    except (AttributeError, ValueError, binascii.Error) as error:
-        raise wrong(f"{where}: base64 is needed") from error
+def _is_exact(slot: Slot, value: Any) -> bool:
+    """The library would skip bad characters of base64, round an enum's number, and accept NaN. May raise."""
+    if slot.message is not None:
+        return isinstance(value, Mapping)
+    if slot.kind == FieldDescriptor.TYPE_BYTES:
+        text = value.rstrip("=")
+        base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
+    if slot.kind in (FieldDescriptor.TYPE_DOUBLE, FieldDescriptor.TYPE_FLOAT):
+        return math.isfinite(float(value))
+    return not (slot.members and isinstance(value, bool | float))

@@ -1,15 +1,16 @@
 """The static backup of channels: ours, which `lnnode recover` reads."""
 
+from lndapi.calls import serve
 from lndapi.handlers.channels import funding_output
-from lndapi.messages import backup as ln
-from lndapi.messages.channels import ChannelPoint
 from lndapi.node import Node
+from lndapi.protos import lightning_pb2 as ln
 
 
+@serve("lnrpc.Lightning.ExportAllChannelBackups")
 async def export_all_channel_backups(node: Node, _: ln.ChanBackupExportRequest) -> ln.ChanBackupSnapshot:
     made = await node.ask("channelbackup")
     points = tuple(
-        ChannelPoint(
+        ln.ChannelPoint(
             funding_txid_str=each["funding_txid"],
             output_index=funding_output(each["channel_id"], each["funding_txid"]),
         )

@@ -2,21 +2,30 @@
 
 from collections.abc import AsyncIterator, Iterable
 
+from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
 from lndapi.handlers import spending
 from lndapi.handlers.peers import is_connected
-from lndapi.messages import channels as ln
-from lndapi.messages.channels import CommitmentType, Initiator
 from lndapi.node import SAT, Node, View, short_channel_id
+from lndapi.protos import lightning_pb2 as ln
 
 # Phases of the node's channels, by what LND calls them.
 OPENING = ("accept_channel", "funding_tx", "funding_created", "funding_signed", "funding_confirmed")
 CLOSING = ("shutting_down", "negotiating", "closing")
 ENDED = ("force_closed", "data_loss")
 
-COMMITMENTS = {"anchors": CommitmentType.ANCHORS, "static_remotekey": CommitmentType.STATIC_REMOTE_KEY}
+COMMITMENTS = {"anchors": ln.ANCHORS, "static_remotekey": ln.STATIC_REMOTE_KEY}
+
+OPEN_FIELDS = """node_pubkey node_pubkey_string local_funding_amount push_sat private scid_alias sat_per_vbyte
+    sat_per_byte outpoints min_confs"""
+OPEN_HINTS = {"target_conf": "the node estimates the feerate for its own target"}
+OPEN_REFUSALS = {
+    "funding_shim": "the node's wallet funds channels",
+    "close_address": "our balance goes to the node's wallet",
+}
 
 
+@serve("lnrpc.Lightning.ChannelBalance")
 async def channel_balance(node: Node, _: ln.ChannelBalanceRequest) -> ln.ChannelBalanceResponse:
     """What is in channels that are open; beside it, what is under way in them, and in those that open."""
     views = await node.ask("channels")
@@ -43,6 +52,11 @@ def _amount(msat: int) -> ln.Amount:
     return ln.Amount(sat=msat // SAT, msat=msat)
 
 
+@serve(
+    "lnrpc.Lightning.ListChannels",
+    reads="active_only inactive_only public_only private_only peer",
+    hints={"peer_alias_lookup": "peer_alias stays empty"},
+)
 async def list_channels(node: Node, request: ln.ListChannelsRequest) -> ln.ListChannelsResponse:
     views = await node.ask("channels", node_id=request.peer.hex() or None)
     found = (shown(view) for view in views if view["phase"] == "normal")
@@ -81,8 +95,8 @@ def shown(view: View) -> ln.Channel:
     )
 
 
-def _commitment(view: View) -> CommitmentType:
-    return COMMITMENTS.get(view["type"], CommitmentType.UNKNOWN_COMMITMENT_TYPE)
+def _commitment(view: View) -> ln.CommitmentType.ValueType:
+    return COMMITMENTS.get(view["type"], ln.UNKNOWN_COMMITMENT_TYPE)
 
 
 def channel_point(view: View) -> str:
@@ -96,21 +110,22 @@ def funding_output(channel_id: str, funding_txid: str) -> int:
     return int(channel_id[-4:], 16) ^ int.from_bytes(bytes.fromhex(funding_txid)[1::-1], "big")
 
 
+@serve("lnrpc.Lightning.PendingChannels", hints={"include_raw_tx": "closing_tx_hex stays empty"})
 async def pending_channels(node: Node, _: ln.PendingChannelsRequest) -> ln.PendingChannelsResponse:
     """Those that open, those that close, and those that were closed by force, with what is ours in them."""
     views = await node.ask("channels")
     waiting = tuple(
-        ln.WaitingCloseChannel(
+        ln.PendingChannelsResponse.WaitingCloseChannel(
             channel=_pending(view),
             limbo_balance=view["local_msat"] // SAT,
-            commitments=ln.Commitments(),
+            commitments=ln.PendingChannelsResponse.Commitments(),
             closing_txid=view["closing_txid"] or "",
         )
         for view in views
         if view["phase"] in CLOSING
     )
     ended = tuple(
-        ln.ForceClosedChannel(
+        ln.PendingChannelsResponse.ForceClosedChannel(
             channel=_pending(view),
             limbo_balance=view["local_msat"] // SAT,
             closing_txid=view["closing_txid"] or "",
@@ -123,32 +138,32 @@ async def pending_channels(node: Node, _: ln.PendingChannelsRequest) -> ln.Pendi
             view["local_msat"] // SAT for view in views if view["phase"] in (*CLOSING, *ENDED)
         ),
         pending_open_channels=tuple(
-            ln.PendingOpenChannel(channel=_pending(view)) for view in views if view["phase"] in OPENING
+            ln.PendingChannelsResponse.PendingOpenChannel(channel=_pending(view))
+            for view in views
+            if view["phase"] in OPENING
         ),
         pending_force_closing_channels=ended,
         waiting_close_channels=waiting,
     )
 
 
-def _pending(view: View) -> ln.PendingChannel:
-    return ln.PendingChannel(
+def _pending(view: View) -> ln.PendingChannelsResponse.PendingChannel:
+    return ln.PendingChannelsResponse.PendingChannel(
         remote_node_pub=view["node_id"],
         channel_point=channel_point(view),
         capacity=view["capacity_sat"],
         local_balance=view["local_msat"] // SAT,
         remote_balance=view["remote_msat"] // SAT,
-        initiator=Initiator.INITIATOR_LOCAL if view["is_opener"] else Initiator.INITIATOR_REMOTE,
+        initiator=ln.INITIATOR_LOCAL if view["is_opener"] else ln.INITIATOR_REMOTE,
         commitment_type=_commitment(view),
         private=not view["announce"],
     )
 
 
+@serve("lnrpc.Lightning.OpenChannelSync", reads=OPEN_FIELDS, hints=OPEN_HINTS, refuses=OPEN_REFUSALS)
 async def open_channel_sync(node: Node, request: ln.OpenChannelRequest) -> ln.ChannelPoint:
     """Without `sat_per_vbyte` the node chooses the fee of its transaction."""
-    if request.funding_shim is not None:
-        raise Failed(Code.UNIMPLEMENTED, "funding_shim: the node's wallet funds channels")
-    if request.close_address:
-        raise Failed(Code.UNIMPLEMENTED, "close_address: what is ours goes to the node's wallet")
+    spending.check_min_confs(request.min_confs)
     node_id = request.node_pubkey.hex() or request.node_pubkey_string
     if not await is_connected(node, node_id):
         raise Failed(Code.FAILED_PRECONDITION, f"peer {node_id} is not online")
@@ -170,11 +185,12 @@ async def open_channel_sync(node: Node, request: ln.OpenChannelRequest) -> ln.Ch
     )
 
 
+@serve("lnrpc.Lightning.OpenChannel", reads=OPEN_FIELDS, hints=OPEN_HINTS, refuses=OPEN_REFUSALS)
 async def open_channel(node: Node, request: ln.OpenChannelRequest) -> AsyncIterator[ln.OpenStatusUpdate]:
     """That its transaction is sent, and that the channel can be used."""
     async with node.news.listen("channel") as events:
         point = await open_channel_sync(node, request)
-        txid, output = point.funding_txid_bytes or b"", point.output_index
+        txid, output = point.funding_txid_bytes, point.output_index
         yield ln.OpenStatusUpdate(chan_pending=ln.PendingUpdate(txid=txid, output_index=output))
         async for view in events:
             if view["phase"] == "normal" and channel_point(view) == f"{txid[::-1].hex()}:{output}":

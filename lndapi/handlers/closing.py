@@ -3,22 +3,22 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 
+from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
 from lndapi.handlers import spending
 from lndapi.handlers.channels import ENDED, channel_point, shown
-from lndapi.messages import channels as ln
-from lndapi.messages.channels import ChannelEventType, ClosureType, Initiator
 from lndapi.node import SAT, Node, View, short_channel_id
+from lndapi.protos import lightning_pb2 as ln
 
 GONE = ("closed", "forgotten")
 LOOK_S = 1.0  # between looks at a channel that closes
 
 
-async def channel_at(node: Node, point: ln.ChannelPoint | None) -> View:
+async def channel_at(node: Node, point: ln.ChannelPoint) -> View:
     """The channel that a client names by its funding output. Raises Failed."""
-    if point is None:
+    if not point.WhichOneof("funding_txid"):
         raise wrong("channel_point: names no channel")
-    txid = point.funding_txid_str or (point.funding_txid_bytes or b"")[::-1].hex()
+    txid = point.funding_txid_str or point.funding_txid_bytes[::-1].hex()
     wanted = f"{txid}:{point.output_index}"
     for view in await node.ask("channels"):
         if channel_point(view) == wanted:
@@ -27,6 +27,14 @@ async def channel_at(node: Node, point: ln.ChannelPoint | None) -> View:
     raise Failed(Code.NOT_FOUND, f"channel_point: no channel has {wanted}")
 
 
+@serve(
+    "lnrpc.Lightning.CloseChannel",
+    reads="channel_point force delivery_address max_fee_per_vbyte sat_per_vbyte sat_per_byte",
+    hints={
+        "target_conf": "the node estimates the feerate for its own target",
+        "no_wait": "the close begins at once",
+    },
+)
 async def close_channel(node: Node, request: ln.CloseChannelRequest) -> AsyncIterator[ln.CloseStatusUpdate]:
     """The transaction once it is there, and once nothing can change it any more."""
     if request.delivery_address and request.force:
@@ -67,12 +75,13 @@ async def _closing(node: Node, channel_id: str) -> tuple[bytes, bool]:
     return bytes.fromhex(txid)[::-1], all(view["phase"] in GONE for view in views)
 
 
+@serve("lnrpc.Lightning.ClosedChannels", reads="cooperative local_force remote_force")
 async def closed_channels(node: Node, request: ln.ClosedChannelsRequest) -> ln.ClosedChannelsResponse:
     """As far back as the node keeps them at hand."""
     wanted = {
-        ClosureType.COOPERATIVE_CLOSE: request.cooperative,
-        ClosureType.LOCAL_FORCE_CLOSE: request.local_force,
-        ClosureType.REMOTE_FORCE_CLOSE: request.remote_force,
+        ln.ChannelCloseSummary.COOPERATIVE_CLOSE: request.cooperative,
+        ln.ChannelCloseSummary.LOCAL_FORCE_CLOSE: request.local_force,
+        ln.ChannelCloseSummary.REMOTE_FORCE_CLOSE: request.remote_force,
     }
     found = [_closed(view) for view in await node.ask("channels") if view["phase"] in GONE]
     return ln.ClosedChannelsResponse(
@@ -89,11 +98,14 @@ def _closed(view: View) -> ln.ChannelCloseSummary:
         remote_pubkey=view["node_id"],
         capacity=view["capacity_sat"],
         settled_balance=view["local_msat"] // SAT,
-        close_type=ClosureType.LOCAL_FORCE_CLOSE if by_force else ClosureType.COOPERATIVE_CLOSE,
-        open_initiator=Initiator.INITIATOR_LOCAL if view["is_opener"] else Initiator.INITIATOR_REMOTE,
+        close_type=ln.ChannelCloseSummary.LOCAL_FORCE_CLOSE
+        if by_force
+        else ln.ChannelCloseSummary.COOPERATIVE_CLOSE,
+        open_initiator=ln.INITIATOR_LOCAL if view["is_opener"] else ln.INITIATOR_REMOTE,
     )
 
 
+@serve("lnrpc.Lightning.SubscribeChannelEvents")
 async def subscribe_channel_events(
     node: Node, _: ln.ChannelEventSubscription
 ) -> AsyncIterator[ln.ChannelEventUpdate]:
@@ -112,24 +124,26 @@ async def subscribe_channel_events(
 def _changed(view: View) -> Iterator[ln.ChannelEventUpdate]:
     if view["phase"] == "funding_confirmed":
         point = _point(view)
-        pending = ln.PendingUpdate(txid=point.funding_txid_bytes or b"", output_index=point.output_index)
-        yield ln.ChannelEventUpdate(pending_open_channel=pending, type=ChannelEventType.PENDING_OPEN_CHANNEL)
+        pending = ln.PendingUpdate(txid=point.funding_txid_bytes, output_index=point.output_index)
+        yield ln.ChannelEventUpdate(
+            pending_open_channel=pending, type=ln.ChannelEventUpdate.PENDING_OPEN_CHANNEL
+        )
     elif view["phase"] == "normal":
-        yield ln.ChannelEventUpdate(open_channel=shown(view), type=ChannelEventType.OPEN_CHANNEL)
+        yield ln.ChannelEventUpdate(open_channel=shown(view), type=ln.ChannelEventUpdate.OPEN_CHANNEL)
         yield _reached(view, active=True)
     elif view["phase"] in ("closing", *ENDED):
         yield _reached(view, active=False)
-        yield ln.ChannelEventUpdate(closed_channel=_closed(view), type=ChannelEventType.CLOSED_CHANNEL)
+        yield ln.ChannelEventUpdate(closed_channel=_closed(view), type=ln.ChannelEventUpdate.CLOSED_CHANNEL)
     elif view["phase"] in GONE:
         yield ln.ChannelEventUpdate(
-            fully_resolved_channel=_point(view), type=ChannelEventType.FULLY_RESOLVED_CHANNEL
+            fully_resolved_channel=_point(view), type=ln.ChannelEventUpdate.FULLY_RESOLVED_CHANNEL
         )
 
 
 def _reached(view: View, *, active: bool) -> ln.ChannelEventUpdate:
     if active:
-        return ln.ChannelEventUpdate(active_channel=_point(view), type=ChannelEventType.ACTIVE_CHANNEL)
-    return ln.ChannelEventUpdate(inactive_channel=_point(view), type=ChannelEventType.INACTIVE_CHANNEL)
+        return ln.ChannelEventUpdate(active_channel=_point(view), type=ln.ChannelEventUpdate.ACTIVE_CHANNEL)
+    return ln.ChannelEventUpdate(inactive_channel=_point(view), type=ln.ChannelEventUpdate.INACTIVE_CHANNEL)
 
 
 def _point(view: View) -> ln.ChannelPoint:

@@ -1,11 +1,11 @@
 """By which channels of ours a payment goes out, and, where it is to ourselves, comes back."""
 
 from lndapi.errors import Code, Failed, wrong
-from lndapi.messages.payments import SendPaymentRequest
 from lndapi.node import Node, View, short_channel_id
+from lndapi.protos import router_pb2
 
 
-async def chosen(node: Node, request: SendPaymentRequest, payee: str) -> dict[str, str]:
+async def chosen(node: Node, request: router_pb2.SendPaymentRequest, payee: str) -> dict[str, str]:
     """Arguments of the node's `pay`. Raises Failed for what it can't promise."""
     leaving = request.outgoing_chan_ids or ((request.outgoing_chan_id,) if request.outgoing_chan_id else ())
     if not leaving and not request.last_hop_pubkey and not request.allow_self_payment:

@@ -2,21 +2,21 @@
 
 import datetime as dt
 
+from lndapi.calls import serve
 from lndapi.errors import Failed, wrong
 from lndapi.handlers.channels import channel_point
 from lndapi.handlers.closing import channel_at
 from lndapi.handlers.paging import US
-from lndapi.messages import channels
-from lndapi.messages import fees as ln
-from lndapi.messages.channels import ChanStatusAction
-from lndapi.messages.fees import UpdateFailure
 from lndapi.node import NS, SAT, Node, View, now_s, short_channel_id
+from lndapi.protos import lightning_pb2 as ln
+from lndapi.protos import router_pb2
 
 PPM = 1_000_000
 DEFAULT_EVENTS, MAX_EVENTS = 100, 50_000  # of an answer, as LND has it
 PAGE = 10_000
 
 
+@serve("lnrpc.Lightning.FeeReport")
 async def fee_report(node: Node, _: ln.FeeReportRequest) -> ln.FeeReportResponse:
     """Sums are of whole days, in UTC: today, this and the six before, this and the 29 before."""
     points = {view["channel_id"]: channel_point(view) for view in await node.ask("channels")}
@@ -48,15 +48,20 @@ def _earned_sat(days: list[View], last: int) -> int:
     return earned_msat // SAT
 
 
+@serve(
+    "lnrpc.Lightning.UpdateChannelPolicy",
+    reads="""global chan_point base_fee_msat fee_rate fee_rate_ppm time_lock_delta max_htlc_msat min_htlc_msat
+    min_htlc_msat_specified inbound_fee""",
+)
 async def update_channel_policy(node: Node, request: ln.PolicyUpdateRequest) -> ln.PolicyUpdateResponse:
     """For one channel, or for each that there is; what went wrong with one is told of that one."""
     wanted = _wanted(request)
-    if request.chan_point is not None:
+    if request.HasField("chan_point"):
         await node.ask(
             "setfees", channel_id=(await channel_at(node, request.chan_point))["channel_id"], **wanted
         )
         return ln.PolicyUpdateResponse()
-    if not request.global_:
+    if not getattr(request, "global"):
         raise wrong("chan_point: name a channel, or say global")
     failed = []
     for view in (await node.ask("fees"))["channels"]:
@@ -64,9 +69,7 @@ async def update_channel_policy(node: Node, request: ln.PolicyUpdateRequest) -> 
             await node.ask("setfees", channel_id=view["channel_id"], **wanted)
         except Failed as error:
             failed.append(
-                ln.FailedUpdate(
-                    reason=UpdateFailure.UPDATE_FAILURE_INVALID_PARAMETER, update_error=error.text
-                )
+                ln.FailedUpdate(reason=ln.UPDATE_FAILURE_INVALID_PARAMETER, update_error=error.text)
             )
     return ln.PolicyUpdateResponse(failed_updates=tuple(failed))
 
@@ -85,22 +88,28 @@ def _wanted(request: ln.PolicyUpdateRequest) -> dict[str, int]:
         wanted["htlc_maximum_msat"] = request.max_htlc_msat
     if request.min_htlc_msat_specified:
         wanted["htlc_minimum_msat"] = request.min_htlc_msat
-    if request.inbound_fee is not None:
+    if request.HasField("inbound_fee"):
         wanted["inbound_discount_base_msat"] = -request.inbound_fee.base_fee_msat
         wanted["inbound_discount_ppm"] = -request.inbound_fee.fee_rate_ppm
     return wanted
 
 
+@serve("routerrpc.Router.UpdateChanStatus", reads="chan_point action")
 async def update_chan_status(
-    node: Node, request: channels.UpdateChanStatusRequest
-) -> channels.UpdateChanStatusResponse:
+    node: Node, request: router_pb2.UpdateChanStatusRequest
+) -> router_pb2.UpdateChanStatusResponse:
     """Whatever is enabled is announced as disabled all the same while its peer is away."""
     view = await channel_at(node, request.chan_point)
-    is_disabled = request.action is ChanStatusAction.DISABLE
+    is_disabled = request.action == router_pb2.DISABLE
     await node.ask("setfees", channel_id=view["channel_id"], disabled=is_disabled)
-    return channels.UpdateChanStatusResponse()
+    return router_pb2.UpdateChanStatusResponse()
 
 
+@serve(
+    "lnrpc.Lightning.ForwardingHistory",
+    reads="start_time end_time index_offset num_max_events incoming_chan_ids outgoing_chan_ids",
+    hints={"peer_alias_lookup": "the aliases stay empty"},
+)
 async def forwarding_history(
     node: Node, request: ln.ForwardingHistoryRequest
 ) -> ln.ForwardingHistoryResponse:

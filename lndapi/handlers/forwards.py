@@ -5,18 +5,23 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
 
+from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
-from lndapi.messages import forwards as ln
-from lndapi.messages.forwards import ResolveHoldForwardAction as Action
-from lndapi.messages.payments import FailureCode
 from lndapi.node import Node, View, short_channel_id
+from lndapi.protos import lightning_pb2 as ln
+from lndapi.protos import router_pb2
 
 Ended = asyncio.Task[None]
 
 
+@serve(
+    "routerrpc.Router.HtlcInterceptor",
+    reads="""incoming_circuit_key action preimage failure_message failure_code in_amount_msat out_amount_msat
+    out_wire_custom_records""",
+)
 async def htlc_interceptor(
-    node: Node, answers: AsyncIterator[ln.ForwardHtlcInterceptResponse]
-) -> AsyncIterator[ln.ForwardHtlcInterceptRequest]:
+    node: Node, answers: AsyncIterator[router_pb2.ForwardHtlcInterceptResponse]
+) -> AsyncIterator[router_pb2.ForwardHtlcInterceptRequest]:
     """Until the client leaves, or says what makes no sense: it may come back, and hears again of all that waits."""
     coming = asyncio.Queue[View | Ended]()
     channels: dict[int, str] = {}  # the node's ids, by the client's
@@ -41,16 +46,21 @@ async def htlc_interceptor(
 
 async def _tell(node: Node, coming: asyncio.Queue[View | Ended]) -> None:
     """One after the other: for a client that reads slowly they wait at the node."""
-    async with aclosing(node.ask.lines("intercept")) as lines:
-        async for line in lines:
-            if line["forward"] is not None:
-                coming.put_nowait(line["forward"])
-                await coming.join()
+    try:
+        async with aclosing(node.ask.lines("intercept")) as lines:
+            async for line in lines:
+                if line["forward"] is not None:
+                    coming.put_nowait(line["forward"])
+                    await coming.join()
+    except Failed as error:
+        if error.code is Code.ALREADY_EXISTS:
+            raise wrong("interceptor already exists") from error
+        raise
 
 
-def _shown(view: View, number: int) -> ln.ForwardHtlcInterceptRequest:
-    return ln.ForwardHtlcInterceptRequest(
-        incoming_circuit_key=ln.CircuitKey(chan_id=number, htlc_id=view["htlc_id"]),
+def _shown(view: View, number: int) -> router_pb2.ForwardHtlcInterceptRequest:
+    return router_pb2.ForwardHtlcInterceptRequest(
+        incoming_circuit_key=router_pb2.CircuitKey(chan_id=number, htlc_id=view["htlc_id"]),
         incoming_amount_msat=view["in_msat"],
         incoming_expiry=view["in_expiry"],
         payment_hash=bytes.fromhex(view["payment_hash"]),
@@ -62,11 +72,11 @@ def _shown(view: View, number: int) -> ln.ForwardHtlcInterceptRequest:
 
 
 async def _hear(
-    node: Node, answers: AsyncIterator[ln.ForwardHtlcInterceptResponse], channels: dict[int, str]
+    node: Node, answers: AsyncIterator[router_pb2.ForwardHtlcInterceptResponse], channels: dict[int, str]
 ) -> None:
     async for answer in answers:
         key = answer.incoming_circuit_key
-        if key is None:
+        if not answer.HasField("incoming_circuit_key"):
             raise wrong("incoming_circuit_key: names no forward")
         arguments = _decided(answer)
         if key.chan_id not in channels:
@@ -80,21 +90,21 @@ async def _hear(
                 raise
 
 
-def _decided(answer: ln.ForwardHtlcInterceptResponse) -> dict[str, Any]:
+def _decided(answer: router_pb2.ForwardHtlcInterceptResponse) -> dict[str, Any]:
     """Arguments of the node's `answerforward`. Raises Failed for what it can't promise."""
     match answer.action:
-        case Action.SETTLE:
+        case router_pb2.SETTLE:
             return {"action": "settle", "preimage": answer.preimage.hex()}
-        case Action.FAIL:
-            plain = (FailureCode.RESERVED, FailureCode.TEMPORARY_CHANNEL_FAILURE)
+        case router_pb2.FAIL:
+            plain = (ln.Failure.RESERVED, ln.Failure.TEMPORARY_CHANNEL_FAILURE)
             if answer.failure_message or answer.failure_code not in plain:
                 raise Failed(
                     Code.UNIMPLEMENTED, "failure_code: TEMPORARY_CHANNEL_FAILURE is what payers hear"
                 )
             return {"action": "fail"}
-        case Action.RESUME:
+        case router_pb2.RESUME:
             return {"action": "resume"}
-        case Action.RESUME_MODIFIED:
+        case _:  # RESUME_MODIFIED
             if answer.in_amount_msat or answer.out_wire_custom_records:
                 raise Failed(Code.UNIMPLEMENTED, "action: of a forward, out_amount_msat alone can be changed")
             return {"action": "resume", "amount_msat": answer.out_amount_msat}

@@ -3,15 +3,17 @@
 from collections.abc import Sequence
 from statistics import median_low
 
+from lndapi.calls import serve
 from lndapi.errors import Code, Failed
 from lndapi.handlers.channels import channel_point
-from lndapi.messages import graph as ln
 from lndapi.node import Node, View, short_channel_id
+from lndapi.protos import lightning_pb2 as ln
 
 NO_COLOR = "#000000"
 UNKNOWN_TXID = "0" * 64
 
 
+@serve("lnrpc.Lightning.GetChanInfo", reads="chan_id")
 async def get_chan_info(node: Node, request: ln.ChanInfoRequest) -> ln.ChannelEdge:
     number = request.chan_id
     name = f"{number >> 40}x{number >> 16 & 0xFFFFFF}x{number & 0xFFFF}"
@@ -23,6 +25,7 @@ async def get_chan_info(node: Node, request: ln.ChanInfoRequest) -> ln.ChannelEd
     return _edge(found, next(map(channel_point, ours), ""))
 
 
+@serve("lnrpc.Lightning.GetNodeInfo", reads="pub_key include_channels")
 async def get_node_info(node: Node, request: ln.NodeInfoRequest) -> ln.NodeInfo:
     try:
         found = await node.ask("graphnode", node_id=request.pub_key)
@@ -42,6 +45,7 @@ def _named(error: Failed, text: str) -> Failed:
     return Failed(Code.NOT_FOUND, text) if error.code is Code.NOT_FOUND else error
 
 
+@serve("lnrpc.Lightning.DescribeGraph")
 async def describe_graph(node: Node, _: ln.ChannelGraphRequest) -> ln.ChannelGraph:
     """Who is connected with whom; what each asks for is in the calls above."""
     graph = await node.ask("graph")
@@ -50,6 +54,7 @@ async def describe_graph(node: Node, _: ln.ChannelGraphRequest) -> ln.ChannelGra
     )
 
 
+@serve("lnrpc.Lightning.GetNetworkInfo")
 async def get_network_info(node: Node, _: ln.NetworkInfoRequest) -> ln.NetworkInfo:
     graph = await node.ask("graph")
     sizes: Sequence[int] = [channel["capacity_sat"] for channel in graph["channels"]] or [0]

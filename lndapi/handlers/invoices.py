@@ -6,12 +6,13 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
+from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
 from lndapi.handlers.paging import MAX_LISTED, listed
-from lndapi.messages import invoices as ln
-from lndapi.messages.invoices import InvoiceState
 from lndapi.news import Listener
 from lndapi.node import SAT, Node, View, now_s
+from lndapi.protos import invoices_pb2
+from lndapi.protos import lightning_pb2 as ln
 from node.errors import MalformedMessage
 from node.payment import invoice as bolt11
 from node.payment.custom_records import KEYSEND_PREIMAGE
@@ -20,8 +21,15 @@ from node.payment.order import FINAL_BLOCKS
 DEFAULT_EXPIRY_S = 86_400
 EXPIRY_LOOK_S = 5.0  # between looks at an invoice that has expired by our clock, and not yet by the node's
 UNKNOWN_INVOICE = "unable to locate invoice"
+INVOICE_FIELDS = "memo value value_msat description_hash expiry cltv_expiry"
+INVOICE_HINTS = {"private": "an invoice always has route hints for private channels"}
 
 
+@serve(
+    "lnrpc.Lightning.AddInvoice",
+    reads=f"{INVOICE_FIELDS} r_preimage",
+    hints={**INVOICE_HINTS, "r_hash": "it follows from r_preimage"},
+)
 async def add_invoice(node: Node, request: ln.Invoice) -> ln.AddInvoiceResponse:
     """Hints for private channels are in it whenever there are such; `r_hash` follows from `r_preimage`."""
     more = {"preimage": request.r_preimage.hex()} if request.r_preimage else {}
@@ -35,15 +43,18 @@ async def add_invoice(node: Node, request: ln.Invoice) -> ln.AddInvoiceResponse:
     )
 
 
-async def add_hold_invoice(node: Node, request: ln.AddHoldInvoiceRequest) -> ln.AddHoldInvoiceResp:
+@serve("invoicesrpc.Invoices.AddHoldInvoice", reads=f"{INVOICE_FIELDS} hash", hints=INVOICE_HINTS)
+async def add_hold_invoice(
+    node: Node, request: invoices_pb2.AddHoldInvoiceRequest
+) -> invoices_pb2.AddHoldInvoiceResp:
     made = await _made(node, request, hold=True, payment_hash=request.hash.hex())
     terms = decoded(made["bolt11"])
-    return ln.AddHoldInvoiceResp(
+    return invoices_pb2.AddHoldInvoiceResp(
         payment_request=made["bolt11"], add_index=made["number"], payment_addr=terms.payment_secret or b""
     )
 
 
-async def _made(node: Node, request: ln.Invoice | ln.AddHoldInvoiceRequest, **more: Any) -> View:
+async def _made(node: Node, request: ln.Invoice | invoices_pb2.AddHoldInvoiceRequest, **more: Any) -> View:
     if request.value and request.value_msat:
         raise wrong("value and value_msat: only one of them")
     if request.value < 0 or request.value_msat < 0:
@@ -64,21 +75,29 @@ async def _made(node: Node, request: ln.Invoice | ln.AddHoldInvoiceRequest, **mo
     return made
 
 
-async def settle_invoice(node: Node, request: ln.SettleInvoiceMsg) -> ln.SettleInvoiceResp:
+@serve("invoicesrpc.Invoices.SettleInvoice", reads="preimage")
+async def settle_invoice(
+    node: Node, request: invoices_pb2.SettleInvoiceMsg
+) -> invoices_pb2.SettleInvoiceResp:
     await node.ask("settle", preimage=request.preimage.hex())
-    return ln.SettleInvoiceResp()
+    return invoices_pb2.SettleInvoiceResp()
 
 
-async def cancel_invoice(node: Node, request: ln.CancelInvoiceMsg) -> ln.CancelInvoiceResp:
+@serve("invoicesrpc.Invoices.CancelInvoice", reads="payment_hash")
+async def cancel_invoice(
+    node: Node, request: invoices_pb2.CancelInvoiceMsg
+) -> invoices_pb2.CancelInvoiceResp:
     await node.ask("cancel", payment_hash=request.payment_hash.hex())
-    return ln.CancelInvoiceResp()
+    return invoices_pb2.CancelInvoiceResp()
 
 
+@serve("lnrpc.Lightning.LookupInvoice", reads="r_hash r_hash_str")
 async def lookup_invoice(node: Node, request: ln.PaymentHash) -> ln.Invoice:
     return await _found(node, request.r_hash_str or request.r_hash.hex())
 
 
-async def lookup_invoice_v2(node: Node, request: ln.LookupInvoiceMsg) -> ln.Invoice:
+@serve("invoicesrpc.Invoices.LookupInvoiceV2", reads="payment_hash")
+async def lookup_invoice_v2(node: Node, request: invoices_pb2.LookupInvoiceMsg) -> ln.Invoice:
     if not request.payment_hash:
         raise Failed(Code.UNIMPLEMENTED, "payment_hash: an invoice is found by nothing else")
     return await _found(node, request.payment_hash.hex())
@@ -93,11 +112,15 @@ async def _found(node: Node, payment_hash: str) -> ln.Invoice:
         raise
 
 
+@serve(
+    "lnrpc.Lightning.ListInvoices",
+    reads="pending_only index_offset num_max_invoices reversed creation_date_start creation_date_end",
+)
 async def list_invoices(node: Node, request: ln.ListInvoiceRequest) -> ln.ListInvoiceResponse:
     """By `add_index`; `pending_only` has those that may still be paid, and those that are held."""
 
     def wanted(view: View) -> bool:
-        return not request.pending_only or _state(view) in (InvoiceState.OPEN, InvoiceState.ACCEPTED)
+        return not request.pending_only or _state(view) in (ln.Invoice.OPEN, ln.Invoice.ACCEPTED)
 
     found = await listed(
         *(node, "invoices", request.index_offset, request.num_max_invoices or MAX_LISTED),
@@ -113,6 +136,7 @@ async def list_invoices(node: Node, request: ln.ListInvoiceRequest) -> ln.ListIn
     )
 
 
+@serve("lnrpc.Lightning.SubscribeInvoices", reads="add_index settle_index")
 async def subscribe_invoices(node: Node, request: ln.InvoiceSubscription) -> AsyncIterator[ln.Invoice]:
     """Each when it is made and when it is paid; first what came after the indexes that the client names."""
     async with node.news.listen("invoice") as events:
@@ -137,20 +161,21 @@ async def subscribe_invoices(node: Node, request: ln.InvoiceSubscription) -> Asy
                 yield shown(view)
 
 
+@serve("invoicesrpc.Invoices.SubscribeSingleInvoice", reads="r_hash")
 async def subscribe_single_invoice(
-    node: Node, request: ln.SubscribeSingleInvoiceRequest
+    node: Node, request: invoices_pb2.SubscribeSingleInvoiceRequest
 ) -> AsyncIterator[ln.Invoice]:
     """As it is now and as it changes, until it is settled or canceled."""
     payment_hash = request.r_hash.hex()
     async with node.news.listen("invoice") as events:
         seen = await _found(node, payment_hash)
         yield seen
-        while seen.state in (InvoiceState.OPEN, InvoiceState.ACCEPTED):
+        while seen.state in (ln.Invoice.OPEN, ln.Invoice.ACCEPTED):
             view = await _next_event(events, seen)
             now = await _found(node, payment_hash) if view is None else shown(view)
             if now.state not in (
                 seen.state,
-                InvoiceState.OPEN,
+                ln.Invoice.OPEN,
             ):  # an event may be older than the first answer
                 seen = now
                 yield seen
@@ -160,13 +185,14 @@ async def _next_event(events: Listener, seen: ln.Invoice) -> View | None:
     """About this invoice; None once it may have expired, which makes no event."""
     left_s = max(seen.creation_date + seen.expiry + 1 - now_s(), EXPIRY_LOOK_S)
     with suppress(TimeoutError):
-        async with asyncio.timeout(left_s if seen.state is InvoiceState.OPEN else None):
+        async with asyncio.timeout(left_s if seen.state == ln.Invoice.OPEN else None):
             async for view in events:
                 if view["payment_hash"] == seen.r_hash.hex():
                     return view
     return None
 
 
+@serve("lnrpc.Lightning.DecodePayReq", reads="pay_req")
 async def decode_pay_req(node: Node, request: ln.PayReqString) -> ln.PayReq:
     terms = decoded(request.pay_req)
     return ln.PayReq(
@@ -203,13 +229,13 @@ def decoded(text: str) -> bolt11.Invoice:
         raise wrong(f"invalid payment request: {error}") from error
 
 
-def _state(view: View) -> InvoiceState:
+def _state(view: View) -> ln.Invoice.InvoiceState.ValueType:
     if view["paid"]:
-        return InvoiceState.SETTLED
+        return ln.Invoice.SETTLED
     if view["state"] in ("held", "stranded"):  # stranded: settled by the user, and not yet by the chain
-        return InvoiceState.ACCEPTED
+        return ln.Invoice.ACCEPTED
     # by the node's clock, which decides whether a payment is still accepted
-    return InvoiceState.OPEN if view["state"] == "open" and not view["expired"] else InvoiceState.CANCELED
+    return ln.Invoice.OPEN if view["state"] == "open" and not view["expired"] else ln.Invoice.CANCELED
 
 
 def shown(view: View) -> ln.Invoice:
@@ -217,7 +243,7 @@ def shown(view: View) -> ln.Invoice:
     terms = decoded(view["bolt11"]) if view["bolt11"] else None
     asked_msat, paid_msat = view["amount_msat"] or 0, view["received_msat"] or view["held_msat"]
     state = _state(view)
-    if state is InvoiceState.ACCEPTED:
+    if state == ln.Invoice.ACCEPTED:
         paid_msat += view["stranded_msat"]
     return ln.Invoice(
         memo=view["description"],
@@ -225,7 +251,7 @@ def shown(view: View) -> ln.Invoice:
         r_hash=bytes.fromhex(view["payment_hash"]),
         value=asked_msat // SAT,
         value_msat=asked_msat,
-        settled=state is InvoiceState.SETTLED,
+        settled=state == ln.Invoice.SETTLED,
         creation_date=int(view["created_s"]),
         settle_date=int(view["received_s"]),
         payment_request=view["bolt11"],
@@ -255,7 +281,7 @@ def _held(view: View, blocks: int) -> tuple[ln.InvoiceHTLC, ...]:
             amt_msat=view["held_msat"],
             accept_height=max(1, until - blocks),
             expiry_height=until,
-            state=ln.InvoiceHTLCState.ACCEPTED,
+            state=ln.ACCEPTED,
             mpp_total_amt_msat=view["held_msat"],
         ),
     )
@@ -271,7 +297,7 @@ def _keysend(view: View) -> tuple[ln.InvoiceHTLC, ...]:
             amt_msat=view["received_msat"],
             accept_time=int(view["created_s"]),
             resolve_time=int(view["received_s"]),
-            state=ln.InvoiceHTLCState.SETTLED,
+            state=ln.SETTLED,
             custom_records=records | {KEYSEND_PREIMAGE: bytes.fromhex(view["preimage"])},
         ),
     )

@@ -2,15 +2,18 @@
 
 from collections.abc import AsyncIterator
 
+from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
-from lndapi.messages import node as ln
 from lndapi.node import Node, now_s
+from lndapi.protos import chainnotifier_pb2, version_pb2
+from lndapi.protos import lightning_pb2 as ln
 
 # Clients compare it with the releases that they know; what this is stands behind it.
 VERSION = "0.21.2-beta"
 COLOR = "#000000"
 
 
+@serve("lnrpc.Lightning.GetInfo")
 async def get_info(node: Node, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
     info, channels = await node.ask("getinfo"), await node.ask("channels")
     phases = [view["phase"] for view in channels]
@@ -36,11 +39,13 @@ async def get_info(node: Node, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
     )
 
 
+@serve("lnrpc.Lightning.SignMessage", reads="msg")
 async def sign_message(node: Node, request: ln.SignMessageRequest) -> ln.SignMessageResponse:
     signed = await node.ask("signmessage", text=_text(request.msg))
     return ln.SignMessageResponse(signature=signed["signature"])
 
 
+@serve("lnrpc.Lightning.VerifyMessage", reads="msg signature")
 async def verify_message(node: Node, request: ln.VerifyMessageRequest) -> ln.VerifyMessageResponse:
     """Good if the node that signed is in the graph, as LND has it."""
     try:
@@ -59,16 +64,18 @@ def _text(message: bytes) -> str:
         raise wrong("msg: only text is signed here") from error
 
 
+@serve("lnrpc.State.GetState")
 async def get_state(node: Node, _: ln.GetStateRequest) -> ln.GetStateResponse:
     await node.ask("getinfo")
-    return ln.GetStateResponse(state=ln.WalletState.SERVER_ACTIVE)
+    return ln.GetStateResponse(state=ln.SERVER_ACTIVE)
 
 
-async def get_version(node: Node, request: ln.VersionRequest) -> ln.Version:
+@serve("verrpc.Versioner.GetVersion")
+async def get_version(node: Node, request: version_pb2.VersionRequest) -> version_pb2.Version:
     info = await node.ask("getinfo")
     number, _, stage = VERSION.partition("-")
     major, minor, patch = map(int, number.split("."))
-    return ln.Version(
+    return version_pb2.Version(
         commit=f"lnnode-{info['version']}",
         version=VERSION,
         app_major=major,
@@ -78,13 +85,17 @@ async def get_version(node: Node, request: ln.VersionRequest) -> ln.Version:
     )
 
 
+@serve("lnrpc.Lightning.GetDebugInfo")
 async def get_debug_info(node: Node, _: ln.GetDebugInfoRequest) -> ln.GetDebugInfoResponse:
     """What this is; configuration and log are the operator's alone."""
     info = await node.ask("getinfo")
     return ln.GetDebugInfoResponse(config={"implementation": "lnnode", "version": info["version"]})
 
 
-async def register_block_epoch_ntfn(node: Node, _: ln.BlockEpoch) -> AsyncIterator[ln.BlockEpoch]:
+@serve("chainrpc.ChainNotifier.RegisterBlockEpochNtfn")
+async def register_block_epoch_ntfn(
+    node: Node, _: chainnotifier_pb2.BlockEpoch
+) -> AsyncIterator[chainnotifier_pb2.BlockEpoch]:
     """The last block, and each that comes."""
     async with node.news.listen("block") as events:
         yield await _tip(node)
@@ -92,6 +103,8 @@ async def register_block_epoch_ntfn(node: Node, _: ln.BlockEpoch) -> AsyncIterat
             yield await _tip(node)
 
 
-async def _tip(node: Node) -> ln.BlockEpoch:
+async def _tip(node: Node) -> chainnotifier_pb2.BlockEpoch:
     info = await node.ask("getinfo")
-    return ln.BlockEpoch(hash=bytes.fromhex(info["block_hash"])[::-1], height=info["block_height"])
+    return chainnotifier_pb2.BlockEpoch(
+        hash=bytes.fromhex(info["block_hash"])[::-1], height=info["block_height"]
+    )

@@ -5,14 +5,15 @@ import secrets
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
+from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
 from lndapi.handlers.ends import chosen
 from lndapi.handlers.invoices import decoded
 from lndapi.handlers.paging import MAX_LISTED, US, listed
-from lndapi.messages import payments as ln
-from lndapi.messages.payments import HTLCStatus, PaymentFailureReason, PaymentStatus
 from lndapi.news import Listener
 from lndapi.node import NS, SAT, Node, View
+from lndapi.protos import lightning_pb2 as ln
+from lndapi.protos import router_pb2
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode
 from node.payment.custom_records import KEYSEND_PREIMAGE
@@ -23,15 +24,15 @@ NO_PREIMAGE = "0" * 64
 MOST_BLOCKS = 2_016  # of any payment of the node's
 
 STATUS = {
-    "running": PaymentStatus.IN_FLIGHT,
-    "settled": PaymentStatus.SUCCEEDED,
-    "failed": PaymentStatus.FAILED,
+    "running": ln.Payment.IN_FLIGHT,
+    "settled": ln.Payment.SUCCEEDED,
+    "failed": ln.Payment.FAILED,
 }
-REASONS: dict[str | None, PaymentFailureReason] = {
-    ErrorCode.TIMEOUT: PaymentFailureReason.FAILURE_REASON_TIMEOUT,
-    ErrorCode.INCORRECT_PAYMENT_DETAILS: PaymentFailureReason.FAILURE_REASON_INCORRECT_PAYMENT_DETAILS,
-    ErrorCode.INSUFFICIENT_BALANCE: PaymentFailureReason.FAILURE_REASON_INSUFFICIENT_BALANCE,
-    ErrorCode.NO_ROUTE: PaymentFailureReason.FAILURE_REASON_NO_ROUTE,
+REASONS: dict[str | None, ln.PaymentFailureReason.ValueType] = {
+    ErrorCode.TIMEOUT: ln.FAILURE_REASON_TIMEOUT,
+    ErrorCode.INCORRECT_PAYMENT_DETAILS: ln.FAILURE_REASON_INCORRECT_PAYMENT_DETAILS,
+    ErrorCode.INSUFFICIENT_BALANCE: ln.FAILURE_REASON_INSUFFICIENT_BALANCE,
+    ErrorCode.NO_ROUTE: ln.FAILURE_REASON_NO_ROUTE,
 }
 # LND's texts, which clients compare.
 DUPLICATES: dict[str, str] = {
@@ -41,7 +42,19 @@ DUPLICATES: dict[str, str] = {
 START_S = 60.0  # for an attempt that got no answer to appear at the node
 
 
-async def send_payment(node: Node, request: ln.SendPaymentRequest) -> AsyncIterator[ln.Payment]:
+@serve(
+    "routerrpc.Router.SendPaymentV2",
+    reads="""payment_request dest payment_hash dest_custom_records amt amt_msat fee_limit_sat fee_limit_msat
+    timeout_seconds cltv_limit max_parts outgoing_chan_id outgoing_chan_ids last_hop_pubkey allow_self_payment
+    no_inflight_updates""",
+    hints={
+        "time_pref": "the node weighs fees against reliability itself",
+        "cancelable": "the payment goes on until its timeout if the client leaves",
+        "dest_features": "every onion is TLV",
+    },
+    refuses={"amp": "the node does not send AMP payments"},
+)
+async def send_payment(node: Node, request: router_pb2.SendPaymentRequest) -> AsyncIterator[ln.Payment]:
     """Its end; before it, that it is under way, unless the client wants to hear no such thing.
 
     What events say of this hash may be of another attempt that came first: whether ours has failed, its answer says.
@@ -96,10 +109,8 @@ async def _ended(events: Listener, view: View) -> View:
     return view
 
 
-def _check(request: ln.SendPaymentRequest) -> None:
+def _check(request: router_pb2.SendPaymentRequest) -> None:
     """What the node can't promise is refused, never passed over."""
-    if request.amp:
-        raise Failed(Code.UNIMPLEMENTED, "amp: the node has no such payments")
     if 0 < request.cltv_limit < MOST_BLOCKS:
         raise Failed(Code.UNIMPLEMENTED, f"cltv_limit: {MOST_BLOCKS} at least, or none")
     if min(request.amt, request.amt_msat, request.fee_limit_sat, request.fee_limit_msat) < 0:
@@ -120,7 +131,7 @@ class _Order(NamedTuple):
     arguments: dict[str, Any]
 
 
-async def _order(node: Node, request: ln.SendPaymentRequest) -> _Order:
+async def _order(node: Node, request: router_pb2.SendPaymentRequest) -> _Order:
     """Raises Failed."""
     arguments: dict[str, Any] = {
         "max_fee_msat": request.fee_limit_sat * SAT + request.fee_limit_msat,
@@ -141,7 +152,7 @@ async def _order(node: Node, request: ln.SendPaymentRequest) -> _Order:
     return _Order("pay", terms.payment_hash.hex(), arguments)
 
 
-def _keysend(request: ln.SendPaymentRequest, arguments: dict[str, Any]) -> _Order:
+def _keysend(request: router_pb2.SendPaymentRequest, arguments: dict[str, Any]) -> _Order:
     """To a node that asked for nothing; the client brings the preimage along."""
     preimage = request.dest_custom_records.get(KEYSEND_PREIMAGE, b"")
     if not request.dest or sha256(preimage) != request.payment_hash:
@@ -191,7 +202,8 @@ async def ask_to_pay(node: Node, call: str, **arguments: Any) -> View:
     return ended
 
 
-async def track_payment(node: Node, request: ln.TrackPaymentRequest) -> AsyncIterator[ln.Payment]:
+@serve("routerrpc.Router.TrackPaymentV2", reads="payment_hash no_inflight_updates")
+async def track_payment(node: Node, request: router_pb2.TrackPaymentRequest) -> AsyncIterator[ln.Payment]:
     """As it is, and as it ends."""
     payment_hash = request.payment_hash.hex()
     async with node.news.listen("payment") as events:
@@ -207,13 +219,18 @@ async def track_payment(node: Node, request: ln.TrackPaymentRequest) -> AsyncIte
             yield shown(await _ended(events, view))
 
 
-async def track_payments(node: Node, request: ln.TrackPaymentsRequest) -> AsyncIterator[ln.Payment]:
+@serve("routerrpc.Router.TrackPayments", reads="no_inflight_updates")
+async def track_payments(node: Node, request: router_pb2.TrackPaymentsRequest) -> AsyncIterator[ln.Payment]:
     async with node.news.listen("payment") as events:
         async for view in events:
             if view["status"] != "running" or not request.no_inflight_updates:
                 yield shown(view)
 
 
+@serve(
+    "lnrpc.Lightning.ListPayments",
+    reads="include_incomplete index_offset max_payments reversed creation_date_start creation_date_end",
+)
 async def list_payments(node: Node, request: ln.ListPaymentsRequest) -> ln.ListPaymentsResponse:
     """By the index of their last change; `include_incomplete` has those too that run or failed."""
     found = await listed(
@@ -270,7 +287,7 @@ def _attempts(view: View) -> tuple[ln.HTLCAttempt, ...]:
     )
     return (
         ln.HTLCAttempt(
-            status=HTLCStatus.SUCCEEDED,
+            status=ln.HTLCAttempt.SUCCEEDED,
             route=route,
             attempt_time_ns=int(view["begun_s"] * NS),
             resolve_time_ns=view["number"] * (NS // US),
@@ -279,7 +296,7 @@ def _attempts(view: View) -> tuple[ln.HTLCAttempt, ...]:
     )
 
 
-def _reason(view: View) -> PaymentFailureReason:
+def _reason(view: View) -> ln.PaymentFailureReason.ValueType:
     if view["status"] != "failed":
-        return PaymentFailureReason.FAILURE_REASON_NONE
-    return REASONS.get(view.get("failure_code"), PaymentFailureReason.FAILURE_REASON_ERROR)
+        return ln.FAILURE_REASON_NONE
+    return REASONS.get(view.get("failure_code"), ln.FAILURE_REASON_ERROR)

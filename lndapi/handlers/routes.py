@@ -6,20 +6,26 @@ LND tells of a hop what its node sends on, the node's own API what arrives there
 from itertools import pairwise
 from typing import Any
 
-from msgspec.structs import replace
-
+from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
 from lndapi.handlers.ends import numbered
 from lndapi.handlers.payments import ask_to_pay
-from lndapi.messages import payments as ln
-from lndapi.messages.payments import FailureCode, HTLCStatus
 from lndapi.node import NS, SAT, Node, View, now_s, short_channel_id
+from lndapi.protos import lightning_pb2 as ln
+from lndapi.protos import router_pb2
 from node.errors import ErrorCode
 
 PART_S = 3_600.0  # the payee waits for the other parts, and may hold them all; who hears nothing can still track it
 NO_ROUTE = "unable to find a path to destination"
+DERIVED_FIELDS = """route.total_amt route.total_fees route.total_fees_msat route.hops.chan_capacity route.hops.fee
+    route.hops.fee_msat route.hops.amt_to_forward route.hops.tlv_payload"""
 
 
+@serve(
+    "lnrpc.Lightning.QueryRoutes",
+    reads="pub_key amt amt_msat fee_limit final_cltv_delta",
+    hints={"use_mission_control": "the node always uses what it has learned"},
+)
 async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRoutesResponse:
     amount_msat = request.amt * SAT + request.amt_msat
     if amount_msat <= 0:
@@ -37,14 +43,12 @@ async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRo
     return ln.QueryRoutesResponse(routes=tuple(map(_route, found)), success_prob=1.0)
 
 
-def _limit_msat(limit: ln.FeeLimit | None, amount_msat: int) -> int | None:
-    if limit is None:
-        return None
-    if limit.percent is not None:
+def _limit_msat(limit: ln.FeeLimit, amount_msat: int) -> int | None:
+    if limit.HasField("percent"):
         return max(0, amount_msat * limit.percent // 100)
-    if limit.fixed_msat is not None:
+    if limit.HasField("fixed_msat"):
         return max(0, limit.fixed_msat)
-    return None if limit.fixed is None else max(0, limit.fixed * SAT)
+    return max(0, limit.fixed * SAT) if limit.HasField("fixed") else None
 
 
 def _route(view: View) -> ln.Route:
@@ -74,7 +78,10 @@ def _hop(here: View, after: View) -> ln.Hop:
     )
 
 
-async def build_route(node: Node, request: ln.BuildRouteRequest) -> ln.BuildRouteResponse:
+@serve(
+    "routerrpc.Router.BuildRoute", reads="amt_msat final_cltv_delta outgoing_chan_id hop_pubkeys payment_addr"
+)
+async def build_route(node: Node, request: router_pb2.BuildRouteRequest) -> router_pb2.BuildRouteResponse:
     """Over the nodes that the client names, by whichever of their channels."""
     if request.amt_msat <= 0:
         raise wrong("amt_msat: more than nothing is needed")
@@ -88,17 +95,23 @@ async def build_route(node: Node, request: ln.BuildRouteRequest) -> ln.BuildRout
     route = _route(await node.ask("buildroute", node_ids=nodes, amount_msat=request.amt_msat, **more))
     if request.payment_addr:
         record = ln.MPPRecord(payment_addr=request.payment_addr, total_amt_msat=request.amt_msat)
-        route = replace(route, hops=(*route.hops[:-1], replace(route.hops[-1], mpp_record=record)))
-    return ln.BuildRouteResponse(route=route)
+        route.hops[-1].mpp_record.CopyFrom(record)
+    return router_pb2.BuildRouteResponse(route=route)
 
 
-async def send_to_route(node: Node, request: ln.SendToRouteRequest) -> ln.HTLCAttempt:
+@serve(
+    "routerrpc.Router.SendToRouteV2",
+    reads="""payment_hash route.total_amt_msat route.total_time_lock route.hops.chan_id route.hops.pub_key
+    route.hops.amt_to_forward_msat route.hops.expiry route.hops.mpp_record""",
+    hints=dict.fromkeys(DERIVED_FIELDS.split(), "it follows from the other fields of the route"),
+)
+async def send_to_route(node: Node, request: router_pb2.SendToRouteRequest) -> ln.HTLCAttempt:
     """One part, by this route alone; the payee's `mpp_record` says of which sum."""
-    if request.route is None or not request.route.hops:
+    if not request.route.hops:
         raise wrong("route: names no hops")
     begun_s, record = now_s(), request.route.hops[-1].mpp_record
     more: dict[str, Any] = {}
-    if record is not None:
+    if request.route.hops[-1].HasField("mpp_record"):
         more = {"payment_secret": record.payment_addr.hex(), "total_msat": record.total_amt_msat}
     ended = await ask_to_pay(
         node,
@@ -110,7 +123,7 @@ async def send_to_route(node: Node, request: ln.SendToRouteRequest) -> ln.HTLCAt
     )
     settled = ended["status"] == "settled"
     return ln.HTLCAttempt(
-        status=HTLCStatus.SUCCEEDED if settled else HTLCStatus.FAILED,
+        status=ln.HTLCAttempt.SUCCEEDED if settled else ln.HTLCAttempt.FAILED,
         route=request.route,
         attempt_time_ns=int(begun_s * NS),
         resolve_time_ns=int(now_s() * NS),
@@ -135,6 +148,8 @@ def _given(route: ln.Route) -> list[View]:
 
 def _failure(ended: View) -> ln.Failure:
     if ended["onion_failure"] is None:  # our own channel, mostly
-        return ln.Failure(code=FailureCode.TEMPORARY_CHANNEL_FAILURE)
-    code = FailureCode.__members__.get(ended["onion_failure"].upper(), FailureCode.UNKNOWN_FAILURE)
+        return ln.Failure(code=ln.Failure.TEMPORARY_CHANNEL_FAILURE)
+    code = dict(ln.Failure.FailureCode.items()).get(
+        ended["onion_failure"].upper(), ln.Failure.UNKNOWN_FAILURE
+    )
     return ln.Failure(code=code, failure_source_index=ended["failed_hop"])

@@ -1,83 +1,66 @@
-"""Messages of LND's API: the same value whether it travels as JSON or as protobuf, and no bytes that do harm."""
-
-import contextlib
-import typing
-from enum import IntEnum
+"""JSON as LND's REST proxy writes and reads it."""
 
 import pytest
+from google.protobuf.descriptor import FieldDescriptor as Field
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from lndapi.codec import plain, protobuf
-from lndapi.codec.declaration import Int, Message, slots
+from lndapi.codec.declaration import slots
+from lndapi.codec.plain import from_plain, to_plain
 from lndapi.errors import Failed
-from lndapi.messages.invoices import Invoice, InvoiceState, LookupInvoiceMsg
-from lndapi.table import CALLS
+from lndapi.protos import invoices_pb2
+from lndapi.protos import lightning_pb2 as ln
+
+SCALARS = {
+    Field.TYPE_BOOL: st.booleans(),
+    Field.TYPE_STRING: st.text(max_size=20),
+    Field.TYPE_BYTES: st.binary(max_size=40),
+    Field.TYPE_DOUBLE: st.floats(allow_nan=False, allow_infinity=False),
+    Field.TYPE_FLOAT: st.floats(-1, 1, width=32),
+    Field.TYPE_INT32: st.integers(-(2**31), 2**31 - 1),
+    Field.TYPE_INT64: st.integers(-(2**63), 2**63 - 1),
+    Field.TYPE_UINT32: st.integers(0, 2**32 - 1),
+    Field.TYPE_UINT64: st.integers(0, 2**64 - 1),
+}
 
 
-def answers(call):
-    """What its handler returns, or yields."""
-    returned = typing.get_type_hints(call.handler)["return"]
-    return typing.get_args(returned)[0] if call.streams else returned
-
-
-MESSAGES = sorted(
-    {kind for call in CALLS for kind in (call.request, answers(call))}, key=lambda kind: kind.__name__
-)
-
-
-def values(kind):
-    if isinstance(kind, Int):
-        return st.integers(kind.least, kind.most)
-    if issubclass(kind, Message):
-        return messages(kind)
-    if issubclass(kind, IntEnum):
-        return st.sampled_from(kind)
-    if kind is float:
-        return st.floats(allow_nan=False, allow_infinity=False)
-    return {str: st.text(max_size=20), bytes: st.binary(max_size=40), bool: st.booleans()}[kind]
-
-
-def messages(cls):
+def messages(cls, is_wanted=lambda _: True, prefix=""):
     fields = {}
     for slot in slots(cls):
-        value = values(slot.kind)
-        if slot.many:
-            value = st.lists(value, max_size=3).map(tuple)
-        elif slot.keys is not None:
-            value = st.dictionaries(values(slot.keys), value, max_size=3)
-        fields[slot.name] = value
+        if slot.message:
+            value = messages(slot.message, is_wanted, f"{prefix}{slot.word}.")
+        elif is_wanted(prefix + slot.word):
+            value = st.sampled_from(sorted(slot.members)) if slot.members else SCALARS[slot.kind]
+        else:
+            continue
+        if slot.is_list:
+            value = st.lists(value, max_size=3)
+        elif slot.is_map:
+            key = cls.DESCRIPTOR.fields_by_name[slot.word].message_type.fields_by_name["key"]
+            value = st.dictionaries(SCALARS[key.type], value, max_size=3)
+        fields[slot.word] = value
     return st.fixed_dictionaries({}, optional=fields).map(lambda made: cls(**made))
 
 
-@pytest.mark.parametrize("cls", MESSAGES, ids=lambda cls: cls.__name__)
+@pytest.mark.parametrize("cls", [ln.Invoice, ln.QueryRoutesRequest, ln.Payment, ln.PolicyUpdateRequest])
 @settings(max_examples=20)
 @given(data=st.data())
-def test_both_ways(cls, data):
+def test_what_is_written_is_read_back(cls, data):
     message = data.draw(messages(cls))
-    assert protobuf.decode(cls, protobuf.encode(message)) == message
-    assert plain.from_plain(cls, plain.to_plain(message)) == message
+    assert from_plain(cls, to_plain(message)) == message
 
 
-@pytest.mark.parametrize("cls", MESSAGES, ids=lambda cls: cls.__name__)
-@settings(max_examples=20)
-@given(data=st.binary(max_size=200))
-def test_any_bytes_are_a_message_or_refused(cls, data):
-    with contextlib.suppress(Failed):
-        assert isinstance(protobuf.decode(cls, data), cls)
-
-
-def test_json_is_as_protobuf_has_it():
-    shown = plain.to_plain(Invoice(r_hash=b"\xff\xfe", value=5, state=InvoiceState.CANCELED))
-    assert (shown["r_hash"], shown["value"], shown["state"]) == ("//4=", "5", "CANCELED")
-    assert plain.to_plain(LookupInvoiceMsg()) == {}  # of several fields the one that is set, here none
+def test_json_is_as_lnd_writes_it():
+    shown = to_plain(ln.Invoice(r_hash=b"\xff\xfe", value=5, state=ln.Invoice.CANCELED, htlcs=[{}]))
+    assert (shown["r_hash"], shown["value"], shown["state"], shown["memo"]) == ("//4=", "5", "CANCELED", "")
+    assert (shown["blinded_path_config"], shown["htlcs"][0]["amp"], shown["features"]) == (None, None, {})
+    assert to_plain(invoices_pb2.LookupInvoiceMsg()) == {"lookup_modifier": "DEFAULT"}
+    assert to_plain(ln.CloseStatusUpdate()) == {}
 
 
 def test_clients_write_json_in_many_ways():
-    asked = {"valueMsat": 5.0, "r_hash": "__4", "state": 2, "memo": None, "nobody": "knows"}
-    assert plain.from_plain(Invoice, asked) == Invoice(
-        value_msat=5, r_hash=b"\xff\xfe", state=InvoiceState.CANCELED
-    )
+    asked = {"valueMsat": 5.0, "r_hash": "__4", "state": 2, "memo": None, "unknown_but_empty": ""}
+    assert from_plain(ln.Invoice, asked) == ln.Invoice(value_msat=5, r_hash=b"\xff\xfe", state="CANCELED")
 
 
 @pytest.mark.parametrize(
@@ -87,16 +70,27 @@ def test_clients_write_json_in_many_ways():
         ({"value": 2**63}, "value: a whole number"),
         ({"value": True}, "value: a whole number"),
         ({"r_hash": "a"}, "r_hash: base64"),
+        ({"r_hash": "AA!AA"}, "r_hash: base64"),
         ({"state": "PAID"}, "state: one of OPEN"),
+        ({"state": 1.5}, "state: one of OPEN"),
         ({"memo": 5}, "memo: text"),
+        ({"value_msat": 1, "valueMsat": 2}, "value_msat and valueMsat: set only one"),
         ({"route_hints": {}}, "route_hints: a list"),
         (
             {"route_hints": [{"hop_hints": [{"chan_id": -1}]}]},
             "route_hints.hop_hints.chan_id: a whole number",
         ),
+        ({"features": {"nine": {}}}, "features: an object is needed, under a valid key"),
+        ({"amount": 5}, "amount: this call has no such field"),
+        ({"route_hints": [{"hops": [1]}]}, "route_hints.hops: this call has no such field"),
         ([], "the body: an object"),
     ],
 )
 def test_a_wrong_field_is_named(asked, named):
     with pytest.raises(Failed, match=named):
-        plain.from_plain(Invoice, asked)
+        from_plain(ln.Invoice, asked)
+
+
+def test_two_fields_of_a_oneof_are_refused():
+    with pytest.raises(Failed, match=r"fee_limit\.fixed and fee_limit\.percent"):
+        from_plain(ln.QueryRoutesRequest, {"fee_limit": {"fixed": 1, "percent": 2}})

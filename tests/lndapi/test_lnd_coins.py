@@ -2,13 +2,11 @@
 
 import pytest
 
-from lndapi.errors import Code, Failed
 from lndapi.handlers.channels import open_channel_sync
 from lndapi.handlers.wallet import send_coins
-from lndapi.messages.channels import FundingShim, OpenChannelRequest
-from lndapi.messages.node import OutPoint, SendCoinsRequest
 from lndapi.news import News
 from lndapi.node import Node
+from lndapi.protos.lightning_pb2 import OpenChannelRequest, OutPoint, SendCoinsRequest
 
 PEER = b"\2" * 33
 COIN = OutPoint(txid_str="ab" * 32, output_index=1)
@@ -22,26 +20,6 @@ class Backend:
             return [{"node_id": PEER.hex(), "connected": True}]
         self.asked = arguments
         return {"txid": "", "funding_txid": "", "channel_id": "00" * 32}
-
-
-@pytest.mark.parametrize(
-    ("handler", "request_"),
-    [
-        (
-            open_channel_sync,
-            OpenChannelRequest(node_pubkey=PEER, local_funding_amount=9, close_address="bcrt1"),
-        ),
-        (
-            open_channel_sync,
-            OpenChannelRequest(node_pubkey=PEER, local_funding_amount=9, funding_shim=FundingShim()),
-        ),
-    ],
-)
-async def test_what_the_node_can_not_promise_moves_nothing(handler, request_):
-    backend = Backend()
-    with pytest.raises(Failed) as failed:
-        await handler(Node(backend, News(backend)), request_)
-    assert failed.value.code is Code.UNIMPLEMENTED
 
 
 @pytest.mark.parametrize(

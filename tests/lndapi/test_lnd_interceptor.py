@@ -7,13 +7,12 @@ import grpc
 import pytest
 import pytest_asyncio
 
-from lndapi.codec.protobuf import decode, encode
-from lndapi.messages.forwards import (
+from lndapi.node import now_s
+from lndapi.protos.router_pb2 import (
     ForwardHtlcInterceptRequest,
     ForwardHtlcInterceptResponse,
     ResolveHoldForwardAction,
 )
-from lndapi.node import now_s
 from node.backend.payments.receiving import INVOICE_FEATURES
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.crypto.hashes import sha256
@@ -36,8 +35,8 @@ async def calls(stage):
     async with grpc.aio.secure_channel(stage.rpc, trust) as channel:
         call = channel.stream_stream(
             "/routerrpc.Router/HtlcInterceptor",
-            request_serializer=encode,
-            response_deserializer=lambda data: decode(ForwardHtlcInterceptRequest, data),
+            request_serializer=ForwardHtlcInterceptResponse.SerializeToString,
+            response_deserializer=ForwardHtlcInterceptRequest.FromString,
         )
         yield lambda role="admin": call(metadata=(("macaroon", stage.macaroon(role)),))
 
@@ -89,7 +88,7 @@ async def back(calls, buyer) -> tuple[grpc.aio.Call, ForwardHtlcInterceptRequest
         try:
             return call, await buyer.asked_about(call)
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.ALREADY_EXISTS:
+            if error.details() != "interceptor already exists":
                 raise
 
 
@@ -130,10 +129,10 @@ async def test_a_gateway_sells_a_preimage(stage, calls):
 async def test_who_answers_nonsense_is_asked_again(stage, calls):
     call, buyer = calls(), Buyer(stage)
     forward = await buyer.asked_about(call)
-    assert await ended(calls()) is grpc.StatusCode.ALREADY_EXISTS, "one at a time"
+    assert await calls().details() == "interceptor already exists"
     assert await ended(calls("readonly")) is grpc.StatusCode.PERMISSION_DENIED
     await call.write(answer(forward, Action.SETTLE, preimage=bytes(32)))
-    assert await ended(call) is grpc.StatusCode.INVALID_ARGUMENT
+    assert await ended(call) is grpc.StatusCode.UNKNOWN
     again, forward = await back(calls, buyer)
     await again.write(answer(forward, Action.SETTLE, preimage=buyer.preimage))
     assert (await buyer.paying)["status"] == "settled"

@@ -5,9 +5,8 @@ import pytest
 from lndapi.handlers import fees, paging
 from lndapi.handlers.fees import forwarding_history
 from lndapi.handlers.payments import list_payments
-from lndapi.messages.fees import ForwardingHistoryRequest
-from lndapi.messages.payments import ListPaymentsRequest
 from lndapi.node import Node
+from lndapi.protos.lightning_pb2 import ForwardingHistoryRequest, ListPaymentsRequest
 
 US = 1_000_000
 

@@ -7,9 +7,10 @@ import pytest
 from lndapi.errors import Code, Failed
 from lndapi.handlers import payments
 from lndapi.handlers.payments import send_payment, track_payment
-from lndapi.messages.payments import PaymentStatus, SendPaymentRequest, TrackPaymentRequest
 from lndapi.news import News
 from lndapi.node import Node
+from lndapi.protos.lightning_pb2 import Payment
+from lndapi.protos.router_pb2 import SendPaymentRequest, TrackPaymentRequest
 from node.crypto.hashes import sha256
 
 PREIMAGE = b"\7" * 32
@@ -69,7 +70,7 @@ async def test_another_attempt_fails_first(backend):
     await backend.events.join()
     assert not paying.done()
     backend.answer.set_result({"status": "settled"})
-    assert await paying == [PaymentStatus.IN_FLIGHT, PaymentStatus.SUCCEEDED]
+    assert await paying == [Payment.IN_FLIGHT, Payment.SUCCEEDED]
 
 
 async def test_one_that_the_payee_holds(backend):
@@ -80,7 +81,7 @@ async def test_one_that_the_payee_holds(backend):
     await backend.events.join()
     assert not paying.done()
     backend.tell("failed")
-    assert await paying == [PaymentStatus.IN_FLIGHT, PaymentStatus.FAILED]
+    assert await paying == [Payment.IN_FLIGHT, Payment.FAILED]
 
 
 async def test_a_backend_that_goes_away_has_not_failed_it(backend):
@@ -104,7 +105,7 @@ async def test_a_request_that_waits_in_a_queue_is_not_answered_with_an_older_fai
 
 async def test_tracking_ignores_the_late_event_of_an_earlier_attempt(backend):
     updates = track_payment(Node(backend, News(backend)), TrackPaymentRequest(payment_hash=sha256(PREIMAGE)))
-    assert (await anext(updates)).status is PaymentStatus.IN_FLIGHT
+    assert (await anext(updates)).status == Payment.IN_FLIGHT
     backend.tell("failed", number=0)
     backend.tell("settled", number=2)
-    assert [each.status async for each in updates] == [PaymentStatus.SUCCEEDED]
+    assert [each.status async for each in updates] == [Payment.SUCCEEDED]

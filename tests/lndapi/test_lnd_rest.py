@@ -14,6 +14,8 @@ from hypothesis import strategies as st
 from test_lnd_codec import messages
 
 from lndapi.codec.plain import to_plain
+from lndapi.errors import Code
+from lndapi.fields import Rule
 from lndapi.gate import MAX_SUBSCRIPTIONS
 from lndapi.table import CALLS
 from lnsim.cluster.cluster import wait_until
@@ -105,7 +107,7 @@ async def test_an_invoice_is_made_paid_and_told(stage):
 
 async def test_the_same_preimage_is_taken_once(stage):
     async with stage.ask("POST", "/v1/invoices", json={"r_preimage": b64(PREIMAGE)}) as response:
-        assert (response.status, (await response.json())["code"]) == (409, 6)
+        assert (response.status, (await response.json())["code"]) == (500, 2)
 
 
 async def test_an_invoice_for_a_text_elsewhere(stage):
@@ -289,6 +291,25 @@ async def test_a_channel_opens_and_closes(stage):
         assert waiting["channel"]["channel_point"] == ours["channel_point"]
 
 
+@pytest.mark.parametrize(
+    ("method", "path", "body", "status", "named"),
+    [
+        ("GET", "/v1/channels?active=true", None, 400, "active: this call has no such field"),
+        ("GET", "/v1/channels?active_only.x=1", None, 400, "active_only.x: this call has no such field"),
+        ("GET", "/v1/channels?activeOnly=maybe", None, 400, "active_only: true or false"),
+        ("POST", "/v1/invoices", {"amount": 5}, 400, "amount: this call has no such field"),
+        ("POST", "/v1/invoices?amount=5", {}, 400, "amount: this call has no such field"),
+        ("POST", "/v2/router/send?amp=1", {}, 501, "amp: "),
+        ("POST", "/v2/router/send?first_hop_custom_records[70000]=AA", {}, 501, "first_hop_custom_records: "),
+    ],
+)
+async def test_no_key_or_parameter_is_ignored(stage, method, path, body, status, named):
+    async with stage.ask(method, path, json=body) as response:
+        answer = await response.json()
+    assert response.status == status
+    assert answer.get("error", answer)["message"].startswith(named)
+
+
 async def test_what_each_macaroon_opens(stage):
     async def status(method, path, role):
         async with stage.ask(method, path, role=role, json={}) as response:
@@ -360,7 +381,9 @@ def bodies(call):
     @settings(max_examples=25, database=None, suppress_health_check=list(HealthCheck))
     @given(st.data())
     def draw(data):
-        fields = to_plain(data.draw(messages(call.request)))
+        fields = to_plain(
+            data.draw(messages(call.request, lambda path: call.fields.rule(path)[0] is not Rule.REFUSE))
+        )
         for name in data.draw(st.sets(st.sampled_from(sorted(fields)), max_size=2)) if fields else ():
             fields[name] = data.draw(JUNK)
         drawn.append(msgspec.json.encode(fields))
@@ -375,7 +398,8 @@ async def test_every_call_takes_whatever_it_is_asked(stage):
         path = path.replace("{", "").replace("}", "")
         try:
             async with asyncio.timeout(2), stage.ask(method, path, data=body) as response:
-                assert response.status != 500, (call.name, body, await response.text())
+                said = await response.text() if response.status == 500 else ""
+                assert f'"code":{Code.INTERNAL},' not in said, (call.name, body, said)
         except TimeoutError:
             assert call.streams, (call.name, body)
 

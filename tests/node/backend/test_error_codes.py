@@ -6,6 +6,7 @@ from databases import SqlitePlace
 from test_paid_once import invoice
 
 from lndapi.handlers.payments import shown
+from lndapi.protos.lightning_pb2 import PaymentFailureReason
 from node.backend.api import views
 from node.backend.store import migrations
 from node.backend.store.tables import PAYMENTS, PaymentRow
@@ -48,4 +49,4 @@ def test_a_payment_stored_without_a_code_keeps_its_lnd_failure_reason(tmp_path, 
     (row,) = PAYMENTS.all.read(store)
     store.close()
     view = views.payment(msgspec.msgpack.decode(row.data, type=Payment), row.turn)
-    assert shown(view).failure_reason.name == f"FAILURE_REASON_{lnd_reason}"
+    assert PaymentFailureReason.Name(shown(view).failure_reason) == f"FAILURE_REASON_{lnd_reason}"

@@ -9,11 +9,10 @@ from lndapi.backend import Backend
 from lndapi.errors import Code, Failed
 from lndapi.handlers import closing, invoices, payments
 from lndapi.handlers.channels import channel_point
-from lndapi.messages import channels as lc
-from lndapi.messages import invoices as li
-from lndapi.messages import payments as lp
 from lndapi.news import News
 from lndapi.node import Node
+from lndapi.protos import invoices_pb2, router_pb2
+from lndapi.protos import lightning_pb2 as ln
 from node.backend.api.api import Api
 from node.channel import deadlines
 from node.channel import effects as fx
@@ -77,8 +76,8 @@ async def received(rig):
 
 
 async def looked_up(lnd):
-    found = await lnd(invoices.lookup_invoice, li.PaymentHash(r_hash=HASH))
-    return found.state.name, found.amt_paid_msat
+    found = await lnd(invoices.lookup_invoice, ln.PaymentHash(r_hash=HASH))
+    return ln.Invoice.InvoiceState.Name(found.state), found.amt_paid_msat
 
 
 def bobs_invoice(rig):
@@ -146,7 +145,7 @@ async def test_a_keysend_keeps_its_custom_records(rig, lnd):
     keysend(rig, records=[(MESSAGE_RECORD, b"thank you"), (7_629_169, b"{}")])
     await rig.bench.settle()
     assert (await received(rig))["custom_records"] == {"7629169": "7b7d", "34349334": b"thank you".hex()}
-    (htlc,) = (await lnd(invoices.lookup_invoice, li.PaymentHash(r_hash=HASH))).htlcs
+    (htlc,) = (await lnd(invoices.lookup_invoice, ln.PaymentHash(r_hash=HASH))).htlcs
     assert htlc.custom_records[MESSAGE_RECORD] == b"thank you"
 
 
@@ -178,13 +177,14 @@ async def test_a_keysend_with_22_blocks_closes_late_and_is_claimed_if_the_peer_s
 async def test_a_hold_invoice_has_the_requested_cltv_expiry(rig, lnd):
     await rig.bench.open_from(rig.alice)
     made = await lnd(
-        invoices.add_hold_invoice, li.AddHoldInvoiceRequest(hash=HASH, value=100_000, cltv_expiry=500)
+        invoices.add_hold_invoice,
+        invoices_pb2.AddHoldInvoiceRequest(hash=HASH, value=100_000, cltv_expiry=500),
     )
     assert bolt11.decode(made.payment_request).min_final_cltv_expiry_delta == 500
     await rig.pay_us(rig.alice, made.payment_request)
     assert (await received(rig))["release_height"] >= rig.height + 500 - deadlines.LAST_CLAIM_BLOCKS
     with pytest.raises(Failed, match="cltv_expiry: 5000"):
-        await lnd(invoices.add_invoice, li.Invoice(value=1, cltv_expiry=5_000))
+        await lnd(invoices.add_invoice, ln.Invoice(value=1, cltv_expiry=5_000))
     with pytest.raises(Invalid, match="min_final_cltv_expiry_delta: 18"):
         await rig.ask("invoice", amount_msat=1, min_final_cltv_expiry_delta=18)
 
@@ -281,7 +281,7 @@ async def test_paying_again_after_the_expiry_reports_the_first_payment(rig, lnd)
         assert refused.value.error_code is code
         for more in ({}, {"outgoing_chan_id": 7}):
             with pytest.raises(Failed) as failed:
-                await lnd(payments.send_payment, lp.SendPaymentRequest(payment_request=text, **more))
+                await lnd(payments.send_payment, router_pb2.SendPaymentRequest(payment_request=text, **more))
             assert (failed.value.code, failed.value.text) == (Code.ALREADY_EXISTS, lnd_text)
 
     await refusals(ErrorCode.PAYMENT_IN_FLIGHT, "payment is in transition")
@@ -293,8 +293,8 @@ async def test_paying_again_after_the_expiry_reports_the_first_payment(rig, lnd)
 async def test_a_failure_has_a_code_in_both_apis(rig, lnd):
     text = bobs_invoice(rig)
     assert (await rig.ask("pay", bolt11=text))["failure_code"] == "insufficient_balance"
-    tracked = await lnd(payments.track_payment, lp.TrackPaymentRequest(payment_hash=HASH))
-    assert tracked.failure_reason is lp.PaymentFailureReason.FAILURE_REASON_INSUFFICIENT_BALANCE
+    tracked = await lnd(payments.track_payment, router_pb2.TrackPaymentRequest(payment_hash=HASH))
+    assert tracked.failure_reason == ln.FAILURE_REASON_INSUFFICIENT_BALANCE
     rig.bench.runtime.time_s += 11
     with pytest.raises(Refused) as refused:
         await rig.ask("pay", bolt11=text)
@@ -419,13 +419,13 @@ async def test_a_close_keeps_to_max_fee_per_vbyte(rig, lnd):
     rig.ledger.sat_per_vbyte = 200
     await rig.blocks(1)
     txid, index = channel_point((await rig.ask("channels"))[0]).split(":")
-    point = lc.ChannelPoint(funding_txid_str=txid, output_index=int(index))
+    point = ln.ChannelPoint(funding_txid_str=txid, output_index=int(index))
     with pytest.raises(Failed, match="max_fee_per_vbyte: 10 is below"):
         await lnd(
             closing.close_channel,
-            lc.CloseChannelRequest(channel_point=point, max_fee_per_vbyte=10, sat_per_vbyte=11),
+            ln.CloseChannelRequest(channel_point=point, max_fee_per_vbyte=10, sat_per_vbyte=11),
         )
-    await lnd(closing.close_channel, lc.CloseChannelRequest(channel_point=point, max_fee_per_vbyte=10))
+    await lnd(closing.close_channel, ln.CloseChannelRequest(channel_point=point, max_fee_per_vbyte=10))
     await rig.blocks(8, empty=True)  # long enough for a fee bump
     (entry,) = (rig.ledger.rpc("getmempoolentry", name) for name in rig.ledger.rpc("getrawmempool"))
     assert 9 <= entry["fees"]["base"] * 1e8 / entry["vsize"] <= 10

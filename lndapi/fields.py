@@ -1,0 +1,65 @@
+"""No request field is silently ignored: it is read, or listed as a hint, or refused when it is set."""
+
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Any
+
+from google.protobuf.message import Message
+from google.protobuf.unknown_fields import UnknownFieldSet
+from msgspec import Struct
+
+from lndapi.codec.declaration import Slot, by_name
+from lndapi.errors import invalid, unknown_field, unsupported
+
+
+class Rule(Enum):
+    READ = auto()
+    HINT = auto()
+    REFUSE = auto()
+
+
+class Fields(Struct, frozen=True):
+    """Names are dotted paths. That of a message stands for every field within it, and the longest match wins."""
+
+    reads: frozenset[str]
+    hints: Mapping[str, str]  # why ignoring each is harmless
+    refuses: Mapping[str, str]  # the reason that the client is given
+    unknown_keys: Mapping[str, str]  # in JSON or a query: which tool sends each, and why it is harmless
+
+    def rule(self, path: str) -> tuple[Rule, str]:
+        """With its reason."""
+        while path:
+            if path in self.refuses:
+                return Rule.REFUSE, self.refuses[path]
+            if path in self.hints:
+                return Rule.HINT, self.hints[path]
+            if path in self.reads:
+                return Rule.READ, ""
+            path = path.rpartition(".")[0]
+        return Rule.REFUSE, ""
+
+    def check(self, message: Message, prefix: str = "") -> None:
+        """Raises Failed."""
+        for unknown in UnknownFieldSet(message):  # type: ignore[attr-defined]  # its stub lacks __iter__
+            if unknown.data:
+                raise unknown_field(f"{prefix}field {unknown.field_number}")
+        for field, value in message.ListFields():
+            slot, path = by_name(type(message))[field.name], prefix + field.name
+            values = list(value.values() if slot.is_map else value if slot.is_list else (value,))
+            rule, reason = self.rule(path)
+            if rule is Rule.REFUSE and not self._names_any_within(path) and _is_set(slot, value):
+                raise unsupported(path, reason)
+            if slot.members and rule is Rule.READ and not set(values) <= set(slot.members.values()):
+                raise invalid(f"{path}: one of {', '.join(slot.members)} is needed")
+            for each in values if slot.message else ():
+                self.check(each, f"{path}.")
+
+    def _names_any_within(self, path: str) -> bool:
+        return any(name.startswith(f"{path}.") for name in (*self.reads, *self.hints, *self.refuses))
+
+
+def _is_set(slot: Slot, value: Any) -> bool:
+    """Some clients send empty messages, and zeros in a oneof, for what they leave out."""
+    if slot.message is None or slot.is_list or slot.is_map:
+        return bool(value)
+    return any(_is_set(by_name(slot.message)[field.name], each) for field, each in value.ListFields())
