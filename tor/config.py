@@ -5,6 +5,8 @@ Options that are tor's own keep the name that tor's manual has for them, in lowe
 
 import ipaddress
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -12,6 +14,11 @@ import msgspec
 import yaml
 from msgspec import Meta, Struct
 
+from node.errors import Invalid
+from node.inputs.addresses import check_address, parse_address, shown
+from node.inputs.files import read_text
+from node.inputs.yaml_fields import resolve
+from node.inputs.yaml_files import read_yaml
 from tor.errors import Refused
 
 MAX_APIS = 8  # a backend and its standbys, each of which may take its time to say no
@@ -188,7 +195,10 @@ class Config(Section, frozen=True):
 
 def load(path: Path) -> Config:
     """The configuration in `path`. Raises Refused with one line that names the file, the field and the remedy."""
-    raw = _read(path)
+    with _as_refusal():
+        raw = read_yaml(path, "service: {port: 9735}")
+    with _as_refusal(f"{path}: "):
+        raw = resolve(raw, Config)
     try:
         config = msgspec.convert(raw, Config)
     except msgspec.ValidationError as error:
@@ -222,13 +232,15 @@ def check(config: Config) -> None:
             split_url(target.health, f"{field}.health")
     if sum(target.weight for target in config.targets) > MAX_PORT_LINES:
         raise Refused(f"targets: weights add up to more than {MAX_PORT_LINES}; give smaller ones")
+    with _as_refusal():
+        check_address(f"unix:{config.admin.socket}", "admin.socket")
     if config.admin.metrics:
         split_address(config.admin.metrics, "admin.metrics")
 
 
 def _check_control(control: Control) -> None:
     if control.address.startswith("unix:"):
-        _check_path(control.address.removeprefix("unix:"), "control.address")
+        _check_socket(control.address, "control.address")
     else:
         split_address(control.address, "control.address")
     if control.password and control.password_file:
@@ -264,7 +276,7 @@ def _check_backend(backend: Backend) -> None:
         raise Refused("backend.api: is missing; set it to HOST:PORT of the backend's API")
     for address in backend.apis:
         if address.startswith("unix:"):
-            _check_path(address.removeprefix("unix:"), "backend.api")
+            _check_socket(address, "backend.api")
             continue
         host, _ = split_address(address, "backend.api")
         if not backend.password_file:
@@ -287,11 +299,17 @@ def is_loopback(host: str) -> bool:
 
 def check_target(address: str, field: str) -> None:
     if address.startswith("unix:"):
-        _check_path(address.removeprefix("unix:"), field)
+        _check_socket(address, field)
         return
     host, _ = split_address(address, field)
     if not (re.fullmatch(r"\d{1,3}(\.\d{1,3}){3}", host) or ":" in host):
         raise Refused(f'{field}: "{host}" is not an IP address; Tor would resolve a host name in the clear')
+
+
+def _check_socket(address: str, field: str) -> None:
+    _check_path(address.removeprefix("unix:"), field)
+    with _as_refusal():
+        check_address(address, field)
 
 
 def _check_path(path: str, field: str) -> None:
@@ -300,20 +318,20 @@ def _check_path(path: str, field: str) -> None:
 
 
 def split_address(address: str, field: str) -> tuple[str, int]:
-    host, colon, port = address.rpartition(":")
-    bare = host.removeprefix("[").removesuffix("]")
-    if not (colon and host and port.isascii() and port.isdigit() and 1 <= int(port) <= 65_535):
+    with _as_refusal():
+        _, host, port = parse_address(address, field)
+    if not host or not port:
         raise Refused(f'{field}: "{address}" is not an address; use HOST:PORT, [V6]:PORT or unix:PATH')
-    if (":" in bare) != (host != bare) or not re.fullmatch(r"[\w.:%-]+", bare):
+    if (":" in host) != address.startswith("["):  # tor reads it as it is written
         raise Refused(f'{field}: "{address}" is not an address; put an IPv6 address in brackets: [::1]:9735')
-    return bare, int(port)
+    return host, port
 
 
 def split_url(url: str, field: str) -> tuple[str, int, str]:
     """Host, port and path of an http URL."""
     found = re.fullmatch(r"http://([^/\s]+)(/\S*)", url)
     if not found:
-        raise Refused(f'{field}: "{url}" is not a URL of the form http://HOST:PORT/PATH')
+        raise Refused(f"{field}: {shown(url)} is not a URL of the form http://HOST:PORT/PATH")
     return *split_address(found.group(1), field), found.group(2)
 
 
@@ -326,25 +344,17 @@ def password(control: Control) -> str:
 
 def first_line(path: str, field: str) -> str:
     """Raises Refused where the file can't be read."""
-    try:
-        return (Path(path).read_text().splitlines() or [""])[0]
-    except (OSError, UnicodeDecodeError) as error:
-        why = error.strerror if isinstance(error, OSError) else "is no text"
-        raise Refused(f"{field}: {path}: {why}; let lntor's user read it") from error
+    with _as_refusal(f"{field}: "):
+        return read_text(Path(path), "let lntor's user read it").partition("\n")[0]
 
 
-def _read(path: Path) -> dict[str, Any]:
+@contextmanager
+def _as_refusal(prefix: str = "") -> Iterator[None]:
+    """The parsers that we share with the node raise its exception."""
     try:
-        raw = yaml.safe_load(path.read_text())
-    except OSError as error:
-        raise Refused(f"{path}: {error.strerror}; name a configuration file that can be read") from error
-    except (yaml.YAMLError, UnicodeDecodeError) as error:
-        mark = getattr(error, "problem_mark", None)
-        line = f", line {mark.line + 1}" if mark else ""
-        raise Refused(f"{path}{line}: invalid YAML: {getattr(error, 'problem', error)}") from error
-    if raw is not None and not isinstance(raw, dict):
-        raise Refused(f"{path}: expected a YAML mapping; write lines such as `service: {{port: 9735}}`")
-    return raw or {}
+        yield
+    except Invalid as error:
+        raise Refused(f"{prefix}{error}") from error
 
 
 T = TypeVar("T", bound=Struct)

@@ -13,23 +13,31 @@ from lnsim.scenario.foreign import check_leaves
 from lnsim.scenario.model import PeersSpec, Scenario
 from lnsim.scenario.network import whole
 from lnsim.scenario.workloads import Script, Workload
-from node.errors import Refused
+from node.errors import Invalid, Refused
+from node.inputs.files import MAX_TEXT_BYTES, read_text
+from node.inputs.yaml_fields import resolve
+from node.inputs.yaml_files import parse_mapping, parse_yaml
+from node.runtime.config import BackendConfig
+from tor.config import Check, Service
 
-MAX_FILE_BYTES = 1 << 20  # a scenario is a page
+MAX_FILE_BYTES = MAX_TEXT_BYTES
 PATH = re.compile(r"([A-Za-z_]\w*)|\[(\d+)\]|\.")
 NUMBERED = re.compile(r"\.(\d+)(?=[.\[]|$)")  # workloads.0.rate_per_s is understood too
 
 
 def load(path: Path, overrides: Sequence[str] = (), varied: str = "") -> Scenario:
     """`overrides` are "path=value" lines of --set, and `varied` is one of --vary. Raises Refused."""
-    text = _read(path)
+    text = read_text(path, "name a scenario file")
     raw = _parsed(text, path)
     for override in overrides:
         _set(raw, override, "--set")
     if varied:
         _set(raw, varied, "--vary")
     try:
+        raw = _resolved(raw)
         scenario = msgspec.convert(raw, Scenario)
+    except Invalid as error:
+        raise Refused(f"{path}: {error}") from error
     except msgspec.ValidationError as error:
         raise Refused(f"{path}: {explain(_exact(error, raw), raw)}") from error
     scenario = msgspec.structs.replace(
@@ -45,6 +53,22 @@ def load(path: Path, overrides: Sequence[str] = (), varied: str = "") -> Scenari
     except Refused as error:
         raise Refused(f"{path}: {error}") from error
     return scenario
+
+
+def _resolved(raw: Any) -> Any:
+    """The node's settings within are plain mappings to `Scenario`, so their own types read them first."""
+    for section, kind in (
+        (("backend",), BackendConfig),
+        (("tor", "service"), Service),
+        (("tor", "check"), Check),
+    ):
+        keys = ("topology", "cluster", *section)
+        place = raw
+        for key in keys[:-1]:
+            place = place.get(key) if isinstance(place, dict) else None
+        if isinstance(place, dict) and keys[-1] in place:
+            place[keys[-1]] = resolve(place[keys[-1]], kind, ".".join(keys))
+    return resolve(raw, Scenario)
 
 
 def _beside(path: Path, workload: Workload) -> Workload:
@@ -66,8 +90,8 @@ def dump(scenario: Scenario) -> str:
 def settings(text: str) -> dict[str, str]:
     """Each field of a file that is not at its default, by its path; nothing for what is no scenario."""
     try:
-        scenario = msgspec.convert(yaml.safe_load(text), Scenario)
-    except (yaml.YAMLError, msgspec.ValidationError):
+        scenario = msgspec.convert(_resolved(parse_yaml(text, "scenario")), Scenario)
+    except (Invalid, msgspec.ValidationError):
         return {}
     # As `load` completes it, so that a file and its `dump` agree wherever the file lay.
     workloads = tuple(
@@ -91,11 +115,12 @@ def _flat(value: Any, path: str) -> Iterator[tuple[str, str]]:
 
 def claim_of(text: str) -> str:
     """The comment that a file begins with."""
-    lines = []
-    for line in text.splitlines():
-        if not line.startswith("#"):
+    lines: list[str] = []
+    for line in map(str.strip, text.lstrip("\ufeff").splitlines()):
+        if line.startswith("#"):
+            lines.append(line.lstrip("#").strip())
+        elif lines or not (line in ("", "---") or line.startswith("%YAML")):
             break
-        lines.append(line.lstrip("#").strip())
     return "\n".join(lines).strip()
 
 
@@ -125,26 +150,8 @@ def _exact(error: msgspec.ValidationError, raw: dict[str, Any]) -> msgspec.Valid
     return error
 
 
-def _read(path: Path) -> str:
-    try:
-        if path.stat().st_size > MAX_FILE_BYTES:
-            raise Refused(f"{path}: larger than {MAX_FILE_BYTES} bytes, the limit for a scenario")
-        return path.read_text()
-    except OSError as error:
-        raise Refused(f"{path}: {error.strerror}; name a scenario file") from error
-    except UnicodeDecodeError as error:
-        raise Refused(f"{path}: is not text; name a scenario file") from error
-
-
 def _parsed(text: str, path: Path) -> dict[str, Any]:
-    try:
-        raw = yaml.safe_load(text)
-    except yaml.YAMLError as error:
-        mark = getattr(error, "problem_mark", None)
-        where = f", line {mark.line + 1}" if mark else ""
-        raise Refused(f"{path}{where}: invalid YAML: {getattr(error, 'problem', error)}") from error
-    if not isinstance(raw, dict):
-        raise Refused(f"{path}: expected a YAML mapping; a scenario begins with duration_s")
+    raw = parse_mapping(text, str(path), "duration_s: 30")
     for name in ("name", "claim"):
         if name in raw:
             raise Refused(f"{path}: {name}: comes from the file itself; leave it out")
@@ -163,10 +170,7 @@ def _set(raw: Any, override: str, option: str) -> None:
     last = keys[-1]
     if not (isinstance(place, dict) if isinstance(last, str) else _holds(place, last)):
         raise Refused(f"{option} {override}: there is no {path} in the file")
-    try:
-        place[last] = yaml.safe_load(text)
-    except yaml.YAMLError as error:
-        raise Refused(f"{option} {override}: invalid YAML: {getattr(error, 'problem', error)}") from error
+    place[last] = parse_yaml(text, f"{option} {override}")
 
 
 def _holds(place: Any, number: int) -> bool:

@@ -4,12 +4,12 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-import yaml
 from msgspec import Struct
 
 from lnsim.scenario.load import load
 from lnsim.scenario.model import Scenario
 from node.errors import Refused
+from node.inputs.yaml_files import split_list
 
 MAX_VALUES = 32
 MAX_LABEL_LENGTH = 40  # in a directory's name
@@ -62,17 +62,10 @@ def plan(file: Path, vary: str, overrides: Sequence[str]) -> Plan:
 
 def _values(listed: str, vary: str) -> list[str]:
     """Split as a YAML list is, so that a value may itself be a list or a mapping."""
-    text = f"[{listed}]"
     try:
-        root = yaml.compose(text, yaml.SafeLoader)
-    except yaml.YAMLError as error:
-        problem = getattr(error, "problem", error)
-        raise Refused(
-            f"--vary {vary}: invalid YAML: {problem}; write PATH=A,B,C, such as {EXAMPLE}"
-        ) from error
-    if not isinstance(root, yaml.SequenceNode):
-        return []
-    return [text[node.start_mark.index : node.end_mark.index] for node in root.value]
+        return split_list(listed, f"--vary {vary}")
+    except Refused as error:
+        raise Refused(f"{error}; write PATH=A,B,C, such as {EXAMPLE}") from error
 
 
 def _check_group(path: str, scenario: Scenario) -> None:

@@ -8,8 +8,6 @@ from typing import Annotated, Any, Concatenate, ParamSpec
 
 import typer
 
-from node.runtime.config import BackendConfig, load
-
 DEFAULT_API = "unix:~/.lnnode/api.sock"
 
 P = ParamSpec("P")
@@ -31,7 +29,10 @@ OPTIONS: dict[str, tuple[Any, Any]] = {
     ),
     "config": (
         Annotated[
-            Path | None, typer.Option(help="Read the three settings above from this backend configuration.")
+            Path | None,
+            typer.Option(
+                help="Find the node by this backend or standalone configuration, not by the environment."
+            ),
         ],
         None,
     ),
@@ -42,9 +43,11 @@ class Node:
     """A running node, as a command asks it."""
 
     def __init__(self, api: str, password: str = "", authority: str = "", config: Path | None = None) -> None:
-        from node.runtime.api_client import Api, api_of  # noqa: PLC0415 - a frontend never needs it
+        """`config` gives what is left empty."""
+        from node.runtime.api_client import Api, api_in  # noqa: PLC0415 - a frontend never needs it
 
-        self._place = Api(api, password, authority) if config is None else api_of(load(BackendConfig, config))
+        filed = Api("") if config is None else api_in(config)
+        self._place = Api(api or filed.address, password or filed.password, authority or filed.authority)
 
     def __call__(self, name: str, *, answer_s: float = 60.0, **arguments: object) -> Any:
         """One call of the API. Raises Refused."""
@@ -58,15 +61,24 @@ def asks(command: Callable[Concatenate[Node, P], None]) -> Callable[..., None]:
 
     @wraps(command)
     def asking(*args: P.args, **kwargs: P.kwargs) -> None:
-        place = {name: kwargs.pop(name) for name in OPTIONS}
-        command(Node(**place), *args, **kwargs)  # type: ignore[arg-type]  # declared in OPTIONS
+        context: Any = kwargs.pop("context")
+        place: dict[str, Any] = {name: kwargs.pop(name) for name in OPTIONS}
+        if place["config"] is not None:  # an option on the command line, so it beats the environment
+            place = {name: value if _is_typed(context, name) else "" for name, value in place.items()}
+        command(Node(**place), *args, **kwargs)
 
     _, *own = inspect.signature(command, eval_str=True).parameters.values()
     shared = [
         inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=kind)
         for name, (kind, default) in OPTIONS.items()
     ]
+    shared.append(inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context))
     keyword = [each.replace(kind=inspect.Parameter.KEYWORD_ONLY) for each in own]
     asking.__signature__ = inspect.Signature([*keyword, *shared])  # type: ignore[attr-defined]  # typer reads it
     asking.__annotations__ = {each.name: each.annotation for each in [*keyword, *shared]}
     return asking
+
+
+def _is_typed(context: typer.Context, option: str) -> bool:
+    source = context.get_parameter_source(option)
+    return source is not None and source.name == "COMMANDLINE"

@@ -16,7 +16,7 @@ from node.operations.daily import (
     print_table,
     shown_sat,
 )
-from node.runtime.config import BackendConfig, load
+from node.runtime.config import load_backend
 
 COPY_TIMEOUT_S = 3_600.0  # a large database on a slow disk
 
@@ -126,7 +126,7 @@ def backup(
     if configs:
         from node.backend.store.backup import take  # noqa: PLC0415 - loads the database's library
 
-        typer.echo(take(load(BackendConfig, configs[0]), target.absolute()))
+        typer.echo(take(load_backend(configs[0]), target.absolute()))
         return
     made = node("backup", answer_s=COPY_TIMEOUT_S, target=str(target.absolute()))
     typer.echo(f"{made['target']}, {made['duration_ms'] / 1_000:.1f} s")

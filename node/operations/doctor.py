@@ -5,9 +5,8 @@ import socket
 import stat
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
-from typing import Any, assert_never
+from typing import assert_never
 
-import yaml
 from msgspec import Struct
 
 from node.errors import Refused
@@ -22,6 +21,7 @@ from node.runtime.config import (
     FrontendConfig,
     StandaloneConfig,
     TlsConfig,
+    kind_of_file,
     load,
 )
 from node.runtime.files import raise_file_limit
@@ -40,22 +40,10 @@ class Patient(Struct, frozen=True):
 
 def patient(path: Path, kind: str | None) -> Patient:
     """The configuration, and what it is of: told by its fields unless said. Raises Refused."""
-    name = kind or _guess(path)
+    name = kind or kind_of_file(path)
     if name not in KINDS:
         raise Refused(f'"{name}" is not a kind of process; use one of {", ".join(KINDS)}')
     return Patient(name, load(KINDS[name], path))
-
-
-def _guess(path: Path) -> str:
-    try:
-        raw: Any = yaml.safe_load(path.read_text())
-    except (OSError, yaml.YAMLError, UnicodeDecodeError):
-        return "backend"  # `load` says what is wrong with it
-    fields = set(raw) if isinstance(raw, dict) else set()
-    if isinstance(raw, dict) and isinstance(raw.get("backend"), dict):
-        return "standalone"
-    others = set(FrontendConfig.__struct_fields__) - set(BackendConfig.__struct_fields__)
-    return "frontend" if fields & others else "backend"
 
 
 async def examine(who: Patient, now_s: float) -> list[Finding]:

@@ -1,22 +1,16 @@
 """Addresses as configuration and link write them: "HOST:PORT", "[V6]:PORT" or "unix:PATH"."""
 
 import ipaddress
-from pathlib import Path
 from typing import Literal
 
-from node.errors import Refused
+from node.inputs.addresses import parse_address
 
 Kind = Literal["ipv4", "ipv6", "dns", "onion"]
 
 
 def split_address(address: str) -> tuple[str, str, int]:
     """("unix", path, 0) or ("tcp", host, port). Raises Refused for anything else."""
-    if address.startswith("unix:"):
-        return "unix", str(Path(address.removeprefix("unix:")).expanduser()), 0
-    host, colon, port = address.rpartition(":")
-    if not colon or not (port.isascii() and port.isdigit()) or int(port) > 65_535:
-        raise Refused(f'"{address}" is not an address; use HOST:PORT, [V6]:PORT or unix:PATH')
-    return "tcp", host.strip("[]"), int(port)
+    return parse_address(address)
 
 
 def join_address(host: str, port: int) -> str:

@@ -3,16 +3,19 @@
 import base64
 import http.client
 import json
+import os
 import socket
 import ssl
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from msgspec import Struct
 
 from node.errors import ErrorCode, Refused
-from node.runtime.addresses import split_address
-from node.runtime.config import BackendConfig
+from node.inputs.addresses import parse_address
+from node.inputs.yaml_files import read_yaml
+from node.runtime.config import ENVIRONMENT_PREFIX, BackendConfig, load_backend
 
 ANSWER_S = 60.0
 
@@ -43,6 +46,22 @@ class _OverUnixSocket(http.client.HTTPConnection):
 def api_of(config: BackendConfig) -> Api:
     authority = config.tls.authority if config.api_tls else ""
     return Api(config.api_address, config.api_password, authority)
+
+
+def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> Api:
+    """The API of the node that this file configures. Raises Refused.
+
+    The environment may be set for another node, so it gives only what the file leaves out, and never the address.
+    """
+    raw = read_yaml(path)
+
+    def is_left_out(variable: str) -> bool:
+        value: Any = raw
+        for key in variable.removeprefix(ENVIRONMENT_PREFIX).lower().split("__"):
+            value = value.get(key) if isinstance(value, dict) else None
+        return value in (None, "") and variable != f"{ENVIRONMENT_PREFIX}API"
+
+    return api_of(load_backend(path, {name: text for name, text in environment.items() if is_left_out(name)}))
 
 
 def call(api: Api, name: str, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
@@ -78,7 +97,7 @@ def call(api: Api, name: str, *, answer_s: float = ANSWER_S, **arguments: object
 
 
 def _connection(api: Api, answer_s: float) -> http.client.HTTPConnection:
-    kind, host, port = split_address(api.address)
+    kind, host, port = parse_address(api.address.strip(), "--api")
     if kind == "unix":
         return _OverUnixSocket(host, answer_s)
     if not api.authority:

@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
-import yaml
 from msgspec import Meta
 
 from node.channel.deadlines import MIN_DELTA_BLOCKS
-from node.errors import Refused
+from node.errors import Invalid, Refused
+from node.inputs.addresses import check_address, check_url, expand_home
+from node.inputs.yaml_fields import resolve
+from node.inputs.yaml_files import read_yaml
 from node.payment.terms import MAX_FEE
 from node.runtime.addresses import is_loopback, split_address
 from node.runtime.allowance_config import AllowanceConfig
@@ -27,6 +29,8 @@ from node.runtime.tor_config import TorConfig, check_announced, check_socks, che
 from node.runtime.web_config import WebConfig, check_web
 
 ENVIRONMENT_PREFIX = "LNNODE_"
+EXAMPLE = "alias: mynode"
+ALIAS_BYTES = 32  # BOLT 7
 
 
 Reach = Literal["ipv4", "ipv6", "dns", "onion"]
@@ -328,7 +332,7 @@ def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.e
 
     Raises Refused with one line that names the file, the field and the remedy.
     """
-    raw = {} if path is None else _read(path)
+    raw = {} if path is None else read_yaml(path, EXAMPLE)
     source = "the defaults" if path is None else str(path)
     overrides = {k: v for k, v in environment.items() if k.startswith(ENVIRONMENT_PREFIX)}
     for name, text in sorted(overrides.items()):
@@ -341,16 +345,23 @@ def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.e
             for name in RETIRED:
                 part.pop(name, None)
     try:
-        config = msgspec.convert(raw, kind)
+        config = msgspec.convert(resolve(raw, kind), kind)
     except msgspec.ValidationError as error:
+        if kind is not StandaloneConfig and _kind_of(raw) == "standalone":
+            raise Refused(
+                f"{source}: is a standalone node's configuration; run it with `lnnode standalone`"
+            ) from error
         raise Refused(f"{source}: {_explain(error, kind)}") from error
+    except Invalid as error:
+        raise Refused(f"{source}: {error}") from error
     _check_database(config, source)
-    _check_addresses(config, source)
+    _check_addresses(config, f"{source}: ")
     inner = config.backend if isinstance(config, StandaloneConfig) else config
     if isinstance(config, StandaloneConfig) and split_address(config.backend.link_address)[0] != "unix":
         raise Refused(
             f"{source}: backend.link: {config.backend.link} is TCP, and a standalone node needs unix:PATH"
         )
+    _check_alias(inner, source)
     _check_link(inner, source)
     _check_front(config, source)
     _check_api(inner, source)
@@ -359,20 +370,23 @@ def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.e
     return config
 
 
-def _read(path: Path) -> dict[str, Any]:
-    try:
-        raw = yaml.safe_load(path.read_text())
-    except OSError as error:
-        raise Refused(f"{path}: {error.strerror}; name a configuration file that can be read") from error
-    except (yaml.YAMLError, UnicodeDecodeError) as error:
-        where = getattr(error, "problem_mark", None)
-        line = f", line {where.line + 1}" if where else ""
-        raise Refused(f"{path}{line}: invalid YAML: {getattr(error, 'problem', error)}") from error
-    if raw is None:
-        return {}
-    if not isinstance(raw, dict):
-        raise Refused(f"{path}: expected a YAML mapping; write lines such as `alias: mynode`")
-    return raw
+def load_backend(path: Path | None, environment: Mapping[str, str] = os.environ) -> BackendConfig:
+    """The backend's configuration, from its own file or a standalone node's. Raises Refused."""
+    if path is not None and kind_of_file(path) == "standalone":
+        return load(StandaloneConfig, path, environment).backend
+    return load(BackendConfig, path, environment)
+
+
+def kind_of_file(path: Path) -> str:
+    """Which of KINDS a file is for, going by its fields. Raises Refused."""
+    return _kind_of(read_yaml(path, EXAMPLE))
+
+
+def _kind_of(raw: dict[str, Any]) -> str:
+    if isinstance(raw.get("backend"), dict):
+        return "standalone"
+    backends, frontends = set(BackendConfig.__struct_fields__), set(FrontendConfig.__struct_fields__)
+    return "frontend" if set(raw) & (frontends - backends) else "backend"
 
 
 def _explain(error: msgspec.ValidationError, kind: type[Section]) -> str:
@@ -391,12 +405,26 @@ def _explain(error: msgspec.ValidationError, kind: type[Section]) -> str:
 
 
 def _check_addresses(config: Section, source: str) -> None:
-    for name in ("link", "api", "listen", "backends", "proxy_listen", "admin"):
+    """`source` ends with what precedes a field's name."""
+    for name in ("link", "api", "listen", "rpc_listen", "backends", "proxy_listen", "admin"):
         for address in _addresses(config, name):
-            try:
-                split_address(address)
-            except Refused as error:
-                raise Refused(f"{source}: {name.removesuffix('s')}: {error}") from error
+            check_address(address, f"{source}{name.removesuffix('s')}")
+    if isinstance(config, StandaloneConfig):
+        _check_addresses(config.backend, f"{source}backend.")
+    if isinstance(config, BackendConfig):
+        expand_home(config.data_dir, f"{source}data_dir")
+        for address in (config.link_address, config.api_address):
+            check_address(address, f"{source}data_dir")
+
+
+def _check_alias(config: Section, source: str) -> None:
+    if (
+        isinstance(config, BackendConfig)
+        and (size := len(config.alias.encode(errors="replace"))) > ALIAS_BYTES
+    ):
+        raise Refused(
+            f"{source}: alias: has {size} bytes in UTF-8, and the limit is {ALIAS_BYTES}; shorten it"
+        )
 
 
 def _addresses(config: Section, name: str) -> tuple[str, ...]:
@@ -424,12 +452,13 @@ def _check_bitcoind(config: Section, source: str) -> None:
         return
     check_web(config.web, config.network, source)
     bitcoind = config.bitcoind
-    if not bitcoind.url.startswith(("http://", "https://")):
-        raise Refused(f'{source}: bitcoind.url: "{bitcoind.url}" is not a URL; use http://HOST:PORT')
+    login = "put it in bitcoind.user and bitcoind.password"
+    check_url(bitcoind.url, f"{source}: bitcoind.url", ("http", "https"), login)
     if not bitcoind.user and not bitcoind.cookie_file:
         raise Refused(f"{source}: bitcoind: no credentials; set cookie_file, or user and password")
-    if bitcoind.zmq and not bitcoind.zmq.startswith(("tcp://", "ipc://")):
-        raise Refused(f'{source}: bitcoind.zmq: "{bitcoind.zmq}" is not a ZMQ endpoint; use tcp://HOST:PORT')
+    if bitcoind.zmq and not bitcoind.zmq.startswith("ipc://"):
+        check_url(bitcoind.zmq, f"{source}: bitcoind.zmq", ("tcp",))
+        check_address(bitcoind.zmq.removeprefix("tcp://"), f"{source}: bitcoind.zmq")
 
 
 def _check_tor(config: Section, source: str, listen: str) -> None:

@@ -7,10 +7,10 @@ still go, as they did when they were needed.
 from collections.abc import Sequence
 from typing import Any
 
-import yaml
 from msgspec.inspect import Metadata, StrType, StructType, Type, type_info
 
 from node.errors import Refused
+from node.inputs.yaml_files import parse_yaml
 from node.runtime.section import Section
 
 QUOTES = ("'", '"')
@@ -19,18 +19,15 @@ QUOTES = ("'", '"')
 def override(raw: dict[str, Any], kind: type[Section], keys: Sequence[str], text: str, name: str) -> None:
     """Set the field at this path, in what is to become a `kind`. Raises Refused, with the variable's name."""
     for key in keys[:-1]:
-        raw = raw.setdefault(key, {})
+        if raw.get(key) is None:
+            raw[key] = {}
+        raw = raw[key]
         if not isinstance(raw, dict):
             raise Refused(f"{name}: {key} is not a section; its fields can't be set")
     if _is_text(kind, keys) and not text.startswith(QUOTES):
         raw[keys[-1]] = text
         return
-    try:
-        raw[keys[-1]] = yaml.safe_load(text)
-    except yaml.YAMLError as error:
-        raise Refused(
-            f"{name}: invalid YAML: {getattr(error, 'problem', error)}; put it in quotes"
-        ) from error
+    raw[keys[-1]] = parse_yaml(text, name)
 
 
 def _is_text(kind: type[Section], keys: Sequence[str]) -> bool:

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from urllib.parse import parse_qs, urlsplit
 
 from node.errors import MalformedMessage, Refused
+from node.inputs.addresses import check_announceable, parse_address
 from node.runtime.addresses import is_loopback, kind_of, split_address
 from node.runtime.section import Section, about
 from node.wire.addresses import encode_address
@@ -46,12 +47,9 @@ class TorConfig(Section, frozen=True):
 def check_announced(addresses: tuple[str, ...], source: str) -> None:
     """Raises Refused for what a node_announcement can't carry."""
     for address in addresses:
-        if address.startswith("unix:"):
-            raise Refused(f"{source}: announce_addresses: {address}: peers can't reach a Unix socket")
+        check_announceable(address, f"{source}: announce_addresses")
         try:
             encode_address(*split_address(address)[1:])
-        except Refused as error:
-            raise Refused(f"{source}: announce_addresses: {error}") from error
         except MalformedMessage as error:
             raise Refused(f"{source}: announce_addresses: {address}: {error}") from error
     names = [address for address in addresses if kind_of(address) == "dns"]
@@ -94,10 +92,7 @@ def check_socks(address: str, field: str) -> None:
     """Raises Refused."""
     if not address:
         return
-    try:
-        kind, host, port = split_address(address)
-    except Refused as error:
-        raise Refused(f"{field}: {error}") from error
+    kind, host, port = parse_address(address, field)
     if kind == "unix" or not host or not port:
         raise Refused(f"{field}: {address}: use HOST:PORT, such as 127.0.0.1:9050")
 

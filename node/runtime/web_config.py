@@ -3,7 +3,8 @@
 from typing import Annotated
 
 from node.errors import Refused
-from node.runtime.addresses import is_loopback, split_address
+from node.inputs.addresses import check_address
+from node.runtime.addresses import is_loopback
 from node.runtime.section import Section, about
 
 
@@ -19,10 +20,7 @@ def check_web(web: WebConfig, network: str, source: str) -> None:
     """Raises Refused."""
     if not web.listen:
         return
-    try:
-        split_address(web.listen)
-    except Refused as error:
-        raise Refused(f"{source}: web.listen: {error}") from error
+    check_address(web.listen, f"{source}: web.listen")
     if not web.password and (network != "regtest" or not is_loopback(web.listen)):
         raise Refused(
             f"{source}: web.password: is missing; anyone who reaches {web.listen} could see all balances"

@@ -194,7 +194,7 @@ async def test_an_unknown_call_names_those_that_there_are(api) -> None:
     [
         ({}, "missing a required argument: 'node_id'"),
         ({"node_id": "ab", "amount_msat": 1, "amout": 2}, "unexpected keyword argument 'amout'"),
-        ({"node_id": "ab", "amount_msat": "1"}, "amount_msat: Expected `int`, got `str`"),
+        ({"node_id": "ab", "amount_msat": "one"}, 'amount_msat: "one" is not an amount'),
         ({"node_id": 5, "amount_msat": 1}, "node_id: Expected `str`, got `int`"),
         ([1], "the body is not a JSON object"),
         (b"{", "the body is not a JSON object"),
