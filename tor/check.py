@@ -9,8 +9,9 @@ from functools import partial
 from pathlib import Path
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from tor import admin, backend, elsewhere, keyfile, plan, service
+from tor import admin, backend, elsewhere, following, joining, keyfile, plan, service
 from tor.config import Config, Target, password
 from tor.control import Connection, TorRefused
 from tor.errors import Refused, Unavailable
@@ -36,6 +37,9 @@ class Finding(Struct, frozen=True):
 async def findings(config: Config) -> list[Finding]:
     """Everything that was looked at, in the order in which an operator would mend it."""
     found = [*_key(config)]
+    if config.cluster.directory:
+        config, of_cluster = await _cluster(config)
+        found += of_cluster
     limit_s = MAX_ASKS * config.control.timeout_s + elsewhere.FETCH_S
     try:
         found += await off_loop(partial(_tor, config), limit_s)
@@ -46,6 +50,24 @@ async def findings(config: Config) -> list[Finding]:
         text = "answers" if ok else f"{why}; {_remedy(target)}"
         found.append(Finding(GOOD if ok else BAD, f"target {target.address}", text))
     return found + await _backends(config)
+
+
+async def _cluster(config: Config) -> tuple[Config, list[Finding]]:
+    """With the targets that the leader names, or else the last ones known."""
+    member = joining.Member(Path(config.cluster.directory))
+    try:
+        roster = await off_loop(member.ask, joining.LIMIT_S)
+        found = [Finding(GOOD, "cluster", f"member {roster.name} of node {roster.node_id}")]
+    except (Refused, Unavailable, TimeoutError) as error:
+        roster = member.roster()
+        found = [Finding(BAD, "cluster", str(error) or "the backend took too long")]
+    targets, skipped = following.targets_of(roster, config.service)
+    found += [Finding(WARNING, f"frontend {name}", f"is no target: {why}") for name, why in skipped.items()]
+    if not targets:
+        found.append(
+            Finding(BAD, "targets", "there are none; add a frontend with `lnnode token --role frontend`")
+        )
+    return replace(config, targets=targets), found
 
 
 def _remedy(target: Target) -> str:

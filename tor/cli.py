@@ -16,6 +16,8 @@ from tor import admin, keyfile, status
 from tor.check import BAD, findings
 from tor.config import Config, Log, documented_defaults, load
 from tor.errors import Refused, Unavailable
+from tor.following import with_members
+from tor.init import Options, init
 from tor.log_messages import add_message
 from tor.server import Server
 from tor.torrc import torrc
@@ -45,6 +47,50 @@ def main() -> None:
     except Unavailable as error:
         print(f"lntor: {error}", file=sys.stderr)  # noqa: T201 - a command's answer
         sys.exit(UNAVAILABLE)
+
+
+@app.command("init")
+def initialize(
+    token: Annotated[
+        str, typer.Argument(help="From `lnnode token --role tor`. Not needed once this host has joined.")
+    ] = "",
+    name: Annotated[str, typer.Option(help="This member's name. By default, tor-HOSTNAME.")] = "",
+    user: Annotated[str, typer.Option(help="Tor's user, which lntor runs as. By default, detected.")] = "",
+    control: Annotated[
+        str, typer.Option(help="Tor's control socket or port. By default, unix:/run/tor/control.")
+    ] = "",
+    directory: Annotated[
+        str, typer.Option(help="The HiddenServiceDir; a key in it is kept. By default, /var/lib/tor/lnsim.")
+    ] = "",
+    metrics: Annotated[str, typer.Option(help="Serve Prometheus metrics on this HOST:PORT.")] = "",
+    socks: Annotated[str, typer.Option(help="SOCKS port for the check. By default, this Tor's own.")] = "",
+    key_backup: Annotated[
+        Path | None, typer.Option(help="Directory for the key's backup. By default, /var/backups/lntor.")
+    ] = None,
+    restore: Annotated[Path | None, typer.Option(help="Serve the address of this key backup.")] = None,
+    start: Annotated[bool, typer.Option(help="Enable and start the systemd unit.")] = True,
+    dial: Annotated[
+        bool, typer.Option("--check/--no-check", help="Finish with a handshake through Tor.")
+    ] = True,
+    timeout: Annotated[float, typer.Option(min=1, max=86_400, help="Seconds to wait for Tor.")] = 300.0,
+    root: Annotated[Path, typer.Option(help="Put every default path under this directory.")] = Path("/"),
+) -> None:
+    """Join a node, then set up, announce, back up and check its onion service. Safe to run again."""
+    options = Options(
+        name=name,
+        user=user,
+        control=control,
+        directory=directory,
+        metrics=metrics,
+        socks=socks,
+        key_backup=key_backup,
+        restore=restore,
+        start=start,
+        dial=dial,
+        timeout_s=timeout,
+        root=root.absolute(),
+    )
+    init(token, options, typer.echo)
 
 
 @app.command()
@@ -111,7 +157,7 @@ def show_torrc(
     ] = False,
 ) -> None:
     """Print the lines that torrc needs."""
-    typer.echo(torrc(load(config), with_service=service), nl=False)
+    typer.echo(torrc(with_members(load(config)), with_service=service), nl=False)
 
 
 @app.command("config")

@@ -66,7 +66,7 @@ class Service(Section, frozen=True):
     key_file: Annotated[str, about("Ephemeral mode: the service key, in the format of Tor's key file.")] = ""
     port: Annotated[int, about("Port of the onion address.", ge=1, le=65535)] = 9735
     announce: Annotated[
-        bool, about("Publish the address through `address_file` and `backend.api`. False withdraws it.")
+        bool, about("Publish the address through `address_file` and the backend. False withdraws it.")
     ] = True
     address_file: Annotated[
         str, about("File that holds ADDRESS.onion:PORT while it is announced. If empty, none.")
@@ -89,7 +89,9 @@ class Service(Section, frozen=True):
         int, about("Maximum connections per circuit. 0 means no limit.", ge=0, le=65535)
     ] = 0
     max_streams_close_circuit: Annotated[bool, about("Close a circuit that exceeds `max_streams`.")] = False
-    pow_defenses_enabled: Annotated[bool, about("Require proof of work under load. Needs Tor 0.4.8.")] = False
+    pow_defenses_enabled: Annotated[
+        bool, about("Require proof of work under load. Needs Tor 0.4.8, or 0.4.9.2 in ephemeral mode.")
+    ] = False
     pow_queue_rate: Annotated[
         Annotated[int, Meta(ge=0)] | None, about("Rendezvous requests served per second.")
     ] = None
@@ -169,6 +171,16 @@ class Backend(Section, frozen=True):
         return ((self.api,) if self.api else ()) if isinstance(self.api, str) else self.api
 
 
+class Cluster(Section, frozen=True):
+    directory: Annotated[
+        str,
+        about(
+            "Certificate and member list from `lntor init`. If set, the targets are the cluster's frontends, and "
+            "the address is reported to its leader."
+        ),
+    ] = ""
+
+
 class Log(Section, frozen=True):
     level: Annotated[
         str,
@@ -191,6 +203,11 @@ class Config(Section, frozen=True):
     backend: Backend = Backend()
     admin: Admin = Admin()
     log: Log = Log()
+    cluster: Cluster = Cluster()
+
+    @property
+    def tells_backend(self) -> bool:
+        return bool(self.backend.apis or self.cluster.directory)
 
 
 def load(path: Path) -> Config:
@@ -207,6 +224,11 @@ def load(path: Path) -> Config:
         raise Refused(
             f"{path}: {field}: {message}; `lntor config` shows every field with its meaning"
         ) from error
+    for field in ("targets", "backend"):
+        if config.cluster.directory and getattr(config, field) != getattr(Config(), field):
+            raise Refused(
+                f"{path}: {field}: comes from the cluster, since cluster.directory is set; remove one"
+            )
     try:
         check(config)
     except Refused as error:
@@ -219,6 +241,8 @@ def check(config: Config) -> None:
     _check_control(config.control)
     _check_service(config.service)
     _check_backend(config.backend)
+    if config.cluster.directory:
+        _check_path(config.cluster.directory, "cluster.directory")
     seen: set[str] = set()
     for number, target in enumerate(config.targets):
         field = f"targets[{number}]"

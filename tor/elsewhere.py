@@ -1,5 +1,6 @@
 """Asks the network and our tor what they have of a key; see `ours` for what that tells. Blocking, all of it."""
 
+import contextlib
 import queue
 import re
 import secrets
@@ -65,37 +66,44 @@ def shown(config: Config, address: str) -> Descriptor | None:
 
 def answers(config: Config, address: str) -> bool:
     """Whether somebody accepts a connection to the address, by a SOCKS port of this tor; False without such a port."""
-    with _connection(config) as connection:
-        ports = re.findall(r'"([^"]+)"', connection.get_info("net/listeners/socks"))
-    if not ports:
-        return False
-    return any(_dial(ports[0], f"{address}.onion", config.service.port) for _ in range(DIALS))
-
-
-def _dial(socks: str, host: str, port: int) -> bool:
-    """One connection on a circuit of its own: RFC 1928 with RFC 1929, the name resolved by tor."""
-    user = secrets.token_hex(8).encode()
-    greeting = b"\x05\x01\x02", b"\x01" + bytes([len(user)]) + user + b"\x01x"
-    request = b"\x05\x01\x00\x03" + bytes([len(host)]) + host.encode() + port.to_bytes(2, "big")
-    try:
-        with _socks_socket(socks) as stream:
-            for step in (*greeting, request):
-                stream.sendall(step)
-                answer = stream.recv(2 if step is not request else 10)
-                if len(answer) < 2 or (step is not greeting[0] and answer[1] != 0):
-                    return False
+    socks = socks_address(config)
+    for _ in range(DIALS if socks else 0):
+        with contextlib.suppress(OSError), dial(socks, f"{address}.onion", config.service.port):
             return True
-    except OSError:
-        return False
+    return False
 
 
-def _socks_socket(address: str) -> socket.socket:
-    if not address.startswith("unix:"):
-        return socket.create_connection(split_address(address, "SocksPort"), DIAL_S)
-    stream = socket.socket(socket.AF_UNIX)
-    stream.settimeout(DIAL_S)
-    stream.connect(address.removeprefix("unix:"))
-    return stream
+def socks_address(config: Config) -> str:
+    """The first SOCKS port of this tor, if it has one."""
+    with _connection(config) as connection:
+        return next(iter(re.findall(r'"([^"]+)"', connection.get_info("net/listeners/socks"))), "")
+
+
+def dial(socks: str, host: str, port: int) -> socket.socket:
+    """A connection on a circuit of its own: RFC 1928 with RFC 1929, the name resolved by tor. Raises OSError."""
+    user = secrets.token_hex(8).encode()
+    request = b"\x05\x01\x00\x03" + bytes([len(host)]) + host.encode() + port.to_bytes(2, "big")
+    steps = (
+        (b"\x05\x01\x02", 2, 2),
+        (b"\x01" + bytes([len(user)]) + user + b"\x01x", 2, 0),
+        (request, 10, 0),
+    )
+    with contextlib.ExitStack() as on_failure:
+        if socks.startswith("unix:"):
+            stream = on_failure.enter_context(socket.socket(socket.AF_UNIX))
+            stream.settimeout(DIAL_S)
+            stream.connect(socks.removeprefix("unix:"))
+        else:
+            stream = on_failure.enter_context(
+                socket.create_connection(split_address(socks, "SocksPort"), DIAL_S)
+            )
+        for sent, size, wanted in steps:
+            stream.sendall(sent)
+            code = stream.recv(size)[1:2]
+            if code != bytes([wanted]):
+                raise ConnectionError(f"SOCKS error 0x{code.hex()}" if code else "the SOCKS port hung up")
+        on_failure.pop_all()
+        return stream
 
 
 def _connection(config: Config, events: queue.SimpleQueue[str] | None = None) -> Connection:

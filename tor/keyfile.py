@@ -78,12 +78,22 @@ def write_atomically(path: Path, data: bytes, mode: int) -> None:
                 file.flush()
                 os.fsync(number)
             Path(name).replace(path)
+            _sync(path.parent)
         except BaseException:
             with contextlib.suppress(OSError):
                 Path(name).unlink()
             raise
     except OSError as error:
         raise Refused(f"{path}: {error.strerror}; let lntor's user write in {path.parent}") from error
+
+
+def _sync(directory: Path) -> None:
+    """Or a power cut could bring back a certificate that the backend has retired."""
+    handle = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(handle)
+    finally:
+        os.close(handle)
 
 
 def check_directory(directory: Path) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import structlog
 
-from tor import backend, keyfile, publishing
+from tor import backend, joining, keyfile, publishing
 from tor.config import Config
 from tor.errors import Refused, Unavailable
 from tor.offload import off_loop
@@ -21,11 +21,15 @@ class Publisher:
     """Of no effect where no backend is configured."""
 
     def __init__(
-        self, config: Config, spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+        self,
+        config: Config,
+        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+        member: joining.Member | None = None,
     ) -> None:
         self.state = publishing.State(config.service.announce)
         self._config = config
         self._spawn = spawn
+        self._member = member
         self._log = structlog.get_logger()
 
     def start(self) -> None:
@@ -45,7 +49,7 @@ class Publisher:
         self.post(publishing.Known(f"{address}.onion:{self._config.service.port}"))
 
     def post(self, event: publishing.Event) -> None:
-        if not self._config.backend.apis:
+        if not self._config.tells_backend:
             return
         self.state, effects = publishing.step(self.state, event, time.monotonic())
         for effect in effects:
@@ -57,24 +61,29 @@ class Publisher:
 
     async def end(self) -> None:
         """A service that ends with lntor is nowhere to be reached: say so, once."""
-        settings, state = self._config.backend, self.state
-        if not settings.apis or not state.address or self._config.service.keep or not state.announce:
+        state = self.state
+        if not state.address or self._config.service.keep or not state.announce:
             return
-        work = partial(backend.tell, settings, state.address, announce=False, first=state.api)
+        work = partial(self._report, publishing.Tell(state.address, announce=False, api=state.api))
         try:
             await off_loop(work, END_S)
-        except (Unavailable, TimeoutError) as error:
+        except (Refused, Unavailable, TimeoutError) as error:
             why = str(error) or "the backend took too long"
             self._log.warning(
                 "backend_not_told", why=why, then="it announces the address for ten minutes more"
             )
 
+    def _report(self, effect: publishing.Tell) -> backend.Answer:
+        if self._member:
+            return self._member.tell(effect.address, announce=effect.announce)
+        return backend.tell(self._config.backend, effect.address, announce=effect.announce, first=effect.api)
+
     async def _tell(self, effect: publishing.Tell) -> None:
-        settings, address = self._config.backend, effect.address
-        work = partial(backend.tell, settings, address, announce=effect.announce, first=effect.api)
+        address = effect.address
+        limit_s = joining.LIMIT_S if self._member else backend.limit_s(self._config.backend)
         try:
-            answer = await off_loop(work, backend.limit_s(settings))
-        except (Unavailable, TimeoutError) as error:
+            answer = await off_loop(partial(self._report, effect), limit_s)
+        except (Refused, Unavailable, TimeoutError) as error:
             self.post(publishing.Failed(address, str(error) or "the backend took too long"))
         else:
             self.post(publishing.Told(address, answer.api, answer.announced))

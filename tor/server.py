@@ -17,10 +17,13 @@ from tor import admin, keeper, keyfile, newcomer, service, status
 from tor.config import Config, Target, load
 from tor.control import CLOSED, Connection
 from tor.errors import Refused, Unavailable
+from tor.following import Follower, with_members
+from tor.joining import Member
 from tor.offload import off_loop
 from tor.probe import probe
 from tor.publisher import Publisher
 from tor.publishing import Tick as PublisherTick
+from tor.unit import feed_watchdog
 from tor.watch import KeyWatch
 
 TICK_S = 0.25
@@ -31,7 +34,7 @@ class Server:
     """One service, from start to stop. `await run(stop)` returns once `stop` is set; Refused comes out of it at once."""
 
     def __init__(self, config: Config, path: Path) -> None:
-        self.config = config
+        self.config = config = with_members(config)
         self.state = keeper.new_state(rules(config), config.targets)
         self._path = path
         self._log = structlog.get_logger()
@@ -44,7 +47,9 @@ class Server:
         self._was_connected = False
         self._newcomer = newcomer.Newcomer(config)
         self._key_watch = KeyWatch(config, self._off_loop)
-        self.publisher = Publisher(config, self._spawn)
+        member = Member(Path(config.cluster.directory)) if config.cluster.directory else None
+        self.follower = Follower(member, config.service) if member else None
+        self.publisher = Publisher(config, self._spawn, member)
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], None] = lambda: None) -> None:
         holder = self._hold_key()
@@ -58,6 +63,9 @@ class Server:
             self._watch_targets()
             self._spawn(self._keep_connected())
             self._spawn(self._tick())
+            self._spawn(feed_watchdog())
+            if self.follower:
+                self._spawn(self.follower.run(self._follow))
             if self.config.service.watch_key_s:
                 self._spawn(self._key_watch.run(self._served_address, self.post))
             ready()
@@ -82,7 +90,8 @@ class Server:
                     self._spawn(self._apply(effect))
 
     def picture(self) -> dict[str, Any]:
-        return status.status(self.state, self.config, time.monotonic(), self.publisher.state)
+        picture = status.status(self.state, self.config, time.monotonic(), self.publisher.state)
+        return picture | {"membership": {"problem": self.follower.problem or None} if self.follower else None}
 
     def drain(self, address: str, on: bool) -> None:
         if address not in {target.address for target in self.state.targets}:
@@ -164,10 +173,18 @@ class Server:
         except Refused as error:
             self._log.error("not_reloaded", why=str(error))
             return
-        self.config = _with_targets(self.config, fresh.targets)
-        if fresh != self.config:
+        if fresh != _with_targets(self.config, fresh.targets):
             self._log.warning("reloaded_targets_only", why="other changes take a restart of lntor")
-        self.post(keeper.Retarget(fresh.targets))
+        if not self.follower and not fresh.cluster.directory:
+            self._retarget(fresh.targets)
+
+    def _follow(self, targets: tuple[Target, ...]) -> None:
+        if targets != self.config.targets:
+            self._retarget(targets)
+
+    def _retarget(self, targets: tuple[Target, ...]) -> None:
+        self.config = _with_targets(self.config, targets)
+        self.post(keeper.Retarget(targets))
         self._watch_targets()
 
     def _watch_targets(self) -> None:

@@ -10,7 +10,7 @@ from tor.control import Connection, OnEvent, TorRefused
 from tor.errors import Refused, Unavailable
 
 OLDEST_TOR = (0, 4, 7)
-OLDEST_POW = (0, 4, 8)
+OLDEST_POW = {"directory": (0, 4, 8), "ephemeral": (0, 4, 9, 2)}  # ADD_ONION learned of it later than torrc
 EVENTS = "HS_DESC SIGNAL CONF_CHANGED"
 OWN_CLIENTS = "lntor-"  # files of ours among a directory's authorized clients
 
@@ -39,11 +39,20 @@ def connect(config: Config, on_event: OnEvent) -> Connection:
 
 
 def check_version(version: str, service: Service) -> None:
-    numbers = tuple(map(int, re.findall(r"\d+", version)[:3]))
+    numbers = tuple(map(int, re.findall(r"\d+", version)[:4]))
     if numbers < OLDEST_TOR:
         raise Refused(f"tor {version} is too old; lntor needs {_dotted(OLDEST_TOR)} or newer")
-    if service.pow_defenses_enabled and numbers < OLDEST_POW:
-        raise Refused(f"service.pow_defenses_enabled: needs tor {_dotted(OLDEST_POW)}, this one is {version}")
+    oldest = OLDEST_POW[service.mode]
+    is_set = {
+        "pow_defenses_enabled": service.pow_defenses_enabled,
+        "pow_queue_rate": service.pow_queue_rate is not None,
+        "pow_queue_burst": service.pow_queue_burst is not None,
+    }
+    if numbers < oldest and (field := next((name for name, on in is_set.items() if on), None)):
+        raise Refused(
+            f"service.{field}: needs tor {_dotted(oldest)} in {service.mode} mode, and this one is {version}; "
+            "upgrade tor"
+        )
 
 
 def check_single_hop(connection: Connection, service: Service) -> None:

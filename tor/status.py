@@ -10,6 +10,7 @@ from prometheus_client.registry import Collector
 from tor import publishing
 from tor.config import Config
 from tor.elsewhere import PUBLISHED_AGAIN_S
+from tor.following import Follower
 from tor.keeper import ELSEWHERE, REFUSED, State, wanted
 from tor.publisher import Publisher
 
@@ -27,7 +28,7 @@ def status(state: State, config: Config, now_s: float, told: publishing.State) -
         "published_ago_s": _ago_s(state.published_s, now_s),
         "served_elsewhere_ago_s": _ago_s(state.elsewhere_s, now_s),
         "key_compared_ago_s": _ago_s(state.compared_s, now_s),
-        "backend": _backend(told, now_s) if config.backend.apis else None,
+        "backend": _backend(told, now_s) if config.tells_backend else None,
         "descriptor_uploads": state.uploads,
         "descriptor_failures": state.failed_uploads,
         "client_circuits": state.circuits,
@@ -57,6 +58,8 @@ def text(picture: dict[str, Any]) -> str:
     ]
     if picture["backend"] is not None:
         lines.append(f"announced   {_announced(picture['backend'])}")
+    if (membership := picture.get("membership")) and membership["problem"]:
+        lines.append(f"WARNING     the targets no longer follow the membership: {membership['problem']}")
     if not picture["anonymous"]:
         lines.append("WARNING     single hop mode: this service is NOT ANONYMOUS")
     if picture["served_elsewhere_ago_s"] is not None:
@@ -124,6 +127,9 @@ class HasState(Protocol):
     @property
     def publisher(self) -> Publisher: ...
 
+    @property
+    def follower(self) -> Follower | None: ...
+
 
 class Metrics(Collector):
     """Figures of the state at the moment when they are asked for."""
@@ -143,9 +149,11 @@ class Metrics(Collector):
                 _elsewhere(state),
             ),
         }
-        if self._keeper.config.backend.apis:
+        if self._keeper.config.tells_backend:
             told = publishing.is_announced(self._keeper.publisher.state)
             figures["announced"] = ("1 if the backend accepted the last report of the address", told)
+        if self._keeper.config.cluster.directory and (follower := self._keeper.follower):
+            figures["membership_current"] = ("1 if the leader answered the last call", not follower.problem)
         for name, (about, value) in figures.items():
             yield GaugeMetricFamily(f"lntor_{name}", about, float(value))
         yield CounterMetricFamily("lntor_control_connections", "control connections made", float(state.term))

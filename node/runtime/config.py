@@ -172,8 +172,8 @@ class BackendConfig(Section, frozen=True):
     network: Annotated[
         str,
         about(
-            "Bitcoin network: mainnet, testnet, signet or regtest.",
-            pattern="^(mainnet|testnet|signet|regtest)$",
+            "Bitcoin network: mainnet, testnet (testnet3), testnet4, signet or regtest.",
+            pattern="^(mainnet|testnet|testnet4|signet|regtest)$",
         ),
     ] = "regtest"
     alias: Annotated[str, about("Alias in the node_announcement, at most 32 bytes.", max_length=32)] = (
@@ -197,6 +197,10 @@ class BackendConfig(Section, frozen=True):
         about("Length of the leader's lease on PostgreSQL. A standby takes over when it expires.", ge=0.5),
     ] = 10.0
     link: Annotated[str, about("Address on which frontends connect. If empty, DATA_DIR/link.sock.")] = ""
+    link_group_access: Annotated[
+        bool,
+        about("Let the group of a Unix `link` socket connect, so that frontends can run as another user."),
+    ] = False
     api: Annotated[str, about("Address of the HTTP API. If empty, DATA_DIR/api.sock.")] = ""
     api_password: Annotated[str, about("Password that authorizes every API call. Required on TCP.")] = ""
     api_read_password: Annotated[str, about("Password that authorizes read-only API calls.")] = ""
@@ -477,6 +481,10 @@ def _check_link(config: Section, source: str) -> None:
     """Transport keys of peers go over the link: never in clear where others listen, or come in by themselves."""
     if not isinstance(config, BackendConfig | FrontendConfig):
         return
+    if isinstance(config, BackendConfig) and config.link_group_access and not config.link.startswith("unix:"):
+        raise Refused(
+            f"{source}: link_group_access: needs a socket outside data_dir; set link: unix:/run/lnnode/link.sock"
+        )
     tls = config.tls
     if any((tls.certificate, tls.key, tls.authority)):
         for part in ("certificate", "key", "authority"):

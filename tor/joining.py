@@ -1,0 +1,276 @@
+"""lntor as a member of a node's cluster: it joins with a token, and from then on its certificate is its credential.
+
+The client side of the backend's join endpoint; blocking. The files are those that every member keeps.
+"""
+
+import base64
+import hashlib
+import http.client
+import ssl
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, TypeVar
+
+import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from msgspec import Meta, Struct
+
+from tor.backend import MAX_SAID, STEPS, TIMEOUT_S, Answer
+from tor.config import MAX_APIS, split_address
+from tor.errors import Refused, Unavailable
+from tor.keyfile import write_atomically
+
+T = TypeVar("T")
+
+TOKEN_PREFIX = "lnjoin1."  # noqa: S105 - what every token begins with
+MEMBER_FILE, AUTHORITY_FILE, ROSTER_FILE = "member.pem", "authority.pem", "cluster.json"
+FILES = (AUTHORITY_FILE, ROSTER_FILE, MEMBER_FILE)
+MAX_ANSWER = 1 << 20  # bytes
+LIMIT_S = STEPS * TIMEOUT_S * MAX_APIS  # of one call, tried at every backend
+NEW_TOKEN = "run `lnnode token --role tor` on the backend"  # noqa: S105 - a remedy
+
+
+class Token(Struct, frozen=True):
+    """`ca`: SHA-256 fingerprints of the CA certificates that may vouch for `backends`."""
+
+    role: str
+    secret: str
+    ca: Annotated[tuple[str, ...], Meta(min_length=1)]
+    backends: Annotated[tuple[str, ...], Meta(min_length=1)]
+
+
+class Backend(Struct, frozen=True):
+    join: str = ""
+
+
+class Frontend(Struct, frozen=True):
+    name: str
+    listen: str = ""
+    proxy_listen: str = ""
+    admin: str = ""
+
+
+class Roster(Struct, frozen=True):
+    """What the leader tells this member of the cluster."""
+
+    name: str
+    node_id: Annotated[str, Meta(pattern=r"^0[23][0-9a-f]{64}\Z")]
+    authority: str
+    backends: tuple[Backend, ...]
+    frontends: tuple[Frontend, ...] = ()
+    renew: bool = False
+
+
+class _Issued(Struct, frozen=True):
+    certificate: str
+
+
+class _Joined(_Issued, frozen=True):
+    roster: Roster
+
+
+class _Announced(Struct, frozen=True):
+    announced: bool
+
+
+class _Error(Struct, frozen=True):
+    error: str
+
+
+def parse_token(text: str) -> Token:
+    """No message shows the token."""
+    bare = "".join(text.split()).strip("'\"")
+    body = bare.removeprefix(TOKEN_PREFIX)
+    try:
+        token = msgspec.json.decode(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)), type=Token)
+    except (ValueError, msgspec.DecodeError):
+        token = None
+    if token is None or body == bare:
+        raise Refused(f"TOKEN: is not a whole join token, which begins with {TOKEN_PREFIX}; {NEW_TOKEN}")
+    if token.role != "tor":
+        raise Refused(f"TOKEN: is for a {token.role:.20}, so use it with `lnnode join`; for Tor, {NEW_TOKEN}")
+    return token
+
+
+class Member:
+    """The membership whose files are in `directory`. Mutable: it remembers which backend answered last."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self._leader = ""
+
+    @property
+    def has_joined(self) -> bool:
+        return (self.directory / MEMBER_FILE).exists()
+
+    def roster(self) -> Roster:
+        """The last one received, so that the service starts while no backend runs."""
+        path = self.directory / ROSTER_FILE
+        try:
+            return msgspec.json.decode(self._read(ROSTER_FILE), type=Roster)
+        except msgspec.DecodeError as error:
+            raise Refused(f"{path}: is damaged ({error}); run `lntor init` with a new token") from error
+
+    def trusts(self) -> list[str]:
+        return list(_by_fingerprint(self._read(AUTHORITY_FILE)))
+
+    def join(self, token: Token, name: str, metrics_port: int = 0) -> Roster:
+        """Uses the token up. Files of an earlier membership are replaced only once the backend has agreed."""
+        key, request = _new_key()
+        body = {"secret": token.secret, "role": "tor", "name": name, "csr": request}
+        said = []
+        for address in token.backends[:MAX_APIS]:
+            try:
+                context = _context(_pinned(address, token))
+                joined = _post(address, context, "join", body | {"ports": {"admin": metrics_port}}, _Joined)
+            except Unavailable as error:
+                said.append(str(error))
+                continue
+            self._store(joined.roster)
+            self._write(MEMBER_FILE, key + joined.certificate.encode())
+            return joined.roster
+        raise Unavailable(
+            f"{'; '.join(said)}; check that the backend runs, and that its firewall lets this host in"
+        )
+
+    def ask(self) -> Roster:
+        """The leader's roster; nothing is written."""
+        return self._call("sync", {"trusts": self.trusts()}, Roster)
+
+    def sync(self) -> Roster:
+        """Follow the leader's roster, and renew the certificate when it says so."""
+        roster = self.ask()
+        self._store(roster)
+        if roster.renew:
+            key, request = _new_key()
+            self._write(
+                MEMBER_FILE, key + self._call("renew", {"csr": request}, _Issued).certificate.encode()
+            )
+        return roster
+
+    def tell(self, address: str, *, announce: bool) -> Answer:
+        answer = self._call("onion_address", {"address": address, "announce": announce}, _Announced)
+        return Answer(self._leader, answer.announced)
+
+    def _call(self, name: str, body: object, kind: type[T]) -> T:
+        """At whichever backend leads: a standby does not listen."""
+        context = _context(self._read(AUTHORITY_FILE).decode(errors="replace"))
+        path = self.directory / MEMBER_FILE
+        try:
+            context.load_cert_chain(path)
+        except OSError as error:
+            raise Refused(f"{path}: {error.strerror}; run `lntor init` with a new token") from error
+        addresses = [each.join for each in self.roster().backends if each.join]
+        said = []
+        for address in sorted(addresses, key=lambda each: each != self._leader)[:MAX_APIS]:
+            try:
+                answer = _post(address, context, name, body, kind)
+            except Unavailable as error:
+                said.append(str(error))
+            else:
+                self._leader = address
+                return answer
+        raise Unavailable("; ".join(said) or "no backend is known")
+
+    def _store(self, roster: Roster) -> None:
+        if not _by_fingerprint(roster.authority.encode()):
+            raise Refused("the backend sent no CA certificate; the previous one stays in use")
+        for name, data in (
+            (AUTHORITY_FILE, roster.authority.encode()),
+            (ROSTER_FILE, msgspec.json.encode(roster)),
+        ):
+            if not (self.directory / name).exists() or self._read(name) != data:
+                self._write(name, data)
+
+    def _write(self, name: str, data: bytes) -> None:
+        write_atomically(self.directory / name, data, 0o600)
+
+    def _read(self, name: str) -> bytes:
+        path = self.directory / name
+        try:
+            return path.read_bytes()
+        except OSError as error:
+            remedy = (
+                "run lntor as Tor's user" if isinstance(error, PermissionError) else "run `lntor init TOKEN`"
+            )
+            raise Refused(f"cluster.directory: {path}: {error.strerror}; {remedy}") from error
+
+
+def _new_key() -> tuple[bytes, str]:
+    """A key, and a certificate signing request for it. The backend chooses the subject."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
+    pem = serialization.Encoding.PEM
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return private, request.public_bytes(pem).decode()
+
+
+def _by_fingerprint(bundle: bytes) -> dict[str, str]:
+    try:
+        certificates = x509.load_pem_x509_certificates(bundle)
+    except ValueError:
+        return {}
+    ders = (each.public_bytes(serialization.Encoding.DER) for each in certificates)
+    return {hashlib.sha256(der).hexdigest(): ssl.DER_cert_to_PEM_cert(der) for der in ders}
+
+
+def _pinned(address: str, token: Token) -> str:
+    """Those of a server's CA certificates that the token names. Nothing secret is sent to get them."""
+    _, bundle = _request(address, _context(None), "GET", "ca", None)
+    pinned = "".join(pem for fingerprint, pem in _by_fingerprint(bundle).items() if fingerprint in token.ca)
+    if not pinned:
+        raise Unavailable(
+            f"{address}: does not have the token's CA: it is another node, or the CA was rotated"
+        )
+    return pinned
+
+
+def _context(authority: str | None) -> ssl.SSLContext:
+    """None: the server is not verified."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False  # certificates name members, and only a backend's is valid for a server
+    if authority is None:
+        context.verify_mode = ssl.CERT_NONE
+        return context
+    try:
+        context.load_verify_locations(cadata=authority)
+    except (ssl.SSLError, ValueError, TypeError) as error:
+        raise Refused(f"{AUTHORITY_FILE}: holds no certificate; run `lntor init` with a new token") from error
+    return context
+
+
+def _post(address: str, context: ssl.SSLContext, name: str, body: object, kind: type[T]) -> T:
+    status, raw = _request(address, context, "POST", name, msgspec.json.encode(body))
+    try:
+        if status == http.HTTPStatus.OK:
+            return msgspec.json.decode(raw, type=kind)
+        said = _printable(msgspec.json.decode(raw, type=_Error).error)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise Unavailable(f"{address}: unexpected answer to {name} (status {status})") from error
+    may_pass = status >= http.HTTPStatus.INTERNAL_SERVER_ERROR
+    raise (Unavailable if may_pass else Refused)(f"{address}: {said}")
+
+
+def _request(
+    address: str, context: ssl.SSLContext, method: str, name: str, body: bytes | None
+) -> tuple[int, bytes]:
+    host, port = split_address(address, "a backend's address")
+    connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=context)
+    try:
+        connection.request(method, f"/{name}", body, {"Content-Type": "application/json"})
+        response = connection.getresponse()
+        return response.status, response.read(MAX_ANSWER)
+    except ssl.SSLError as error:
+        why = (error.reason or "closed").lower().replace("_", " ")
+        raise Unavailable(f"{address}: TLS failed ({why})") from error
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        raise Unavailable(f"{address}: no answer ({getattr(error, 'strerror', None) or error})") from error
+    finally:
+        connection.close()
+
+
+def _printable(text: Sequence[str]) -> str:
+    return "".join(each if each.isprintable() else " " for each in text[:MAX_SAID])
