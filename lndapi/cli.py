@@ -2,10 +2,7 @@
 
 import asyncio
 import datetime as dt
-import json
-import os
 import signal
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -20,6 +17,7 @@ from lndapi.news import News
 from lndapi.node import Node
 from lndapi.rest import application
 from node.errors import Refused
+from node.inputs.console import REFUSED, reporting
 from node.runtime import logs
 from node.runtime.config import load
 from node.runtime.documented import documented_defaults
@@ -28,7 +26,7 @@ from node.runtime.http_server import HttpServer
 if TYPE_CHECKING:  # what it takes is an extra
     from lndapi.rpc import RpcServer
 
-WRONG_CONFIGURATION = 2
+WRONG_CONFIGURATION = REFUSED
 RETRY_S = 1.0  # until the backend is there
 
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
@@ -37,11 +35,8 @@ log = logs.get("lnd-api")
 
 def main() -> None:
     """Entry point: a refusal is one line on stderr and exit status 2."""
-    try:
+    with reporting("lnd-api"):
         app()
-    except Refused as error:
-        print(f"lnd-api: {error}", file=sys.stderr)  # noqa: T201 - a command's answer
-        sys.exit(WRONG_CONFIGURATION)
 
 
 @app.command()
@@ -81,7 +76,8 @@ async def _serve(settings: Config) -> None:
         await server.start()
         if calls is not None:
             await calls.start()
-        _announce(
+        logs.announce(
+            ready="lnd-api",
             rest=server.address,
             rpc=calls.address if calls else None,
             certificate=str(keyring.certificate),
@@ -122,8 +118,3 @@ async def _network(backend: Backend, address: str, stop: asyncio.Event) -> str |
         else:
             return str(info["network"])
     return None
-
-
-def _announce(**facts: object) -> None:
-    """One JSON line on stdout: this process is ready, and here is how to reach it."""
-    print(json.dumps({"ready": "lnd-api", **facts, "pid": os.getpid()}), flush=True)  # noqa: T201 - read by supervisors

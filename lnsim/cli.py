@@ -33,11 +33,15 @@ from lnsim.scenario.library import new, scenarios, schema
 from lnsim.sweep.command import sweep
 from lnsim.view.live import choose_show
 from node.errors import Refused
+from node.inputs.amounts import parse_sat
+from node.inputs.console import reporting
+from node.payment.request import onchain_address
 
 BAD_USAGE = 2  # exit status for what the user can put right
 BROKEN = 1
 INTERRUPTED = 130
 MAX_SEED = 1_000_000
+MIN_GIFT_SAT = 1_000
 MAX_GIFT_SAT = 1_000_000_000  # so that there is something left for the next
 
 app = typer.Typer(
@@ -178,15 +182,25 @@ def address_command() -> None:
         typer.echo(f"{name:9} {value}")
 
 
+def _gift_sat(text: object) -> int:
+    sat = parse_sat(str(text), "amount")
+    if not MIN_GIFT_SAT <= sat <= MAX_GIFT_SAT:
+        raise typer.BadParameter(f"{sat:,} sat is out of range; use {MIN_GIFT_SAT:,} to {MAX_GIFT_SAT:,}")
+    return sat
+
+
 @demo_app.command("fund")
 def fund_command(
     address: Annotated[str, typer.Argument(help="An address of your node's wallet.")],
     amount_sat: Annotated[
-        int, typer.Argument(min=1_000, max=MAX_GIFT_SAT, help="Amount in satoshis.")
+        int,
+        typer.Argument(
+            parser=_gift_sat, metavar="[AMOUNT]", help="In satoshis, or with a unit: 1.5M, 0.1btc."
+        ),
     ] = 10_000_000,
 ) -> None:
     """Send regtest funds to an address, and mine a block."""
-    answer = _command({"fund": address, "amount_sat": amount_sat})
+    answer = _command({"fund": onchain_address(address, amount_sat), "amount_sat": amount_sat})
     typer.echo(f"{amount_sat:,} sat in transaction {answer['txid']}, block {answer['height']}")
 
 
@@ -238,7 +252,8 @@ def _fail(text: str, status: int) -> NoReturn:
 
 
 def main() -> None:
-    app()
+    with reporting("lnsim"):
+        app()
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ backend's libraries.
 """
 
 import asyncio
-import json
 import os
 import signal
 import sys
@@ -20,7 +19,9 @@ import typer
 from msgspec.structs import replace
 
 from node import certs
-from node.errors import Ended, Misconfigured, Refused
+from node.errors import Misconfigured, Refused
+from node.inputs.console import REFUSED, reporting
+from node.inputs.files import read_secret
 from node.operations.commands import register
 from node.runtime import collector, logs
 from node.runtime.config import (
@@ -29,6 +30,7 @@ from node.runtime.config import (
     FrontendConfig,
     StandaloneConfig,
     load,
+    load_backend,
 )
 from node.runtime.documented import documented_defaults
 from node.runtime.files import raise_file_limit, room_for
@@ -48,7 +50,7 @@ if TYPE_CHECKING:  # each command imports what its process runs, and nothing els
 
 T = TypeVar("T")
 
-WRONG_CONFIGURATION = 2
+WRONG_CONFIGURATION = REFUSED
 FAILED = 1
 # How long the loop may keep the interpreter from a thread that has just synced the disk: every message waits for it.
 SWITCH_INTERVAL_S = 0.0005
@@ -76,11 +78,8 @@ AcceptOlder = Annotated[
 
 def main() -> None:
     """Entry point: a refusal is one line on stderr and exit status 2."""
-    try:
+    with reporting("lnnode"):
         app()
-    except Refused as error:
-        print(f"lnnode: {error}", file=sys.stderr)  # noqa: T201 - a command's answer
-        sys.exit(FAILED if isinstance(error, Ended) else WRONG_CONFIGURATION)
 
 
 @app.command(rich_help_panel="Run a process")
@@ -187,9 +186,11 @@ def node_key(
     from node.crypto.derivation import node_secret
     from node.crypto.keys import public_key
 
-    path = load(BackendConfig, config).directory / "seed"
+    path = load_backend(config).directory / "seed"
     try:
-        secret = node_secret(bytes.fromhex(path.read_text().strip()))
+        secret = node_secret(
+            bytes.fromhex(read_secret(path, "start the backend once, or name its configuration"))
+        )
         handle = os.open(to.expanduser(), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except (OSError, ValueError) as error:
         named = getattr(error, "filename", None) or path
@@ -247,9 +248,8 @@ async def _supervised(work: Work) -> None:
 
 
 def _announce(**facts: object) -> None:
-    """One JSON line on stdout: this process is ready, and here is how to reach it."""
     collector.spare()
-    print(json.dumps({**facts, "pid": os.getpid()}), flush=True)  # noqa: T201 - read by supervisors
+    logs.announce(**facts)
 
 
 async def _backend(
@@ -261,6 +261,7 @@ async def _backend(
     stop: asyncio.Event,
 ) -> None:
     from node.backend.backend import Backend
+    from node.backend.store.damage import loading
     from node.runtime.zmq_client import ZmqHints
     from node.standalone import chain_client, lead, open_store
 
@@ -280,7 +281,8 @@ async def _backend(
     client, http = chain_client(settings.bitcoind)
     hints = ZmqHints(settings.bitcoind.zmq) if settings.bitcoind.zmq else None
     try:
-        node = Backend(runtime, settings, client, database, release(), hints, accept_older=accept_older)
+        with loading("database" if settings.database else settings.directory):
+            node = Backend(runtime, settings, client, database, release(), hints, accept_older=accept_older)
     except Refused:
         await watched.aclose()
         database.close()

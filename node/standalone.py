@@ -11,10 +11,12 @@ from node.backend.chain.bitcoind import Bitcoind
 from node.backend.chain.bitcoind_rpc import BitcoindRpc, Credentials
 from node.backend.chain.chain_client import ChainClient, ChainUnavailable
 from node.backend.chain.chain_watcher import Hints
+from node.backend.store.damage import loading
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Store
 from node.errors import Misconfigured, Refused
 from node.frontend.frontend import Frontend
+from node.inputs.files import decode_text
 from node.runtime.config import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
 from node.runtime.http_client import HttpClient
 from node.runtime.release import release
@@ -38,7 +40,7 @@ def _credentials(config: BitcoindConfig) -> Credentials:
 
     def read() -> tuple[str, str]:
         try:
-            user, _, password = cookie.read_text().strip().partition(":")
+            text = decode_text(cookie.read_bytes(), f"bitcoind.cookie_file: {cookie}")
         except FileNotFoundError as error:  # bitcoind writes it when it starts, and removes it when it ends
             raise ChainUnavailable(
                 f"bitcoind.cookie_file: {cookie} is not there; start bitcoind, or name its .cookie"
@@ -47,6 +49,7 @@ def _credentials(config: BitcoindConfig) -> Credentials:
             raise Misconfigured(
                 f"bitcoind.cookie_file: {cookie}: {error.strerror}; let our user read it, or set user and password"
             ) from error
+        user, _, password = text.strip().partition(":")
         return user, password
 
     return read
@@ -97,9 +100,10 @@ class Standalone:
                 if hints is None and bitcoind.zmq:
                     hints = self._zmq = on_failure.enter_context(closing(ZmqHints(bitcoind.zmq)))
             store = on_failure.enter_context(closing(opened(config.backend)))
-            self.backend = Backend(
-                runtime, config.backend, client, store, release(), hints, accept_older=accept_older
-            )
+            with loading(config.backend.directory):
+                self.backend = Backend(
+                    runtime, config.backend, client, store, release(), hints, accept_older=accept_older
+                )
             on_failure.pop_all()
         frontend = FrontendConfig(listen=config.listen, backend=config.backend.link_address, reconnect_s=0.1)
         # Two nodes on one port would each get some of the other's peers.

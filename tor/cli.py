@@ -12,6 +12,8 @@ from urllib.parse import quote
 import structlog
 import typer
 
+from node.inputs.console import fail, reporting
+from node.inputs.log_sink import LogSink, escape_controls
 from tor import admin, keyfile, status
 from tor.check import BAD, findings
 from tor.config import Config, Log, documented_defaults, load
@@ -40,13 +42,12 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 def main() -> None:
     """Entry point: what a person has to mend is one line on stderr and exit status 2; what may pass, status 1."""
     try:
-        app()
+        with reporting("lntor"):
+            app()
     except Refused as error:
-        print(f"lntor: {error}", file=sys.stderr)  # noqa: T201 - a command's answer
-        sys.exit(REFUSED)
+        fail("lntor", str(error), REFUSED)
     except Unavailable as error:
-        print(f"lntor: {error}", file=sys.stderr)  # noqa: T201 - a command's answer
-        sys.exit(UNAVAILABLE)
+        fail("lntor", str(error), UNAVAILABLE)
 
 
 @app.command("init")
@@ -186,18 +187,23 @@ def _known_address(picture: dict[str, Any]) -> str:
 
 
 def _configure_log(log: Log) -> None:
-    renderer: Any = structlog.processors.JSONRenderer()
+    sink: Any = LogSink(sys.stderr)
+    rendering: list[Any] = [structlog.processors.JSONRenderer()]
     if log.format == "text":
-        renderer = structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty())
+        rendering = [
+            escape_controls,
+            structlog.dev.ConsoleRenderer(colors=bool(sys.stderr and sys.stderr.isatty())),
+        ]
     structlog.configure(
         processors=[
             add_message,
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
-            renderer,
+            sink.note_losses,
+            *rendering,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(
             logging.getLevelNamesMapping()[log.level.upper()]
         ),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        logger_factory=structlog.WriteLoggerFactory(sink),
     )

@@ -22,6 +22,7 @@ from lnsim.run.show import Lines, Quiet, Screen, Show
 from lnsim.scenario.library import ScenarioFile, find
 from lnsim.scenario.load import dump, load
 from node.errors import Refused
+from node.inputs.files import read_text
 
 FALLS_SHORT = 1
 WRONG_FILE = 2
@@ -114,7 +115,7 @@ def run(
         chosen = secrets.randbelow(MAX_SEED) if chosen is None else chosen
         with payment_log(payments) as log:
             result = execute(scenario, chosen, where, _again(chosen), Quiet() if json else _show(), log)
-        result = replace(result, scenario=dump(scenario) if overrides else file.read_text())
+        result = replace(result, scenario=dump(scenario) if overrides else read_text(file))
         if report is not None:
             reports.write(result, report)
         for output in outputs:

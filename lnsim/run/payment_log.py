@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from node.errors import Refused
+from node.inputs.text import csv_cell
 
 
 class Line(Struct, frozen=True, kw_only=True):
@@ -49,7 +50,7 @@ def payment_log(path: Path | None) -> Iterator[PaymentLog | None]:
     def write(line: Line) -> None:
         try:
             if path.suffix == ".csv":
-                rows.writerow(astuple(line))
+                rows.writerow(csv_cell(each) if isinstance(each, str) else each for each in astuple(line))
             else:
                 file.write(msgspec.json.encode(line).decode() + "\n")
         except OSError as error:

@@ -14,6 +14,7 @@ from rich.text import Text
 from lnsim.scenario.load import claim_of
 from lnsim.scenario.model import Scenario
 from node.errors import Refused
+from node.inputs.files import read_text
 
 WRONG_FILE = 2
 LIBRARY = Path(__file__).with_name("builtin")  # in a clone a link to scenarios/, in a wheel a copy
@@ -68,12 +69,12 @@ def scenarios(
     if name is not None:
         if name not in known:
             _fail(f"{name}: no such scenario; known: {', '.join(known)}")
-        typer.echo(known[name].read_text(), nl=False)
+        typer.echo(read_text(known[name]), nl=False)
         return
     table = Table(box=None, pad_edge=False, show_header=False)
     table.add_column(style="bold", no_wrap=True)
     for each, file in known.items():
-        table.add_row(each, Text(claim_of(file.read_text()).partition("\n")[0]))
+        table.add_row(each, Text(claim_of(read_text(file)).partition("\n")[0]))
     Console().print(table)
 
 

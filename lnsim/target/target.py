@@ -15,6 +15,8 @@ from lnsim.swarm.crowd import FEATURES, SECRET_SIZE
 from node.backend.store.identity import CHAIN_HASHES
 from node.crypto.keys import is_valid_point
 from node.errors import MalformedMessage, Refused
+from node.inputs.addresses import parse_address
+from node.inputs.files import read_secret
 from node.peer.handshake import ACT_TWO_SIZE, Initiator
 from node.peer.transport import Transport
 from node.runtime.addresses import split_address
@@ -52,7 +54,7 @@ class Target(Struct, frozen=True):
     @staticmethod
     def parse(text: str) -> "Target":
         """From NODE_ID@HOST:PORT. Raises Refused."""
-        found = ADDRESS.fullmatch(text)
+        found = ADDRESS.fullmatch(text.strip())
         if found is None:
             raise Refused(f"--target {text}: write NODE_ID@HOST:PORT, the id as 66 hex digits")
         node_id, address = found[1].lower(), found[2]
@@ -77,9 +79,14 @@ class ChainEndpoint(Struct, frozen=True):
     @staticmethod
     def parse(text: str, cookie: Path | None = None) -> "ChainEndpoint":
         """From http://USER:PASSWORD@HOST:PORT, or without user and with a cookie file. Raises Refused."""
-        parts = urlsplit(text)
-        if parts.scheme != "http" or not parts.hostname or not parts.port:
+        try:
+            parts = urlsplit(text.strip())
+            is_url = parts.scheme == "http" and parts.hostname and parts.port
+        except ValueError:  # its text may show a piece of the password
+            is_url = False
+        if not is_url:
             raise Refused("--chain: write http://USER:PASSWORD@HOST:PORT")
+        parse_address(parts.netloc.rpartition("@")[2], "--chain")
         user, password = unquote(parts.username or ""), unquote(parts.password or "")
         if cookie is not None:
             user, password = _cookie(cookie)
@@ -92,11 +99,9 @@ class ChainEndpoint(Struct, frozen=True):
 
 def _cookie(path: Path) -> tuple[str, str]:
     try:
-        user, _, password = path.read_text().strip().partition(":")
-    except (OSError, UnicodeDecodeError) as error:
-        raise Refused(
-            f"--chain-cookie {path}: {getattr(error, 'strerror', None) or 'is not text'}"
-        ) from error
+        user, _, password = read_secret(path, "name bitcoind's .cookie").partition(":")
+    except Refused as error:
+        raise Refused(f"--chain-cookie {error}") from error
     return user, password
 
 

@@ -1,1 +1,1 @@
-"""What people type, paste and save, parsed in one place for all programs; and other people's text, made safe to show."""
+"""Shared by all programs: parsers of what people type, paste and save, and safe output to terminals and logs."""

@@ -6,6 +6,7 @@ from typing import Annotated, Any
 import typer
 
 from node.errors import Refused
+from node.inputs.text import printable
 from node.operations.asking import Node, asks
 from node.operations.daily import (
     AsJson,
@@ -35,7 +36,7 @@ def alarms(node: Node, as_json: AsJson = False) -> None:
         typer.echo("no alarms")
     else:
         for each in seen:
-            typer.secho(each["text"], fg="red" if each["urgent"] else "yellow")
+            typer.secho(printable(each["text"]), fg="red" if each["urgent"] else "yellow")
             typer.echo(f"    {each['remedy']}")
     if any(each["urgent"] for each in seen):
         raise typer.Exit(1)

@@ -13,7 +13,7 @@ from node.operations import care, daily, history, routing, wallet
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
 from node.operations.render import commands as render
-from node.runtime.config import BackendConfig, load
+from node.runtime.config import load_backend
 from node.runtime.runtime import SystemRuntime
 
 UNITS_S = {"s": 1.0, "m": 60.0, "h": 3600.0}
@@ -76,7 +76,7 @@ def undrain(
 
 
 def recover(
-    config: Annotated[Path, typer.Argument(help="Configuration of the running backend.")],
+    config: Annotated[Path, typer.Argument(help="Configuration of the running backend or standalone node.")],
     backup: Annotated[Path | None, typer.Argument(help="A static channel backup to import.")] = None,
     peer: Annotated[
         list[str] | None,
@@ -86,7 +86,7 @@ def recover(
     ] = None,
 ) -> None:
     """Recover channel balances from a static channel backup, and show the progress."""
-    place, node = load(BackendConfig, config), Node("", config=config)
+    place, node = load_backend(config), Node("", config=config)
     for each in peer or ():
         node("connect", node_id=each)
     channels = node("recover", source=str(backup.absolute()) if backup else "")

@@ -12,6 +12,7 @@ import uvicorn
 from node.errors import Refused
 from node.runtime.addresses import join_address, split_address
 from node.runtime.http_callers import Caller
+from node.runtime.socket_files import binding
 
 BACKLOG = 32  # accepted at once, before any of them can be let go
 
@@ -25,10 +26,8 @@ class _Server(uvicorn.Server):
 
 def _leave_for_owner(path: str) -> None:
     """A socket file with the rights that ours is to have: uvicorn keeps those, and opens a new one to everybody."""
-    Path(path).unlink(missing_ok=True)
-    with socket.socket(socket.AF_UNIX) as place:
+    with binding(path), socket.socket(socket.AF_UNIX) as place:
         place.bind(path)
-        Path(path).chmod(0o600)
 
 
 def _bound(host: str, port: int) -> socket.socket:

@@ -1,14 +1,17 @@
 """Structured logs: one JSON object a line, or text for people. Keys never appear, peers' text only through `node.peer.notice`."""
 
 import contextlib
+import json
 import logging
+import os
 import sys
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, TextIO, cast
 
 import structlog
 
+from node.inputs.log_sink import LogSink, escape_controls
 from node.runtime.config import LogConfig
 from node.runtime.log_messages import MESSAGES
 
@@ -18,7 +21,9 @@ ALWAYS_TOLD = frozenset({"debug", "error", "exception", "critical"})
 
 def configure(config: LogConfig, **context: str) -> None:
     """Set up logging for this process; `context` is on every line."""
-    _configure(config, cache=True)
+    sink = _configure(config, cache=True)
+    logging.lastResort = logging.StreamHandler(sink)  # warnings of asyncio and uvicorn must not block either
+    logging.lastResort.setLevel(logging.WARNING)
     structlog.contextvars.bind_contextvars(**context)
 
 
@@ -39,11 +44,15 @@ def for_a_while(config: LogConfig, *first: structlog.typing.Processor) -> Iterat
             structlog.reset_defaults()
 
 
-def _configure(config: LogConfig, *first: structlog.typing.Processor, cache: bool) -> None:
+def _configure(config: LogConfig, *first: structlog.typing.Processor, cache: bool) -> LogSink:
     """`cache`: a logger keeps what it was at its first use, which is faster and for good."""
-    renderer: Any = structlog.processors.JSONRenderer()
+    sink = LogSink(sys.stderr)
+    rendering: list[Any] = [structlog.processors.JSONRenderer()]
     if config.format == "text":
-        renderer = structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty())
+        rendering = [
+            escape_controls,
+            structlog.dev.ConsoleRenderer(colors=bool(sys.stderr and sys.stderr.isatty())),
+        ]
     structlog.configure(
         processors=[
             *first,
@@ -54,14 +63,21 @@ def _configure(config: LogConfig, *first: structlog.typing.Processor, cache: boo
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             structlog.processors.format_exc_info,
             _show_bytes,
-            renderer,
+            sink.note_losses,
+            *rendering,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(
             logging.getLevelNamesMapping()[config.level.upper()]
         ),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        logger_factory=structlog.WriteLoggerFactory(cast("TextIO", sink)),
         cache_logger_on_first_use=cache,
     )
+    return sink
+
+
+def announce(**facts: object) -> None:
+    """One JSON line on stdout: this process is ready, and here is how to reach it. Stdout is often the log too."""
+    LogSink(sys.stdout).write(json.dumps({**facts, "pid": os.getpid()}) + "\n")
 
 
 def _add_message(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:

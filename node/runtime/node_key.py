@@ -11,6 +11,7 @@ from pathlib import Path
 from node.crypto.derivation import node_secret
 from node.crypto.keys import is_valid_secret
 from node.errors import Refused
+from node.inputs.files import decode_text
 from node.runtime.config import NodeKeyConfig
 
 OTHERS_RIGHTS = 0o077
@@ -38,10 +39,11 @@ def _read(name: str) -> str:
     try:
         if path.stat().st_mode & OTHERS_RIGHTS:
             raise Refused(f"node_key.path: {path}: others may read it; chmod 600 {path}")
-        return path.read_text()
-    except (OSError, UnicodeDecodeError) as error:
-        why = getattr(error, "strerror", None) or "is no text"
-        raise Refused(f"node_key.path: {path}: {why}; `lnnode node-key` writes it on the backend") from error
+        return decode_text(path.read_bytes(), f"node_key.path: {path}")
+    except OSError as error:
+        raise Refused(
+            f"node_key.path: {path}: {error.strerror}; `lnnode node-key` writes it on the backend"
+        ) from error
 
 
 def _hex(text: str, what: str, *, valid: bool = True) -> bytes:

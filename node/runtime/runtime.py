@@ -13,12 +13,12 @@ import ssl
 import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from node.errors import Refused
 from node.runtime import socks
 from node.runtime.addresses import join_address, split_address
+from node.runtime.socket_files import binding
 from node.runtime.tls import Gate, Tls, explain
 from node.runtime.tls_listener import HANDSHAKE_TIMEOUT_S, TlsListener, bind
 
@@ -198,19 +198,9 @@ async def _connect_tls(host: str, port: int, factory: ProtocolFactory, tls: Tls)
 
 
 async def _listen_unix(path: str, factory: ProtocolFactory) -> Listener:
-    _remove(path)
-    server = await asyncio.get_running_loop().create_unix_server(factory, path, backlog=LISTEN_BACKLOG)
-    _only_for_owner(path)
+    with binding(path):
+        server = await asyncio.get_running_loop().create_unix_server(factory, path, backlog=LISTEN_BACKLOG)
     return _SocketListener(server, f"unix:{path}")
-
-
-def _remove(path: str) -> None:
-    """A socket file may be left by a process that was killed."""
-    Path(path).unlink(missing_ok=True)
-
-
-def _only_for_owner(path: str) -> None:
-    Path(path).chmod(0o600)
 
 
 class _SocketListener:

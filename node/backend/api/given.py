@@ -9,10 +9,10 @@ from node.backend.store.tables import LAST, Page
 from node.channel.claim_fees import MAX_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.keys import is_valid_point
-from node.errors import Invalid, Refused
+from node.errors import Invalid
+from node.inputs.addresses import parse_address
 from node.payment import invoice as bolt11
 from node.payment.request import parse_invoice
-from node.runtime.addresses import split_address
 from node.wire.features import ChannelType
 from node.wire.ids import NodeId
 
@@ -56,11 +56,8 @@ def short_channel_id(text: str, name: str) -> int:
 
 
 def address(text: str) -> str:
-    try:
-        split_address(text)
-    except Refused as error:
-        raise Invalid(str(error)) from error
-    return text
+    parse_address(text.strip())
+    return text.strip()
 
 
 def invoice(text: str) -> bolt11.Invoice:

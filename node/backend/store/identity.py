@@ -8,6 +8,7 @@ from node.backend.store.store import COPY, Store
 from node.backend.store.tables import META, Parameters
 from node.crypto.hashes import hkdf
 from node.errors import Refused
+from node.inputs.files import read_secret
 from node.wire.features import Feature, Features
 from node.wire.ids import NodeId
 
@@ -63,7 +64,7 @@ def load_seed(directory: Path, entropy: bytes, *, first: bool) -> bytes:
         except OSError as error:
             raise Refused(f"{path}: {error.strerror}; make room, or let our user write there") from error
     try:
-        seed = bytes.fromhex(path.read_text().strip())
+        seed = bytes.fromhex(read_secret(path, "let the node's user read it"))
     except ValueError:
         seed = b""
     if len(seed) != SEED_SIZE:

@@ -7,6 +7,7 @@ import psycopg
 
 from node.backend.store import lease as leases
 from node.backend.store import migrations
+from node.backend.store.damage import damaged
 from node.backend.store.lease import Lease, turn_of
 from node.backend.store.postgres_session import FsyncOff, session_on
 from node.backend.store.store import (
@@ -28,6 +29,7 @@ CREATE_LOCK = 0x6C6E_6E6F  # so that two that start at once don't both create th
 # Classes of errors after which the same may succeed: connection, a server that became a replica, conflict, resources
 # (but no full disk), a lock, shutdown.
 PASSING = ("08", "25", "40", "53", "55", "57")
+CORRUPTED = ("XX001", "XX002")  # data, an index
 DISK_FULL = "53100"
 MAX_MIGRATION_SILENCE_S = 600.0  # one step may index a large table
 TURN = f"SELECT {turn_of(SCHEMA_VERSION)}(%s, %s)".encode()
@@ -167,6 +169,8 @@ class PostgresStore(Store):
             return self._lease.lose(taken_over(error.diag.message_primary or "somebody"))
         if code == DISK_FULL:
             return Ended(f"the database's disk is full: {text}; nothing is lost: make room, then start again")
+        if code in CORRUPTED:
+            return damaged("database", text)
         if code == leases.RUN_OUT:
             self._session.disconnect()  # the lease may be renewed on another server by now
             return StoreAway("the lease ran out while the database did not answer")

@@ -6,6 +6,7 @@ import sqlite3
 from pathlib import Path
 
 from node.backend.store import migrations
+from node.backend.store.damage import GUIDE, damaged
 from node.backend.store.store import (
     COPY,
     SCHEMA,
@@ -32,12 +33,22 @@ class SqliteStore(Store):
         """Open or create. Raises Refused where the file is in use, of a newer release, or no database of ours."""
         self._path = path
         _keep_private(path)
-        self._db = sqlite3.connect(
-            path, timeout=LOCK_TIMEOUT_S, isolation_level=None, check_same_thread=False, cached_statements=256
-        )
+        try:
+            self._db = sqlite3.connect(
+                path,
+                timeout=LOCK_TIMEOUT_S,
+                isolation_level=None,
+                check_same_thread=False,
+                cached_statements=256,
+            )
+        except sqlite3.DatabaseError as error:
+            raise _refusal(path, error) from error
         try:
             self._prepare()
             self.found = Position(self._number(EPOCH), self._number(COMMITS))
+        except UnicodeDecodeError as error:  # SQLite's own message quotes the damaged schema
+            self._db.close()
+            raise damaged(path, "its schema cannot be read") from error
         except sqlite3.DatabaseError as error:
             self._db.close()
             raise _refusal(path, error) from error
@@ -80,14 +91,29 @@ class SqliteStore(Store):
                 if db.in_transaction:  # a full disk has rolled it back already
                     db.execute("ROLLBACK")
                 raise
-        except sqlite3.OperationalError as error:
-            if error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_FULL:
-                raise Ended(_full(self._path)) from error
+        except sqlite3.DatabaseError as error:
+            self._explain(error)
             raise
         self.commits += 1
 
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
-        return self._db.execute(sql, parameters).fetchall()
+        try:
+            return self._db.execute(sql, parameters).fetchall()
+        except sqlite3.DatabaseError as error:
+            self._explain(error)
+            raise
+
+    def _explain(self, error: sqlite3.DatabaseError) -> None:
+        """Raises Refused if it is a fault of the file or the disk; a bug of ours keeps its traceback."""
+        match _code(error):
+            case sqlite3.SQLITE_FULL:
+                raise Ended(_full(self._path)) from error
+            case sqlite3.SQLITE_IOERR:
+                raise Ended(
+                    f"{self._path}: {error}; check the disk and its quota, and see {GUIDE}"
+                ) from error
+            case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_NOTADB:
+                raise damaged(self._path, error) from error
 
     def _number(self, key: str) -> int:
         return int.from_bytes(self.meta(key) or b"", "big")
@@ -145,8 +171,12 @@ def sync(path: Path) -> None:
         os.close(handle)
 
 
+def _code(error: sqlite3.DatabaseError) -> int:
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
+
+
 def _refusal(path: Path, error: sqlite3.DatabaseError) -> Refused:
-    code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    code = _code(error)
     if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
         return Refused(
             f"{path}: another backend is running on it{_holder(path)}; stop that one first, or give this one a "
@@ -154,7 +184,11 @@ def _refusal(path: Path, error: sqlite3.DatabaseError) -> Refused:
         )
     if code == sqlite3.SQLITE_FULL:
         return Refused(_full(path))
-    return Refused(f"{path}: {error}; is it no database?")
+    if code in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY):
+        return Refused(f"{path}: {error}; let the node's user write to the file and its directory")
+    if code == sqlite3.SQLITE_NOTADB:
+        return damaged(path, "or is it no database?")
+    return damaged(path, error)
 
 
 def _holder(path: Path) -> str:

@@ -1,0 +1,28 @@
+"""What an operator is told when the database cannot be read."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import msgspec
+
+from node.errors import ErrorCode, Refused
+
+GUIDE = "docs/operate/backup-recovery.md"
+
+
+def damaged(place: object, cause: object) -> Refused:
+    """With the code of an internal error, since an API call that meets it may have taken effect."""
+    return Refused(
+        f"{place}: the database is damaged ({cause}); keep it, check the disk, and read the recovery guide, "
+        f"{GUIDE}, before you restore a backup: an old state can lose funds",
+        error_code=ErrorCode.INTERNAL_ERROR,
+    )
+
+
+@contextmanager
+def loading(place: object) -> Iterator[None]:
+    """Around reading the stored state at a start: a database does not notice damage within a value."""
+    try:
+        yield
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise damaged(place, f"a row cannot be decoded: {error}") from error

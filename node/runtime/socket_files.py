@@ -1,0 +1,23 @@
+"""The files of Unix sockets that we listen on."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from node.errors import Refused
+
+
+@contextmanager
+def binding(path: str) -> Iterator[None]:
+    """Around a bind: removes the socket that a killed process left, and makes the new one private. Raises Refused."""
+    file = Path(path)
+    try:
+        if file.is_file() and file.stat().st_size:
+            raise Refused(f"can't listen at unix:{path}: it is a file with contents; choose another path")
+        file.unlink(missing_ok=True)
+        yield
+        file.chmod(0o600)
+    except OSError as error:
+        raise Refused(
+            f"can't listen at unix:{path}: {error.strerror or error}; choose a directory that exists and is writable"
+        ) from error
