@@ -39,6 +39,7 @@ JSON_ARGUMENTS: dict[str, tuple[int, ...]] = {
     "gettransaction": (1, 2),
     "gettxout": (1, 2),
     "gettxspendingprevout": (0,),
+    "listreceivedbyaddress": (0, 1),
     "listsinceblock": (1, 2, 3, 4),
     "listtransactions": (1, 2, 3),
     "listunspent": (0, 1, 2, 3, 4),

@@ -17,6 +17,7 @@ from node.errors import Refused
 SEQUENCE_REPLACEABLE = 0xFFFFFFFD
 OUTPOINT_WEIGHT = 164  # an input without script and witness
 P2WPKH_INPUT_WEIGHT = 271  # with a 71-byte signature: R is ground low
+INPUT_WEIGHTS = {22: P2WPKH_INPUT_WEIGHT, 34: 230, 23: 363}  # by script size: also Taproot, nested P2WPKH
 WITNESS_MARKER_WEIGHT = 2
 CHANGE_VSIZE = 31
 MIN_CHANGE_SAT = 980  # less goes to the fee: dust at -discardfee, the most that Core drops
@@ -65,7 +66,7 @@ def fund(
     if not options.subtract_from:
         missing_sat += _fee(base_weight, options) + bump_sat
     chosen = _choose(wallet, {i.outpoint for i in inputs}, missing_sat, options)
-    weight = base_weight + len(chosen) * P2WPKH_INPUT_WEIGHT
+    weight = base_weight + sum(INPUT_WEIGHTS[len(c.coin.script)] for c in chosen)
     if weight > MAX_STANDARD_WEIGHT:
         raise Refused("Transaction too large")
     have_sat += sum(c.coin.sat for c in chosen)
@@ -82,7 +83,7 @@ def fund(
 def _fixed(wallet: Wallet, i: Input, options: FundingOptions) -> tuple[Coin, int]:
     """A coin of ours is taken even if it is locked or spent, and another even if the mempool spends it."""
     if coin := wallet.own_output(i.outpoint):
-        return coin, options.input_weights.get(i.outpoint, P2WPKH_INPUT_WEIGHT)
+        return coin, options.input_weights.get(i.outpoint, INPUT_WEIGHTS[len(coin.script)])
     coin = wallet.chain.gate.coin(i.outpoint)
     if coin is None:
         raise Refused("Unable to find UTXO for external input")
@@ -134,9 +135,10 @@ def _choose(
             "The preselected coins total amount does not cover the transaction target. "
             "Please allow other inputs to be automatically selected or include more coins manually"
         )
-    mempool, input_fee_sat = wallet.chain.mempool, _fee(P2WPKH_INPUT_WEIGHT, options)
+    mempool = wallet.chain.mempool
     pool, total_sat = [], 0
     for c in wallet.spendable(options.min_depth, include_unsafe=options.include_unsafe):
+        input_fee_sat = _fee(INPUT_WEIGHTS[len(c.coin.script)], options)
         cost_sat = 0 if options.subtract_from else input_fee_sat + _bump_fee(mempool, [c.outpoint], options)
         if c.outpoint in taken:
             continue

@@ -1,5 +1,6 @@
-"""A wallet's keys: BIP 84 accounts and their addresses on regtest."""
+"""A wallet's keys: BIP 84, 86 and 49 accounts and their addresses on regtest."""
 
+from collections import Counter
 from hashlib import sha256
 
 import wallycore as wally
@@ -7,41 +8,51 @@ from msgspec import Struct
 
 HRP = "bcrt"
 HARDENED = 0x80000000
-ACCOUNT = (84 | HARDENED, 1 | HARDENED, HARDENED)
+BECH32, BECH32M, P2SH_SEGWIT = "bech32", "bech32m", "p2sh-segwit"
+PURPOSES = {BECH32: 84, BECH32M: 86, P2SH_SEGWIT: 49}  # by address type
 ECDSA = wally.EC_FLAG_ECDSA | wally.EC_FLAG_GRIND_R
 
 
 class KeyPlace(Struct, frozen=True):
-    """Where in the account a script's key is: the branch (1 for change) and the index."""
+    """Where a script's key is: the branch (1 for change) and the index, in the account of an address type."""
 
     branch: int
     index: int
+    kind: str = BECH32
 
     @property
     def path(self) -> str:
-        return f"m/84'/1'/0'/{self.branch}/{self.index}"
+        return f"m/{PURPOSES[self.kind]}'/1'/0'/{self.branch}/{self.index}"
 
 
 class Keys:
     """All keys of one wallet, derived from one seed."""
 
     def __init__(self, seed: bytes) -> None:
-        master = wally.bip32_key_from_seed(sha256(seed).digest(), wally.BIP32_VER_TEST_PRIVATE, 0)
-        account = wally.bip32_key_from_parent_path(master, list(ACCOUNT), wally.BIP32_FLAG_KEY_PRIVATE)
-        self.fingerprint: bytes = bytes(wally.bip32_key_get_fingerprint(master))
-        self._branches = [
-            wally.bip32_key_from_parent(account, branch, wally.BIP32_FLAG_KEY_PRIVATE) for branch in (0, 1)
-        ]
-        self._next = [0, 0]
+        self._master = wally.bip32_key_from_seed(sha256(seed).digest(), wally.BIP32_VER_TEST_PRIVATE, 0)
+        self.fingerprint: bytes = bytes(wally.bip32_key_get_fingerprint(self._master))
+        self._branches: dict[tuple[str, int], object] = {}
+        self.used = Counter[tuple[str, int]]()  # by address type and branch
         self.places: dict[bytes, KeyPlace] = {}
 
-    def new_script(self, *, change: bool) -> bytes:
-        """The next unused P2WPKH output script."""
-        place = KeyPlace(int(change), self._next[change])
-        self._next[change] += 1
-        script = b"\x00\x14" + bytes(wally.hash160(self.public(place)))
+    def new_script(self, *, change: bool, kind: str = BECH32) -> bytes:
+        """The next unused output script."""
+        place = KeyPlace(int(change), self.used[kind, change], kind)
+        self.used[kind, change] += 1
+        script = self.program(place)
+        if kind == P2SH_SEGWIT:
+            script = b"\xa9\x14" + bytes(wally.hash160(script)) + b"\x87"
         self.places[script] = place
         return script
+
+    def program(self, place: KeyPlace) -> bytes:
+        """The witness program as a script: the output script, or what P2SH wraps."""
+        if place.kind == BECH32M:
+            return b"\x51\x20" + bytes(wally.ec_public_key_bip341_tweak(self.public(place), None, 0))[1:]
+        return b"\x00\x14" + bytes(wally.hash160(self.public(place)))
+
+    def xpub(self, kind: str) -> str:
+        return str(wally.bip32_key_to_base58(self._account(kind), wally.BIP32_FLAG_KEY_PUBLIC))
 
     def public(self, place: KeyPlace) -> bytes:
         return bytes(wally.bip32_key_get_pub_key(self._key(place)))
@@ -50,13 +61,23 @@ class Keys:
         return bytes(wally.bip32_key_get_priv_key(self._key(place)))
 
     def sign(self, place: KeyPlace, digest: bytes) -> bytes:
-        """A DER signature, low S and low R, without the sighash byte."""
+        """Without the sighash byte: DER with low S and low R, or Schnorr for Taproot's key path."""
+        if place.kind == BECH32M:
+            tweaked = wally.ec_private_key_bip341_tweak(self.secret(place), None, 0)
+            return bytes(wally.ec_sig_from_bytes(tweaked, digest, wally.EC_FLAG_SCHNORR))
         return bytes(wally.ec_sig_to_der(wally.ec_sig_from_bytes(self.secret(place), digest, ECDSA)))
 
+    def _account(self, kind: str) -> object:
+        path = [PURPOSES[kind] | HARDENED, 1 | HARDENED, HARDENED]
+        return wally.bip32_key_from_parent_path(self._master, path, wally.BIP32_FLAG_KEY_PRIVATE)
+
     def _key(self, place: KeyPlace) -> object:
-        return wally.bip32_key_from_parent(
-            self._branches[place.branch], place.index, wally.BIP32_FLAG_KEY_PRIVATE
-        )
+        branch, private = (place.kind, place.branch), wally.BIP32_FLAG_KEY_PRIVATE
+        if branch not in self._branches:
+            self._branches[branch] = wally.bip32_key_from_parent(
+                self._account(place.kind), place.branch, private
+            )
+        return wally.bip32_key_from_parent(self._branches[branch], place.index, private)
 
 
 def address_of(script: bytes) -> str | None:

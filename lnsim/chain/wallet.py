@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from lnsim.chain.chain import Chain
 from lnsim.chain.consensus import is_coinbase
 from lnsim.chain.history import History, WalletTransaction
-from lnsim.chain.keys import KeyPlace, Keys
+from lnsim.chain.keys import BECH32M, P2SH_SEGWIT, KeyPlace, Keys
 from lnsim.chain.model import COINBASE_MATURITY, Coin, Outpoint, Rejected
 from node.bitcoin.block import ChainTransaction, parse_transaction, serialize_transaction
 from node.bitcoin.transaction import Input
@@ -138,19 +138,39 @@ class Wallet:
         except ValueError:
             raise Refused("not a transaction that can be signed") from None
         inputs = list(tx.inputs)
-        for index, i in enumerate(tx.inputs):
-            coin = known.get(i.outpoint) or self.chain.gate.coin(i.outpoint)
+        coins = [known.get(i.outpoint) or self.chain.gate.coin(i.outpoint) for i in tx.inputs]
+        for index, (i, coin) in enumerate(zip(tx.inputs, coins, strict=True)):
             place = self.keys.places.get(coin.script) if coin else None
-            if coin and place:
+            if place and place.kind == BECH32M:
+                if all(coins):  # BIP 341 signs every output that is spent
+                    digest = _taproot_digest(parsed, index, list(filter(None, coins)))
+                    inputs[index] = replace(i, witness=(self.keys.sign(place, digest),))
+            elif coin and place:
                 inputs[index] = self._signed(i, index, parsed, coin, place, sighash)
         return serialize_transaction(tx.version, inputs, tx.outputs, tx.locktime)
 
     def _signed(
         self, i: Input, index: int, parsed: object, coin: Coin, place: KeyPlace, sighash: int
     ) -> Input:
-        code = b"\x76\xa9\x14" + coin.script[2:] + b"\x88\xac"  # BIP 143: the script code of P2WPKH
+        program = self.keys.program(place) if place.kind == P2SH_SEGWIT else coin.script
+        if place.kind == P2SH_SEGWIT:
+            i = replace(i, script_sig=bytes([len(program)]) + program)
+        code = b"\x76\xa9\x14" + program[2:] + b"\x88\xac"  # BIP 143: the script code of P2WPKH
         digest = wally.tx_get_btc_signature_hash(
             parsed, index, code, coin.sat, sighash, wally.WALLY_TX_FLAG_USE_WITNESS
         )
         signature = self.keys.sign(place, bytes(digest)) + bytes([sighash])
         return replace(i, witness=(signature, self.keys.public(place)))
+
+
+def _taproot_digest(parsed: object, index: int, coins: list[Coin]) -> bytes:
+    """For the key path, with SIGHASH_DEFAULT."""
+    scripts = wally.map_init(len(coins), None)
+    for position, coin in enumerate(coins):
+        wally.map_add_integer(scripts, position, coin.script)
+    amounts, no_separator = [coin.sat for coin in coins], wally.WALLY_NO_CODESEPARATOR
+    return bytes(
+        wally.tx_get_btc_taproot_signature_hash(
+            parsed, index, scripts, amounts, None, 0, no_separator, None, 0, 0
+        )
+    )

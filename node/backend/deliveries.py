@@ -67,7 +67,7 @@ class ChannelNews:
         self._chain().sweeper.look()
 
     def ready(self, record: Record) -> None:
-        self._switchboard.has_channel(record.node_id)
+        self._switchboard.channel_ready(record)
         self._announcer.ready(record, self._switchboard.session_of(record.node_id))
 
     def announced(self, record: Record, effect: fx.Announce) -> None:

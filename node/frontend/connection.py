@@ -18,7 +18,7 @@ from node.link.messages import Established, HeldSession
 from node.peer.connection import ActBuffer
 from node.peer.handshake import ACT_ONE_SIZE, ACT_THREE_SIZE, ACT_TWO_SIZE, HandshakeFailed, HandshakeResult
 from node.peer.notice import warning
-from node.peer.routing import Route
+from node.peer.routing import Route, is_custom
 from node.peer.session import Session
 from node.peer.transport import Transport
 from node.runtime.addresses import join_address
@@ -249,7 +249,9 @@ class PeerConnection(asyncio.Protocol):
             where = session.receive(raw, now_s)
             if first:  # bolt1.init.turn
                 frontend.uplink.ready(self, raw)
-            elif where is Route.BACKEND:
+            elif where is Route.BACKEND or (
+                where is Route.IGNORE and not self.is_stranger and is_custom(raw)
+            ):
                 self.forward(raw)
             elif where is Route.GOSSIP:
                 frontend.gossip.receive(self, raw)

@@ -5,6 +5,8 @@ from enum import Enum
 from node.wire import bolt1, bolt2, bolt4, bolt7
 from node.wire.codec import BY_NUMBER, Message, message_type
 
+FIRST_CUSTOM_TYPE = 32_768  # BOLT 1: for experiments and applications
+
 
 class Route(Enum):
     """Who deals with a message."""
@@ -54,3 +56,8 @@ def route(message: bytes) -> Route:
         # bolt1.messages.odd, bolt1.messages.even
         return Route.IGNORE if message_type(message) % 2 else Route.FORBIDDEN
     return found
+
+
+def is_custom(message: bytes) -> bool:
+    """Whether a program behind the backend may want a message that the node itself ignores."""
+    return message_type(message) >= FIRST_CUSTOM_TYPE

@@ -37,6 +37,10 @@ class Unknown(msgspec.Struct, frozen=True):
     number: int
     payload: bytes
 
+    @property
+    def raw(self) -> bytes:
+        return self.number.to_bytes(2, "big") + self.payload
+
 
 BY_NUMBER: dict[int, type[Message]] = {}
 

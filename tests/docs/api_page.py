@@ -52,7 +52,8 @@ TITLES = {
     "ClusterCalls": "Node and cluster", "ChannelCalls": "Peers and channels", "PaymentCalls": "Invoices and payments",
     "RouteCalls": "Routes", "FeeCalls": "Routing policy", "BookCalls": "History and events",
     "WalletCalls": "Wallet and message signing", "CoinCalls": "UTXOs and transactions", "LookupCalls": "Lookups",
-    "ForwardCalls": "HTLC interceptor",
+    "DetailCalls": "Details for dashboards", "BackupCalls": "Channel backups", "MessageCalls": "Custom messages",
+    "ForwardCalls": "HTLC interceptor", "LedgerCalls": "Accounts",
 }  # fmt: skip
 PASSWORDS = {"api_read_password": READS, "allowance.password": SPENDS, "api_onion_password": TELLS}
 # These return the result of the same function as another call does.
@@ -98,7 +99,7 @@ async def responses(road: Road) -> dict[str, object]:
     await ask("cancel", payment_hash=(await ask("invoice", amount_msat=1, hold=True))["payment_hash"])
     sent = await ask("keysend", node_id=bob, amount_msat=5_000, timeout_s=0.0)
     await ask("payment", payment_hash=sent["payment_hash"])
-    await ask("withdraw", address=(await ask("newaddress"))["address"], amount_sat=20_000)
+    found["messages"] = await _wallet_and_peers(road, ask)
     await ask("verifymessage", text="hello", **await ask("signmessage", text="hello"))
     await ask("routes", node_id=bob, amount_msat=5_000)
     await ask("buildroute", node_ids=[bob], amount_msat=5_000)
@@ -139,6 +140,31 @@ async def responses(road: Road) -> dict[str, object]:
     bench.frontends[0].lose()
     await ask("alarms")
     return found | {name: found[other] for name, other in LIKE.items()}
+
+
+async def _wallet_and_peers(road: Road, ask) -> object:
+    """Returns an entry of `messages`."""
+    address = (await ask("newaddress"))["address"]
+    await ask("withdrawfee", outputs={address: 30_000})
+    await ask("withdrawmany", outputs={address: 30_000})
+    txid = (await ask("withdraw", address=address, amount_sat=20_000))["txid"]
+    await ask("label", txid=txid, label="rent")
+    (sent,) = await ask("transactiondetails", txids=[txid])
+    await ask("broadcast", tx=sent["tx"])
+    coin = f"{txid}:{[each['sat'] for each in sent['outputs']].index(20_000)}"
+    await ask("lease", coin=coin, holder="me")
+    await ask("release", coin=coin, holder="me")
+    await ask("cpfp", coin=coin, feerate_per_kw=5_000)
+    await ask("peerdetails")
+    backup = (await ask("exportbackup"))["backup"]
+    await ask("verifybackup", backup=backup)
+    await ask("restorebackup", backups=[backup])
+    await ask("sendmessage", node_id=road.bob.node_id.hex(), message_type=32_769)
+    async with aclosing(await road.ask("messages")) as messages:
+        await anext(messages)
+        frontend, session = road.bob.place
+        frontend.message(session, b"\x80\x01hello")
+        return await anext(messages)
 
 
 def api(found: dict[str, object]) -> str:

@@ -10,6 +10,7 @@ from msgspec.structs import fields
 
 from node.backend.books.allowance import Spent
 from node.backend.chain.fundings import Notes
+from node.backend.chain.leases import Lease
 from node.backend.chain.wallet_health import KnownAddress
 from node.backend.graph.announcer import PeerTerms
 from node.backend.payments.receiving import Received
@@ -33,6 +34,7 @@ STORED = {
     "own_terms": History,
     "meta": Notes,
     "meta wallet_address": KnownAddress,
+    "meta leases": Lease,
     "meta allowance": Spent,
 }
 

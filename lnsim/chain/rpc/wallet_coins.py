@@ -3,7 +3,8 @@
 from decimal import Decimal
 from typing import Any
 
-from lnsim.chain.keys import address_of
+from lnsim.chain.consensus import is_coinbase
+from lnsim.chain.keys import BECH32, BECH32M, P2SH_SEGWIT, PURPOSES, address_of
 from lnsim.chain.model import MAX_MONEY_SAT, Outpoint
 from lnsim.chain.rpc.errors import MISC, NO_KEY, PARAMETER, TYPE, WALLET, RpcError
 from lnsim.chain.rpc.protocol import method
@@ -21,7 +22,7 @@ QUERY_OPTIONS = {
     "include_immature_coinbase",
 }
 MAX_CONFIRMATIONS = 9_999_999
-ADDRESS_TYPES = ("", "bech32")
+DESCRIPTORS = {BECH32: "wpkh({})", BECH32M: "tr({})", P2SH_SEGWIT: "sh(wpkh({}))"}
 
 
 @method
@@ -58,6 +59,48 @@ def getaddressinfo(session: Session, address: str) -> Any:
             "hdmasterfingerprint": wallet.keys.fingerprint.hex(),
         }
     return shown
+
+
+@method
+def listreceivedbyaddress(session: Session, minconf: int = 1, include_empty: bool = False) -> Any:
+    wallet = session.wallet
+    paid: dict[bytes, list[tuple[bytes, int]]] = {
+        s: [] for s, place in wallet.keys.places.items() if not place.branch
+    }
+    for txid, known in wallet.transactions.items():
+        if wallet.history.depth(txid) >= minconf and not is_coinbase(known.tx):
+            for output in known.tx.outputs:
+                paid.get(output.script, []).append((txid, output.sat))
+    return [
+        {
+            "address": address_of(script),
+            "amount": amount(sum(sat for _, sat in outputs)),
+            "confirmations": min((wallet.history.depth(txid) for txid, _ in outputs), default=0),
+            "label": "",
+            "txids": [show(txid) for txid, _ in outputs],
+        }
+        for script, outputs in paid.items()
+        if outputs or include_empty
+    ]
+
+
+@method
+def listdescriptors(session: Session) -> Any:
+    """Without checksums."""
+    wallet, keys = session.wallet, session.wallet.keys
+    descriptors = [
+        {
+            "desc": form.format(
+                f"[{keys.fingerprint.hex()}/{PURPOSES[kind]}h/1h/0h]{keys.xpub(kind)}/{branch}/*"
+            ),
+            "active": True,
+            "internal": bool(branch),
+            "next": keys.used[kind, branch],
+        }
+        for kind, form in DESCRIPTORS.items()
+        for branch in (0, 1)
+    ]
+    return {"wallet_name": wallet.name, "descriptors": descriptors if wallet.has_keys else []}
 
 
 @method
@@ -163,9 +206,9 @@ def _check_lock(wallet: Wallet, outpoint: Outpoint, *, unlock: bool, persistent:
 def _new_address(wallet: Wallet, address_type: str, *, change: bool) -> str:
     if not wallet.has_keys:
         raise RpcError(WALLET, "Error: This wallet has no available keys")
-    if address_type not in ADDRESS_TYPES:
+    if address_type and address_type not in PURPOSES:
         raise RpcError(NO_KEY, f"Unknown address type '{address_type}'")
-    address = address_of(wallet.keys.new_script(change=change))
+    address = address_of(wallet.keys.new_script(change=change, kind=address_type or BECH32))
     if address is None:
         raise RpcError(MISC, "a wallet's script always has an address")
     return address
@@ -187,8 +230,11 @@ def _coin_entry(wallet: Wallet, c: WalletCoin) -> dict[str, Any]:
         "solvable": True,
         "safe": c.trusted,
     }
-    if not wallet.keys.places[c.coin.script].branch:
+    place = wallet.keys.places[c.coin.script]
+    if not place.branch:
         shown["label"] = ""
+    if place.kind == P2SH_SEGWIT:
+        shown["redeemScript"] = wallet.keys.program(place).hex()
     mempool = wallet.chain.mempool
     if entry := mempool.entries.get(c.outpoint[0]):
         ancestors = mempool.ancestors(entry.tx) | {entry.tx.txid}

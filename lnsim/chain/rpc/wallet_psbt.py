@@ -5,6 +5,7 @@ from typing import Any
 import wallycore as wally
 
 from lnsim.chain.funding import fund
+from lnsim.chain.keys import BECH32
 from lnsim.chain.model import Coin, Outpoint
 from lnsim.chain.rpc.errors import DESERIALIZATION, PARAMETER, WALLET, RpcError
 from lnsim.chain.rpc.protocol import method
@@ -106,7 +107,8 @@ def _sign(wallet: Wallet, psbt: object, tx: ChainTransaction, sighash: int) -> N
     signed = parse_transaction(wallet.sign(tx.raw, known, sighash))
     for index, i in enumerate(signed.inputs):
         owned = known.get(i.outpoint)
-        if owned and wallet.owns(owned.script) and not wally.psbt_is_input_finalized(psbt, index):
+        place = wallet.keys.places.get(owned.script) if owned else None
+        if place and place.kind == BECH32 and not wally.psbt_is_input_finalized(psbt, index):
             signature, public_key = i.witness
             wally.psbt_add_input_signature(psbt, index, public_key, signature)
 

@@ -1,13 +1,16 @@
 """What a user can ask of the node. The HTTP API, the simulator and the tests all come through here."""
 
+from node.backend.api.calls.backup_calls import BackupCalls
 from node.backend.api.calls.book_calls import BookCalls
 from node.backend.api.calls.channel_calls import ChannelCalls
 from node.backend.api.calls.cluster_calls import ClusterCalls
 from node.backend.api.calls.coin_calls import CoinCalls
+from node.backend.api.calls.detail_calls import DetailCalls
 from node.backend.api.calls.fee_calls import FeeCalls
 from node.backend.api.calls.forward_calls import ForwardCalls
 from node.backend.api.calls.ledger_calls import LedgerCalls
 from node.backend.api.calls.lookup_calls import LookupCalls
+from node.backend.api.calls.message_calls import MessageCalls
 from node.backend.api.calls.payment_calls import PaymentCalls
 from node.backend.api.calls.route_calls import RouteCalls
 from node.backend.api.calls.wallet_calls import WalletCalls
@@ -24,6 +27,9 @@ class Commands(
     WalletCalls,
     CoinCalls,
     LookupCalls,
+    DetailCalls,
+    BackupCalls,
+    MessageCalls,
     ForwardCalls,
 ):
     """Every method raises Refused with a sentence for the user."""
@@ -37,7 +43,14 @@ READS = frozenset(
         "cluster",
         "alarms",
         "channelbackup",
+        "exportbackup",
+        "verifybackup",
         "peers",
+        "peerdetails",
+        "channeldetails",
+        "graphdetails",
+        "transactiondetails",
+        "addresses",
         "channels",
         "closes",
         "htlcs",
@@ -65,7 +78,7 @@ READS = frozenset(
 )
 
 # Answers so long that one is made after the other.
-LISTS = frozenset({"graph", "payments", "invoices", "forwards", "ledger"})
+LISTS = frozenset({"graph", "graphdetails", "payments", "invoices", "forwards", "ledger"})
 
 # What may be asked with the password of a host that runs lntor, which strangers may reach and even take over.
 TELLS = frozenset({"onion_address"})

@@ -1,12 +1,16 @@
 """bitcoind as the backend's chain and wallet."""
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
+from msgspec.structs import replace
+
 from node.backend.chain.bitcoind_rpc import BitcoindRpc, Reply, result_of
 from node.backend.chain.chain_client import (
+    AddressType,
     BlockId,
     ChainState,
     FundedTransaction,
@@ -14,11 +18,14 @@ from node.backend.chain.chain_client import (
     Outpoint,
     RpcError,
     UnspentOutput,
+    WalletAccount,
     WalletCoin,
+    WalletDetails,
     WalletEntry,
     WalletStatus,
     WalletTransaction,
 )
+from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.scripts import is_witness_program
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output
@@ -42,6 +49,8 @@ ABOVE_FLOOR = 2  # times what a full mempool takes at all, to be mined and not o
 FLOOR_MARGIN = Decimal("1.02")
 FUNDING_VERSION = 2
 NO_FEERATE_CAP = 0
+DESCRIPTOR = re.compile(r"(wpkh|tr|sh\(wpkh)\(\[([0-9a-f]{8})([0-9/h']*)\](\w+)/[01]/\*\)")  # of one key
+ADDRESS_TYPES: dict[str, AddressType] = {"wpkh": "bech32", "tr": "bech32m", "sh(wpkh": "p2sh-segwit"}
 
 
 class Bitcoind:
@@ -186,12 +195,15 @@ class Bitcoind:
         feerate_per_kw: int,
         more: Sequence[Output] = (),
         coins: Sequence[Outpoint] = (),
+        min_confirmations: int = 0,
     ) -> FundedTransaction:
         bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [Output(amount_sat, script), *more], 0)
         legacy = await self._legacy_coins()
         await self.lock_coins(legacy)  # whoever is killed now has written down what was locked before
         try:
-            answer = await self._fund(bare, feerate_per_kw, lockUnspents=True, add_inputs=not coins)
+            answer = await self._fund(
+                bare, feerate_per_kw, lockUnspents=True, add_inputs=not coins, minconf=min_confirmations
+            )
         except RpcError as error:
             raise _with_legacy(error, len(legacy)) from error
         finally:
@@ -199,12 +211,38 @@ class Bitcoind:
         return await self._completed(answer, script)
 
     async def draft_payment(
-        self, output: Output, feerate_per_kw: int, coins: Sequence[Outpoint], *, less_fee: bool, locktime: int
+        self,
+        output: Output,
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        locktime: int,
+        more: Sequence[Output] = (),
+        min_confirmations: int = 0,
     ) -> FundedTransaction:
-        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [output], locktime)
-        paying = [0] if less_fee else []
-        answer = await self._fund(bare, feerate_per_kw, add_inputs=not coins, subtractFeeFromOutputs=paying)
+        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [output, *more], locktime)
+        answer = await self._fund(
+            bare, feerate_per_kw, **_paying(coins, min_confirmations, less_fee=less_fee)
+        )
         return await self._completed(answer, output.script)
+
+    async def quote_payment(
+        self,
+        outputs: Sequence[Output],
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        min_confirmations: int,
+        change_address: str,
+    ) -> FundedTransaction:
+        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), outputs, 0)
+        options = _paying(coins, min_confirmations, less_fee=less_fee)
+        answer = await self._fund(
+            bare, feerate_per_kw, changeAddress=change_address, changePosition=len(outputs), **options
+        )
+        return FundedTransaction(bytes.fromhex(answer["hex"]), 0, _sat(answer["fee"]))
 
     async def _completed(self, funded: Any, script: bytes) -> FundedTransaction:
         answer = await self.rpc.call("signrawtransactionwithwallet", funded["hex"], [])
@@ -301,8 +339,61 @@ class Bitcoind:
         # unlocked_until is absent where it has no passphrase
         return WalletStatus(info.get("unlocked_until") == 0, info["private_keys_enabled"])
 
-    async def new_address(self) -> str:
-        return str(await self.rpc.call("getnewaddress", "", "bech32"))
+    async def new_address(self, address_type: AddressType = "bech32", *, change: bool = False) -> str:
+        if change:
+            return str(await self.rpc.call("getrawchangeaddress", address_type))
+        return str(await self.rpc.call("getnewaddress", "", address_type))
+
+    async def receive_addresses(self) -> dict[str, bool]:
+        found = await self.rpc.call("listreceivedbyaddress", 0, True)
+        return {each["address"]: bool(each["txids"]) for each in found}
+
+    async def wallet_accounts(self) -> list[WalletAccount]:
+        accounts: dict[str, WalletAccount] = {}
+        for each in (await self.rpc.call("listdescriptors"))["descriptors"]:
+            if each["active"] and (found := DESCRIPTOR.match(each["desc"])):
+                kind, fingerprint, path, xpub = found.groups()
+                path = "m" + path.replace("h", "'")
+                new = WalletAccount(
+                    address_type=ADDRESS_TYPES[kind], xpub=xpub, fingerprint=fingerprint, path=path
+                )
+                used = {"change_keys" if each["internal"] else "receive_keys": each["next"]}
+                accounts[kind] = replace(accounts.get(kind, new), **used)
+        return list(accounts.values())
+
+    async def raw_wallet_transactions(self, txids: Iterable[bytes]) -> dict[bytes, bytes]:
+        wanted = list(txids)
+        replies = await self.rpc.batch([("gettransaction", [_show(name)]) for name in wanted])
+        found = zip(wanted, map(_found, replies), strict=True)
+        return {name: bytes.fromhex(each["hex"]) for name, each in found if each is not None}
+
+    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[WalletDetails]:
+        parsed = [parse_transaction(tx) for tx in txs]
+        parents = await self.raw_wallet_transactions({each.txid for tx in parsed for each in tx.inputs})
+        wanted = {each.outpoint for tx in parsed for each in tx.inputs}
+        spent = {
+            (name, index): output
+            for name, raw in parents.items()
+            for index, output in enumerate(parse_transaction(raw).outputs)
+            if (name, index) in wanted
+        }
+        scripts = {output.script for tx in parsed for output in tx.outputs}
+        ours = await self._our_scripts(scripts | {output.script for output in spent.values()}, network)
+        sat_of = {outpoint: output.sat for outpoint, output in spent.items() if output.script in ours}
+        return [
+            WalletDetails(
+                raw,
+                {n: sat_of[each.outpoint] for n, each in enumerate(tx.inputs) if each.outpoint in sat_of},
+                frozenset(n for n, output in enumerate(tx.outputs) if output.script in ours),
+            )
+            for raw, tx in zip(txs, parsed, strict=True)
+        ]
+
+    async def _our_scripts(self, scripts: Iterable[bytes], network: str) -> frozenset[bytes]:
+        addresses = {script: address for script in scripts if (address := address_of(script, network))}
+        replies = await self.rpc.batch([("getaddressinfo", [address]) for address in addresses.values()])
+        found = zip(addresses, map(_found, replies), strict=True)
+        return frozenset(script for script, info in found if info is not None and info["ismine"])
 
     async def wallets(self) -> list[str]:
         return [str(name) for name in await self.rpc.call("listwallets")]
@@ -353,12 +444,15 @@ class Bitcoind:
                 UnspentOutput(
                     _sat(coin["amount"]), bytes.fromhex(coin["scriptPubKey"]), coin["confirmations"]
                 ),
+                coin["safe"],
             )
             for coin in await self.rpc.call("listunspent", 0)
         ]
 
     async def _fund(self, tx: bytes, feerate_per_kw: int, **options: Any) -> Any:
-        options |= {"feeRate": _btc(feerate_per_kw * WEIGHT_PER_VBYTE), "change_type": "bech32"}
+        options["feeRate"] = _btc(feerate_per_kw * WEIGHT_PER_VBYTE)
+        if "changeAddress" not in options:
+            options["change_type"] = "bech32"
         # the last says how to read the bytes: without inputs they could be taken for the witness form
         return await self.rpc.call("fundrawtransaction", tx.hex(), options, False)
 
@@ -368,6 +462,11 @@ class Bitcoind:
 
 def _spent(coins: Sequence[Outpoint]) -> list[Input]:
     return [Input(*coin, REPLACEABLE_SEQUENCE) for coin in coins]
+
+
+def _paying(coins: Sequence[Outpoint], min_confirmations: int, *, less_fee: bool) -> dict[str, Any]:
+    paying = [0] if less_fee else []
+    return {"add_inputs": not coins, "minconf": min_confirmations, "subtractFeeFromOutputs": paying}
 
 
 def _with_legacy(error: RpcError, coins: int) -> RpcError:

@@ -1,7 +1,7 @@
 """What the backend asks of a chain: bitcoind answers it in production, the embedded chain in tests and simulations."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Protocol
+from typing import Literal, Protocol
 
 from msgspec import Struct
 
@@ -10,6 +10,7 @@ from node.bitcoin.transaction import Output
 from node.errors import Refused
 
 Outpoint = tuple[bytes, int]
+AddressType = Literal["bech32", "bech32m", "p2sh-segwit"]  # bitcoind's names: P2WPKH, P2TR, nested P2WPKH
 
 
 class ChainUnavailable(Refused):
@@ -66,6 +67,26 @@ class WalletCoin(Struct, frozen=True):
     outpoint: Outpoint
     address: str
     output: UnspentOutput
+    is_trusted: bool = True  # confirmed, or made by the wallet alone: nobody else can replace it
+
+
+class WalletDetails(Struct, frozen=True):
+    """Which parts of a transaction are the wallet's."""
+
+    tx: bytes
+    our_inputs: dict[int, int]  # the amount of each, by position
+    our_outputs: frozenset[int]
+
+
+class WalletAccount(Struct, frozen=True, kw_only=True):
+    """The keys from which the wallet makes addresses of one type."""
+
+    address_type: AddressType
+    xpub: str
+    fingerprint: str  # of the master key, in hex
+    path: str
+    receive_keys: int = 0  # handed out so far
+    change_keys: int = 0
 
 
 class WalletTransaction(Struct, frozen=True):
@@ -188,6 +209,7 @@ class ChainClient(Protocol):
         feerate_per_kw: int,
         more: Sequence[Output] = (),
         coins: Sequence[Outpoint] = (),
+        min_confirmations: int = 0,
     ) -> FundedTransaction:
         """A signed transaction paying `script` and `more`, its coins locked, all segwit. Raises RpcError (no funds).
 
@@ -196,9 +218,30 @@ class ChainClient(Protocol):
         ...
 
     async def draft_payment(
-        self, output: Output, feerate_per_kw: int, coins: Sequence[Outpoint], *, less_fee: bool, locktime: int
+        self,
+        output: Output,
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        locktime: int,
+        more: Sequence[Output] = (),
+        min_confirmations: int = 0,
     ) -> FundedTransaction:
         """Signed, neither locked nor sent. `coins`: as for `fund`. `less_fee`: the fee comes out of the amount."""
+        ...
+
+    async def quote_payment(
+        self,
+        outputs: Sequence[Output],
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        min_confirmations: int,
+        change_address: str,
+    ) -> FundedTransaction:
+        """As `draft_payment`, but unsigned, and without using up a change key."""
         ...
 
     async def sign(self, tx: bytes, previous: Mapping[Outpoint, UnspentOutput]) -> bytes:
@@ -243,7 +286,21 @@ class ChainClient(Protocol):
 
     async def wallet_status(self) -> WalletStatus: ...
 
-    async def new_address(self) -> str: ...
+    async def new_address(self, address_type: AddressType = "bech32", *, change: bool = False) -> str: ...
+
+    async def receive_addresses(self) -> dict[str, bool]:
+        """Those that the wallet has handed out, and whether a transaction has paid each."""
+        ...
+
+    async def wallet_accounts(self) -> list[WalletAccount]: ...
+
+    async def raw_wallet_transactions(self, txids: Iterable[bytes]) -> dict[bytes, bytes]:
+        """Those of them that the wallet knows."""
+        ...
+
+    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[WalletDetails]:
+        """Of any transactions, the wallet's or not."""
+        ...
 
     async def wallets(self) -> list[str]:
         """Names of those that are loaded."""

@@ -1,17 +1,18 @@
 """Between the channels and the chain: funding, watching, publishing, blocks."""
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Protocol, assert_never
 
 from node.backend.chain import trail
-from node.backend.chain.chain_client import BlockId, ChainClient
+from node.backend.chain.chain_client import AddressType, BlockId, ChainClient, FundedTransaction
 from node.backend.chain.chain_start import check_blocks_only
 from node.backend.chain.chain_watcher import ChainWatcher
 from node.backend.chain.channel_lookup import ChannelLookup
 from node.backend.chain.commitment_fees import CommitmentFees
 from node.backend.chain.fundings import Fundings
 from node.backend.chain.look_back import Unread
+from node.backend.chain.manual_spends import ManualSpends
 from node.backend.chain.outlook import STALLED, Outlook
 from node.backend.chain.public_channels import PUBLIC, PublicChannels
 from node.backend.chain.publisher import MUTUAL_CLOSE, Publisher
@@ -26,7 +27,7 @@ from node.backend.channels.channels import Channels, Record
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import Output, parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.feerates import for_opening
@@ -99,6 +100,10 @@ class ChannelsOnChain:
             *(runtime, journal, channels, store, client),
             *(self.fundings, self.publisher, self.wallet, tied_to, watcher.tip.height),
         )
+        self.manual = ManualSpends(channels, client, self.fundings, self.publisher)
+        self.unused_addresses: dict[
+            AddressType, str
+        ] = {}  # the last of each type that was asked for as unused
         self.lost_sat = 0  # in this life: what others took from closed channels that was ours
         self._looking = False
         self._lookup = ChannelLookup(client)
@@ -347,7 +352,18 @@ class ChannelsOnChain:
 
     def fund(self, wants: Wants, purse: Purse) -> None:
         rate = purse.feerate_per_kw or self.feerate_per_kw  # bolt2.funding_created.our_fee
-        self.fundings.fund(wants, rate, purse.coins)
+        self.fundings.fund(wants, rate, purse.coins, purse.min_confirmations)
+
+    async def quote(self, outputs: Sequence[Output], purse: Purse, *, less_fee: bool) -> FundedTransaction:
+        """The unsigned transaction that would pay these outputs now. Raises Refused."""
+        return await self.fundings.quote(
+            outputs,
+            purse.feerate_per_kw or self.feerate_per_kw,
+            purse.coins,
+            less_fee=less_fee,
+            min_confirmations=purse.min_confirmations,
+            change_address=self.wallet.address or await self._client.new_address(),
+        )
 
     def release_funding(self, tx: bytes) -> None:
         self.fundings.release(tx)

@@ -12,7 +12,14 @@ from contextlib import asynccontextmanager
 import msgspec
 from msgspec.structs import replace
 
-from node.backend.chain.chain_client import ChainClient, ChainUnavailable, FundedTransaction, Outpoint
+from node.backend.chain.chain_client import (
+    ChainClient,
+    ChainUnavailable,
+    FundedTransaction,
+    Outpoint,
+    WalletCoin,
+)
+from node.backend.chain.leases import Leases
 from node.backend.chain.publisher import CLAIM
 from node.backend.chain.reserve import Reserve
 from node.backend.channels.batch import Wants
@@ -61,6 +68,7 @@ class Fundings:
         self._channels = channels
         self._client = client
         self._reserve = reserve
+        self.leases = Leases(runtime.now, journal)
         self._notes = Notes(wallet=wallet)
         self._unpublished: dict[
             bytes, int
@@ -74,6 +82,7 @@ class Fundings:
 
     def load(self, store: Store, *, is_older: bool) -> None:
         """`is_older`: the database is a copy: what was locked since is not known."""
+        self.leases.load(store)
         for _, raw, why in PUBLISHES.all.read(store):
             if why == CLAIM:
                 self._claiming |= _coins(raw)
@@ -102,20 +111,26 @@ class Fundings:
         if self._is_due and not self._one.locked():
             self._runtime.spawn(self._tidy(), "unlock")
 
-    def fund(self, wants: Wants, feerate_per_kw: int, coins: Sequence[Outpoint] = ()) -> None:
+    def fund(
+        self, wants: Wants, feerate_per_kw: int, coins: Sequence[Outpoint] = (), min_confirmations: int = 0
+    ) -> None:
         """One transaction for all that these channels want; each is answered. `coins`: to be spent, instead of any."""
-        self._runtime.spawn(self._fund(wants, feerate_per_kw, coins), "fund")
+        self._runtime.spawn(self._fund(wants, feerate_per_kw, coins, min_confirmations), "fund")
 
-    async def _fund(self, wants: Wants, feerate_per_kw: int, coins: Sequence[Outpoint]) -> None:
+    async def _fund(
+        self, wants: Wants, feerate_per_kw: int, coins: Sequence[Outpoint], min_confirmations: int
+    ) -> None:
         (_, first), *others = wants
         more = [Output(effect.amount_sat, effect.script) for _, effect in others]
         amount_sat = sum(effect.amount_sat for _, effect in wants)
         async with self._one:
             try:
-                relocked = await self._prepare(coins)
-                made = await self._client.fund(first.script, first.amount_sat, feerate_per_kw, more, coins)
+                relocked = await self._prepare(coins, min_confirmations)
+                made = await self._client.fund(
+                    first.script, first.amount_sat, feerate_per_kw, more, coins, min_confirmations
+                )
                 _check_fee(made.fee_sat, amount_sat)
-                await self._check_reserve(amount_sat, made.fee_sat)
+                await self.check_reserve(amount_sat, made.fee_sat)
             except Refused as error:
                 log.warning("not_funded", error=str(error))
                 self._abandon(wants, f"the wallet: {error}")
@@ -137,25 +152,83 @@ class Fundings:
                 self._needed -= spent
                 self._unpublished.pop(made.tx, None)
                 await self._try_to_unlock()
+            elif relocked - self._reserved:  # leased: fee bumps must see them again
+                await self._try_to_unlock()
 
     async def withdraw(
-        self, output: Output, feerate_per_kw: int, coins: Sequence[Outpoint], *, less_fee: bool, height: int
+        self,
+        output: Output,
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        height: int,
+        more: Sequence[Output] = (),
+        min_confirmations: int = 0,
     ) -> bytes:
         """The txid. Raises Refused; ChainUnavailable alone means that it may have been sent."""
         async with self._one:
             try:
-                await self._prepare(coins)
+                await self._prepare(coins, min_confirmations)
                 made = await self._client.draft_payment(
-                    output, feerate_per_kw, coins, less_fee=less_fee, locktime=height
+                    output,
+                    feerate_per_kw,
+                    coins,
+                    less_fee=less_fee,
+                    locktime=height,
+                    more=more,
+                    min_confirmations=min_confirmations,
                 )
-                await self._check_reserve(_paid_sat(made), made.fee_sat)
+                await self.check_reserve(_paid_sat(made) + sum(each.sat for each in more), made.fee_sat)
             except ChainUnavailable as error:
                 raise Refused(f"{error}; nothing was sent") from error
             finally:
                 await self._try_to_unlock()
             return await self._client.send_raw_transaction(made.tx)
 
-    async def _prepare(self, chosen: Sequence[Outpoint]) -> frozenset[Outpoint]:
+    async def quote(
+        self,
+        outputs: Sequence[Output],
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        min_confirmations: int,
+        change_address: str,
+    ) -> FundedTransaction:
+        """The unsigned transaction that would pay these outputs now. Raises Refused."""
+        async with self._one:
+            try:
+                await self._prepare(coins, min_confirmations)
+                return await self._client.quote_payment(
+                    outputs,
+                    feerate_per_kw,
+                    coins,
+                    less_fee=less_fee,
+                    min_confirmations=min_confirmations,
+                    change_address=change_address,
+                )
+            finally:
+                await self._try_to_unlock()
+
+    async def selectable_sat(self, min_confirmations: int, chosen: Sequence[Outpoint]) -> int:
+        """In the chosen UTXOs, or else in all that the wallet may select for an open or a withdrawal. Raises Refused."""
+        listed = {coin.outpoint: coin for coin in await self._client.wallet_coins()}
+        if missing := [each for each in chosen if each not in listed]:
+            raise Refused(f"coins: {named(missing[0])} is not a UTXO that the wallet can spend; see `coins`")
+        if chosen:
+            return sum(listed[each].output.sat for each in chosen)
+        taken = self._reserved | self.leases.held.keys()
+        coins = [coin for coin in listed.values() if coin.outpoint not in taken]
+        return sum(
+            c.output.sat for c in coins if c.is_trusted and c.output.confirmations >= min_confirmations
+        )
+
+    def is_reserved(self, outpoint: Outpoint) -> bool:
+        """Whether a funding or a claim needs it."""
+        return outpoint in self._needed or outpoint in self._unaccepted or outpoint in self._claiming
+
+    async def _prepare(self, chosen: Sequence[Outpoint], min_confirmations: int) -> frozenset[Outpoint]:
         """Before the wallet selects coins: lock what is reserved, since bitcoind forgets its locks when it restarts.
 
         Returns what that locked. Raises Refused where `chosen` are not free: bitcoind would take them even if spent.
@@ -164,25 +237,35 @@ class Fundings:
             await self._unlock_ours()
         locked = await self._client.locked()
         await self._note(replace(self._notes, before=locked))
-        if not chosen and not self._reserved:
+        if not chosen and not self._reserved and not self.leases.held:
             return frozenset()
-        listed = frozenset(coin.outpoint for coin in await self._client.wallet_coins())
-        self._unaccepted &= listed | locked
-        for txid, index in chosen:
-            if (txid, index) in self._reserved | locked:
-                raise Refused(f"coins: {txid[::-1].hex()}:{index} is needed by another transaction")
-            if (txid, index) not in listed:
-                raise Refused(f"coins: {txid[::-1].hex()}:{index} is not an unspent output of the wallet")
-            parent = await self._client.raw_transaction(txid) if self._claiming else None
-            if parent is not None and _coins(parent) & self._claiming:
-                raise Refused(
-                    f"coins: {txid[::-1].hex()}:{index} is the output of a sweep that may be replaced by RBF; "
-                    "wait until it confirms"
-                )
-        await self._client.lock_coins(sorted(self._reserved & listed))
-        return self._reserved & listed
+        listed = {coin.outpoint: coin for coin in await self._client.wallet_coins()}
+        self._unaccepted &= frozenset(listed) | locked
+        for outpoint in chosen:
+            if outpoint in self._reserved | locked:
+                raise Refused(f"coins: {named(outpoint)} is needed by another transaction")
+            await self._check_chosen(outpoint, listed.get(outpoint), min_confirmations)
+        withheld = (self._reserved | frozenset(self.leases.held)) & frozenset(listed)
+        await self._client.lock_coins(sorted(withheld))
+        return withheld
 
-    async def _check_reserve(self, amount_sat: int, fee_sat: int) -> None:
+    async def _check_chosen(
+        self, outpoint: Outpoint, coin: WalletCoin | None, min_confirmations: int
+    ) -> None:
+        name = f"coins: {named(outpoint)}"
+        if coin is None:
+            raise Refused(f"{name} is not an unspent output of the wallet")
+        if outpoint in self.leases.held:
+            raise Refused(f"{name} is leased; `release` it first")
+        if coin.output.confirmations < min_confirmations:
+            raise Refused(f"{name} has {coin.output.confirmations} of {min_confirmations} confirmations")
+        parent = await self._client.raw_transaction(outpoint[0]) if self._claiming else None
+        if parent is not None and _coins(parent) & self._claiming:
+            raise Refused(
+                f"{name} is the output of a sweep that may be replaced by RBF; wait until it confirms"
+            )
+
+    async def check_reserve(self, amount_sat: int, fee_sat: int) -> None:
         """Only now is the fee known. Raises Refused."""
         wanted_sat = self._reserve.wanted_sat()
         free_sat = await self._client.wallet_balance() - sum(self._unpublished.values()) - wanted_sat
@@ -260,6 +343,10 @@ class Fundings:
         """Returns once it is durable."""
         self._write(notes)
         await self._journal.stored()
+
+
+def named(outpoint: Outpoint) -> str:
+    return f"{outpoint[0][::-1].hex()}:{outpoint[1]}"
 
 
 def _check_fee(fee_sat: int, amount_sat: int) -> None:

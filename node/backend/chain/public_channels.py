@@ -42,7 +42,7 @@ class PublicChannels:
         self._absent = absent
         self._stored: dict[int, bytes] = {}  # txids from the database that nobody has asked for yet
         self._candidates: dict[int, bytes] = {}
-        self._watched = set[int]()
+        self._watched: dict[int, bytes] = {}  # txids
         self._unknown = set[int]()  # to be looked up
         self._is_looking = False
 
@@ -80,10 +80,18 @@ class PublicChannels:
             self._unknown.add(short_channel_id)
             self.look_up()
 
+    def funding_txid(self, short_channel_id: int) -> bytes | None:
+        """None until it is looked up, and for channels that are assumed valid."""
+        return self._watched.get(short_channel_id)
+
+    def short_channel_id(self, txid: bytes, output_index: int) -> int | None:
+        same = (each for each, known in self._watched.items() if known == txid)
+        return next((each for each in same if each & 0xFFFF == output_index), None)
+
     def forget(self, short_channel_id: int) -> None:
         self._unknown.discard(short_channel_id)
         if short_channel_id in self._watched:
-            self._watched.remove(short_channel_id)
+            del self._watched[short_channel_id]
             self._watcher.forget((PUBLIC, short_channel_id))
             self._journal.write(PUBLIC_FUNDINGS.delete, short_channel_id)
 
@@ -127,5 +135,5 @@ class PublicChannels:
         self._watch(short_channel_id, txid)
 
     def _watch(self, short_channel_id: int, txid: bytes) -> None:
-        self._watched.add(short_channel_id)
+        self._watched[short_channel_id] = txid
         self._watcher.watch_gone((PUBLIC, short_channel_id), txid, short_channel_id & 0xFFFF)

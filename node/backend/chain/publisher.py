@@ -108,6 +108,10 @@ class Publisher:
         """The stored claims of an output; more than one where bitcoind's answer to a replacement was lost."""
         return sorted(name for name in self._spenders.get(outpoint, ()) if self._waiting[name].why == CLAIM)
 
+    def spenders_of(self, outpoint: Outpoint) -> frozenset[bytes]:
+        """Txids of the fundings, closes and claims that spend it, until they are buried."""
+        return frozenset(self._spenders.get(outpoint, ()))
+
     def adopt_claim(self, tx: bytes) -> None:
         """One of ours that the mempool has, and the store has not."""
         self._journal.write(PUBLISHES.add, *PublishRow(txid(tx), tx, CLAIM))

@@ -27,7 +27,7 @@ from node.channel.claim_fees import (
     push_market_per_kw,
 )
 from node.channel.claim_witness import signed
-from node.channel.claims import Claim, anchor
+from node.channel.claims import Claim, anchor, claims
 from node.channel.commitments import published
 from node.channel.fee_inputs import CHANGE_WEIGHT, P2WPKH_INPUT_WEIGHT, Need, Selection, select
 from node.channel.model import SAT, Channel, Phase
@@ -187,6 +187,22 @@ def is_waiting(channel: Channel) -> bool:
     if channel.is_stale and channel.spent.kind in {"local", "own_old"}:  # it may be revoked
         return False
     return channel.spent.kind != "mutual" and not channel.spent.height
+
+
+def bump_cost_sat(record: Record, feerate_per_kw: int) -> int:
+    """About what the wallet pays for a force close at this feerate: CPFP, and the fee inputs of HTLC transactions."""
+    channel = record.channel
+    if not channel.form.has_anchors:
+        return 0
+    cost_sat = 0
+    if is_waiting(channel):
+        stuck = stuck_of(record, 0, None)
+        cost_sat = max(0, fee_sat(feerate_per_kw, weight(stuck.tx) + CHILD_WEIGHT) - stuck.fee_sat)
+        is_ours = channel.spent is None or channel.spent.kind == "local"
+        htlcs = channel.local_view.untrimmed_count if is_ours else 0
+    else:
+        htlcs = sum(claim.pays is not None for claim in claims(channel, record.keys))
+    return cost_sat + htlcs * fee_sat(feerate_per_kw, HTLC_TX_WEIGHT)
 
 
 def stuck_of(record: Record, sat: int, deadline_height: int | None) -> Stuck:

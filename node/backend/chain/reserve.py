@@ -29,8 +29,12 @@ class Reserve:
     def wanted_sat(self, more: int = 0) -> int:
         """With so many channels more than there are."""
         needy = (1 for record in self._channels.by_id.values() if record.channel.form.has_anchors)
-        count = more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL))
+        count = more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1))
         return min(MAX_SAT, SAT_PER_CHANNEL * count)
+
+    def others_sat(self) -> int:
+        """What the channels need besides one of them that has anchors."""
+        return self.wanted_sat(-1)
 
     async def look(self) -> None:
         try:

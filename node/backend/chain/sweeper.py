@@ -107,6 +107,15 @@ class Sweeper:
         """For people: what there is to be had of a closed channel, until when, and what is out for it."""
         return [self._shown(claim) for claim in self._claims(record)]
 
+    def pending(self, record: Record) -> list[dict[str, Any]]:
+        """As `overview`, with our anchor while the commitment is unconfirmed."""
+        anchor = stuck_of(record, 0, None).anchor if is_waiting(record.channel) else None
+        wished = self._bids.wished(record) or None
+        return [
+            self._shown(claim) | {"from_height": claim.from_height, "bumped_per_kw": wished}
+            for claim in (*self._claims(record), *filter(None, [anchor]))
+        ]
+
     def _claims(self, record: Record) -> list[Claim]:
         channel = record.channel
         is_forward = partial(self._is_forward, channel)

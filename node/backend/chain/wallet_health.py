@@ -129,6 +129,11 @@ class WalletHealth:
             return Trouble.WATCH_ONLY
         return Trouble.LOCKED if status.is_locked else None
 
+    @property
+    def address(self) -> str:
+        """The last that the wallet gave; empty before the first."""
+        return "" if self._known is None else self._known.address
+
     def keep(self, outpoints: Collection[Outpoint]) -> None:
         for outpoint in self._scripts.keys() - outpoints:
             del self._scripts[outpoint]

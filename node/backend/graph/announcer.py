@@ -54,6 +54,10 @@ class PeerTerms(Struct, frozen=True):
     fee_base_msat: int
     fee_proportional_millionths: int
     cltv_expiry_delta: int
+    htlc_minimum_msat: int = 0
+    htlc_maximum_msat: int = 0
+    disabled: bool = False
+    updated_s: int = 0  # of the first update that said this
 
 
 class Announcer:
@@ -196,13 +200,25 @@ class Announcer:
             cltv_expiry_delta=said.cltv_expiry_delta,
         )
 
+    def peer_terms(self, record: Record) -> PeerTerms | None:
+        return self._terms.get(record.channel.channel_id)
+
+    def signed_s(self, record: Record) -> int:
+        """The timestamp of our last channel_update since the start; 0 if there was none."""
+        return self._signed_s.get(record.channel.channel_id, 0)
+
     def learn_terms(self, record: Record, message: ChannelUpdate) -> None:
         """The peer told us the terms of our unannounced channel; they go into our invoices."""
         channel_id = record.channel.channel_id
         terms = PeerTerms(
-            message.fee_base_msat, message.fee_proportional_millionths, message.cltv_expiry_delta
+            *(message.fee_base_msat, message.fee_proportional_millionths, message.cltv_expiry_delta),
+            *(message.htlc_minimum_msat, message.htlc_maximum_msat),
+            disabled=bool(message.channel_flags & gossip.DISABLE),
+            updated_s=message.timestamp,
         )
-        if self._terms.get(channel_id) != terms:  # kept: not every peer says it again after a restart
+        known = self._terms.get(channel_id)
+        # kept: not every peer says it again after a restart
+        if known is None or replace(known, updated_s=terms.updated_s) != terms:
             self._terms[channel_id] = terms  # bolt7.channel_update.own
             self._journal.write(TERMS.put, *TermsRow(channel_id, msgpack.encode(terms)))
 

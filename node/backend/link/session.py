@@ -8,7 +8,7 @@ from node.backend.store.journal import Journal
 from node.link import frames
 from node.link.flow import ReceiveWindow, SendWindow
 from node.peer.handshake import Initiator, Responder
-from node.wire.codec import Message, encode
+from node.wire.codec import Message, Unknown, encode
 from node.wire.features import Features
 from node.wire.ids import NodeId
 
@@ -103,21 +103,21 @@ class Session:
         """Whether all that was decided on has been handed to the frontend."""
         return self.decided == self.send_window.sequence
 
-    def post(self, journal: Journal, message: Message) -> None:
+    def post(self, journal: Journal, message: Message | Unknown) -> None:
         """Send it as soon as what it rests on is durable."""
         self.decided += 1
         if self.ledger is not None:
             self.ledger.moved(self)
         journal.send(partial(self._send, message))
 
-    def _send(self, message: Message) -> None:
+    def _send(self, message: Message | Unknown) -> None:
         """Hand a message to the frontend; a session that has ended carries nothing.
 
         Overflowing the window ends the session: dropping a message and going on is never an option.
         """
         if self.state is not SessionState.READY:
             return
-        raw = encode(message)
+        raw = message.raw if isinstance(message, Unknown) else encode(message)
         self.link.gather(frames.peer(self.number, self.send_window.sent(len(raw)), raw))
         if self.send_window.unacked_bytes > 16 * self.send_window.limit:
             self.link.end_session(self, "overflow")

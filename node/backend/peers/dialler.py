@@ -11,7 +11,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PEERS, PeerRow
 from node.channel.static_backup import needs_peer
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.gossip.graph import Graph
 from node.gossip.raw import node_addresses
 from node.runtime import logs
@@ -31,6 +31,7 @@ PREFERENCE: tuple[Kind | None, ...] = (None, "onion", "ipv4", "ipv6", "dns")
 MAX_LOOKED_AT = (
     1_000  # peers in one sweep, a millisecond or two: of more, each has its turn after some seconds
 )
+MAX_KEPT = 1_000
 MAX_AT_ONCE = 20  # dials of ours under way: a restart with a thousand peers is no storm
 
 log = logs.get("dial")
@@ -67,6 +68,7 @@ class Dialler:
         self._graph = graph
         self._enabled = enabled
         self._addresses: dict[NodeId, str] = {}
+        self._kept: dict[NodeId, None] = {}  # redialled without a channel, as the operator asked
         self._plans: dict[NodeId, _Plan] = {}
         self._running = 0  # dials of ours
         self._rounds = Rounds[NodeId](MAX_LOOKED_AT)
@@ -86,6 +88,22 @@ class Dialler:
             self._addresses[node_id] = address
             self._journal.write(PEERS.put, *PeerRow(node_id, address))
 
+    def keep(self, node_id: NodeId, address: str) -> None:
+        """Redial the peer until `let_go`, or a restart. Raises Refused."""
+        if node_id not in self._kept and len(self._kept) >= MAX_KEPT:
+            raise Refused(
+                f"persistent: {MAX_KEPT} peers are persistent, which is the limit; disconnect some",
+                error_code=ErrorCode.LIMIT_REACHED,
+            )
+        self._kept[node_id] = None
+        if (
+            address and node_id not in self._channels.by_peer
+        ):  # an untried address replaces none that channels need
+            self.know(node_id, address)
+
+    def let_go(self, node_id: NodeId) -> None:
+        self._kept.pop(node_id, None)
+
     def sweep(self) -> None:
         """Twice a second or so: dial whoever is missing and due."""
         if not self._enabled():
@@ -95,7 +113,7 @@ class Dialler:
             return
         now_s, gone = self._runtime.monotonic(), self._channels.gone
         for node_id in dict.fromkeys(
-            (*islice(gone, MAX_LOOKED_AT), *self._rounds.next(self._channels.by_peer))
+            (*islice(gone, MAX_LOOKED_AT), *self._rounds.next(self._channels.by_peer), *self._kept)
         ):
             if not self._is_missing(node_id) or self._dial(node_id, now_s):
                 gone.pop(node_id, None)
@@ -105,7 +123,8 @@ class Dialler:
             self._plans.pop(node_id, None)
             return False
         records = self._channels.by_peer.get(node_id, {})
-        return not self._switchboard.is_held(node_id) and any(needs_peer(r.channel) for r in records.values())
+        is_wanted = node_id in self._kept or any(needs_peer(r.channel) for r in records.values())
+        return is_wanted and not self._switchboard.is_held(node_id)
 
     def _dial(self, node_id: NodeId, now_s: float) -> bool:
         """Try its next address, if there is any; False where that has to wait."""

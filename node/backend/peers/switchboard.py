@@ -15,6 +15,7 @@ from node.backend.link.greeting import MAX_FRONTENDS
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
 from node.backend.peers.checkpoints import Checkpoints, refusal
+from node.backend.peers.custom_messages import CustomMessages
 from node.backend.peers.dials import Dials
 from node.backend.peers.handlers import Depot, GossipHandler, Opener
 from node.backend.peers.link_resets import LinkResets
@@ -77,6 +78,8 @@ class Switchboard:
         self._max_strangers = max_strangers
         self.peers: dict[NodeId, Peer] = {}
         self.links: dict[str, FrontendLink] = {}
+        self.custom_messages = CustomMessages()
+        self._started_s = runtime.monotonic()
         self._dials = Dials()
         self._offers = Offers(runtime)
         self.link_resets = LinkResets()
@@ -147,6 +150,7 @@ class Switchboard:
         peer.session = session
         peer.address = session.address or peer.address
         peer.dials_us = session.incoming
+        peer.flap(self._runtime.monotonic(), is_online=True)
         self._events.tell("peer", peer)
         self._checkpoints.begin(session)
         records = self._channels.of_peer(session.node_id)
@@ -173,6 +177,7 @@ class Switchboard:
 
     def _down(self, peer: Peer, session: Session) -> None:
         peer.left_s = self._runtime.monotonic()
+        peer.flap(peer.left_s, is_online=False)
         self._events.tell("peer", peer)
         self._strangers.pop(peer.node_id, None)
         self._offers.forget(session)
@@ -191,6 +196,19 @@ class Switchboard:
         self._strangers.pop(node_id, None)
         if (session := self.session_of(node_id)) is not None:
             session.link.know(session)
+
+    def channel_ready(self, record: Record) -> None:
+        """Its uptime counts from now."""
+        self.has_channel(record.node_id)
+        peer, now_s = self.peer(record.node_id), self._runtime.monotonic()
+        peer.opened = {each: since for each, since in peer.opened.items() if each in self._channels.by_id}
+        peer.opened[record.channel.channel_id] = now_s, peer.online_s(now_s)
+
+    def uptime_s(self, record: Record) -> tuple[int, int]:
+        """For how long the channel's peer was connected, and out of how long."""
+        peer, now_s = self.peer(record.node_id), self._runtime.monotonic()
+        since_s, before_s = peer.opened.get(record.channel.channel_id, (self._started_s, 0.0))
+        return int(peer.online_s(now_s) - before_s), int(now_s - since_s)
 
     def end_session(self, node_id: NodeId, reason: str, message: bytes = b"") -> None:
         session = self.session_of(node_id)
@@ -268,7 +286,9 @@ class Switchboard:
 
     def _give_up(self, node_id: NodeId) -> None:
         del self._held_until_s[node_id]
-        self.peers.setdefault(node_id, Peer(node_id)).left_s = self._runtime.monotonic()
+        peer = self.peers.setdefault(node_id, Peer(node_id))
+        peer.left_s = self._runtime.monotonic()
+        peer.flap(peer.left_s, is_online=False)
         self._checkpoints.forget(node_id)
         self._channels.apply_all(self._channels.of_peer(node_id), ev.Disconnected())
         self.left(node_id)
@@ -326,7 +346,9 @@ class Switchboard:
     def _dispatch(self, session: Session, raw: bytes) -> None:
         message = decode(raw)
         match message:
-            case Unknown() | OnionMessage():
+            case Unknown():
+                self.custom_messages.receive(session.node_id, message)
+            case OnionMessage():
                 pass  # odd: may be ignored (BOLT 1)
             case bolt1.Error():
                 self._error(session, message, raw)
@@ -376,6 +398,7 @@ class Switchboard:
         log.warning(
             "peer_error", peer=session.node_id.hex(), channel=message.channel_id.hex(), text=notice(raw)
         )
+        self.peer(session.node_id).erred(self._runtime.monotonic(), notice(raw))
         if message.channel_id == bolt1.ALL_CHANNELS:
             records = self._channels.of_peer(session.node_id)  # bolt1.error.all
         else:

@@ -89,6 +89,19 @@ class Recovery:
         await self._journal.stored()
         self.backups.unpause()
 
+    def unsealed(self, sealed: bytes) -> StaticBackup:
+        """Raises MalformedMessage."""
+        return unpack(self._secret, sealed)
+
+    async def restore(self, backup: StaticBackup) -> list[Remains]:
+        """Those of its channels that were lost. It may be one part of a backup, so it counts as a peer's copy does."""
+        by_id = self._channels.by_id
+        missing = [each for each in backup.channels if each.channel_id not in by_id]
+        self.backups.taking_up += 1
+        await self._take_up_brought(backup)
+        await self._journal.stored()
+        return [each for each in missing if each.channel_id in by_id]
+
     async def _open(self, path: Path) -> StaticBackup:
         try:
             sealed = await self._runtime.run_blocking("recovery", partial(read_backup, path))

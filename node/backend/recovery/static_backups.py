@@ -8,7 +8,7 @@ and what peers bring are read first. The command's copy can't be read, so the co
 import os
 import signal
 import subprocess
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from itertools import count
 from operator import attrgetter
@@ -111,6 +111,11 @@ class StaticBackups:
     def newest(self) -> bytes:
         """What the file holds, or is about to: sealed, so that it can be kept anywhere."""
         return pack(self._secret, self._remains_height, self._remains)
+
+    def singles(self) -> Iterator[tuple[Remains, bytes]]:
+        """Each channel of `newest`, with a backup of it alone."""
+        height = self._remains_height
+        return ((each, pack(self._secret, height, (each,))) for each in self._remains)
 
     # what it holds
 

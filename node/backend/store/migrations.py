@@ -129,6 +129,7 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         ),
     ),
     4: (  # 0.3.0.dev1
+        "CREATE TABLE labels (txid BLOB PRIMARY KEY, label TEXT NOT NULL) WITHOUT ROWID",
         "ALTER TABLE forwarded ADD COLUMN ended_us INTEGER NOT NULL DEFAULT 0",
         "ALTER TABLE not_forwarded ADD COLUMN ended_us INTEGER NOT NULL DEFAULT 0",
     ),

@@ -135,6 +135,11 @@ class PublishRow(NamedTuple):
     why: str
 
 
+class LabelRow(NamedTuple):
+    txid: bytes
+    label: str
+
+
 class PeerRow(NamedTuple):
     node_id: NodeId
     address: str
@@ -278,6 +283,7 @@ INVOICES = Table("invoices", InvoiceRow)
 PAYMENTS = Table("payments", PaymentRow)
 PARTS = Table("payment_parts", PartRow, keys=2)
 PUBLISHES = Table("publishes", PublishRow)
+LABELS = Table("labels", LabelRow)
 PEERS = Table("peers", PeerRow)
 GOSSIP = Table("gossip", GossipRow, keys=2)
 PUBLIC_FUNDINGS = Table("public_fundings", PublicFundingRow)
@@ -297,6 +303,7 @@ TABLES: dict[str, Table[Any]] = {
             PAYMENTS,
             PARTS,
             PUBLISHES,
+            LABELS,
             PEERS,
             GOSSIP,
             PUBLIC_FUNDINGS,
@@ -312,6 +319,8 @@ TABLES: dict[str, Table[Any]] = {
 
 META_OF_KEY = META.query("WHERE key = ?")
 LIVE_CHANNELS = CHANNELS.query("WHERE closed = 0")
+CLOSED_CHANNELS = CHANNELS.query("WHERE closed = 1 AND channel_id > ? ORDER BY channel_id LIMIT ?")
+LABEL_OF_TXID = LABELS.query("WHERE txid = ?")
 CHANNEL_OF_ID = CHANNELS.query("WHERE channel_id = ?")
 REVOKED_OF_NUMBER = REVOKED.query("WHERE channel_id = ? AND commitment_number = ?")
 GONE_HTLCS_OF_NUMBER = GONE_HTLCS.query("WHERE channel_id = ? AND last_number >= ? AND first_number <= ?")

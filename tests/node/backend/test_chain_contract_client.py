@@ -165,3 +165,38 @@ async def test_the_client_loads_its_wallet_after_a_restart(ledger, wallet, clien
     assert wallet.name not in await client.wallets()
     assert await client.raw_transaction(tx.parsed.txid) == tx.raw
     assert await client.wallet_balance() == 100_000
+
+
+@pytest.mark.parametrize(("address_type", "purpose"), [("bech32", 84), ("bech32m", 86), ("p2sh-segwit", 49)])
+async def test_each_address_type_is_listed_and_can_fund_a_channel(ledger, client, address_type, purpose):
+    address, change = (
+        await client.new_address(address_type),
+        await client.new_address(address_type, change=True),
+    )
+    assert await client.receive_addresses() == {address: False}
+    assert await client.is_mine(change)
+    confirmed(ledger, 300_000, script=await client.script_of(address))
+    assert await client.receive_addresses() == {address: True}
+    (account,) = (each for each in await client.wallet_accounts() if each.address_type == address_type)
+    assert (account.path, account.receive_keys, account.change_keys) == (f"m/{purpose}'/1'/0'", 1, 1)
+    assert account.xpub.startswith("tpub")
+    with pytest.raises(RpcError, match="Insufficient funds"):
+        await client.fund(ELSEWHERE, 100_000, FEERATE_PER_KW, min_confirmations=2)
+    funded = await client.fund(ELSEWHERE, 100_000, FEERATE_PER_KW, min_confirmations=1)
+    entry = await client.mempool_entry(await client.send_raw_transaction(funded.tx))
+    assert FEERATE_PER_KW <= entry.feerate_per_kw < 1.02 * FEERATE_PER_KW
+
+
+async def test_a_quote_costs_what_the_payment_does_and_details_say_what_is_ours(wallet, client):
+    (coin,) = wallet.given(500_000)
+    output, address = Output(100_000, ELSEWHERE), await client.new_address()
+    accounts = await client.wallet_accounts()
+    quote = await client.quote_payment(
+        [output], FEERATE_PER_KW, (), less_fee=False, min_confirmations=1, change_address=address
+    )
+    assert await client.wallet_accounts() == accounts
+    draft = await client.draft_payment(output, FEERATE_PER_KW, (), less_fee=False, locktime=0)
+    assert quote.fee_sat == draft.fee_sat
+    (details,) = await client.wallet_details([draft.tx], "regtest")
+    assert (details.our_inputs, details.our_outputs) == ({0: 500_000}, {1 - draft.output_index})
+    assert list(await client.raw_wallet_transactions([coin.outpoint[0], UNKNOWN])) == [coin.outpoint[0]]

@@ -4,38 +4,32 @@ import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from node.backend.api import given, views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
+from node.backend.api.wanted import Options, Wanted, purse_of
+from node.backend.chain.pusher import bump_cost_sat
 from node.backend.channels.batch import Batch, Purse
 from node.backend.channels.channels import Record
+from node.backend.channels.openings import Choices
+from node.backend.link.session import Session
+from node.bitcoin.scripts import p2wsh
+from node.bitcoin.transaction import Output, parse
 from node.channel import events as ev
-from node.channel.claim_fees import MAX_FEERATE_PER_KW
+from node.channel.claim_fees import MAX_FEERATE_PER_KW, fee_sat
 from node.channel.closing_model import Feerates
 from node.channel.feerates import for_close
 from node.channel.model import ENDED
+from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import ErrorCode, Invalid, Refused
-from node.wire.features import ChannelType
+from node.wire.features import Feature
 
 COMMAND_TIMEOUT_S = 30.0
-MAX_SAT = 21_000_000 * 100_000_000
-
-
 MAX_AT_ONCE = 50  # channels of one transaction: the slowest peer decides when all are open
-
-
-class Wanted(Struct, frozen=True, forbid_unknown_fields=True):
-    """A channel of several."""
-
-    node_id: str
-    funding_sat: Annotated[int, Meta(ge=0, le=MAX_SAT)]
-    push_msat: Annotated[int, Meta(ge=0, le=MAX_SAT * 1_000)] = 0
-    announce: bool = True
 
 
 class ChannelCalls(Calls):
@@ -48,16 +42,23 @@ class ChannelCalls(Calls):
             for node_id in known
         ]
 
-    async def connect(self, *, node_id: str, address: str = "") -> View:
-        """Connect to a peer. `node_id` may be ID@HOST:PORT; without an address, its known addresses are tried."""
+    async def connect(self, *, node_id: str, address: str = "", persistent: bool = False) -> View:
+        """Connect to a peer. `node_id` may be ID@HOST:PORT; without an address, its known addresses are tried.
+
+        A `persistent` peer is redialled like one with channels, also if this attempt fails, until `disconnect` or a
+        restart of the backend.
+        """
         if not address:
             node_id, _, address = node_id.partition("@")
         dialler, peer = self._node.dialler, given.node_id(node_id)
+        if persistent:
+            dialler.keep(peer, given.address(address) if address else "")
         session = await (dialler.connect(peer, given.address(address)) if address else dialler.reach(peer))
         return {"node_id": node_id, "frontend": session.link.frontend_id, "session": session.name}
 
     async def disconnect(self, *, node_id: str) -> View:
         """Disconnect a peer. A peer with channels is reconnected automatically."""
+        self._node.dialler.let_go(given.node_id(node_id))
         if self._node.switchboard.session_of(given.node_id(node_id)) is None:
             raise Refused(
                 f"node_id: {node_id} is not connected; `peers` lists those that are",
@@ -70,7 +71,7 @@ class ChannelCalls(Calls):
         self,
         *,
         node_id: str,
-        funding_sat: int,
+        funding_sat: int | None,
         push_msat: int = 0,
         announce: bool = True,
         channel_type: str | None = None,
@@ -78,21 +79,62 @@ class ChannelCalls(Calls):
         feerate_per_kw: int | None = None,
         coins: list[str] | None = None,
         key: str = "",
+        min_confirmations: int = 0,
+        options: Options | None = None,
     ) -> View:
         """Open a channel with a connected peer. It becomes usable once the funding transaction has confirmed.
 
-        `feerate_per_kw` is the funding feerate. `coins` restricts the inputs to these UTXOs (TXID:OUTPUT).
-        `key` is an idempotency key.
+        With `funding_sat: null`, it gets all that the wallet has beyond the anchor reserve, up to the largest channel
+        allowed. `feerate_per_kw` is the funding feerate. `coins` restricts the inputs to these UTXOs (TXID:OUTPUT),
+        and `min_confirmations` to confirmed ones. `key` is an idempotency key.
+
+        `options` replace the configured values for this channel. Its limits, delay and reserve bind the peer;
+        `max_to_self_delay` is the longest delay that we accept in return. `close_address` is the only address that a
+        cooperative close can pay us to. `base_msat` and `ppm` are the channel's forwarding fees.
         """
-        kind = given.channel_type(channel_type, scid_alias=scid_alias)
-        wanted = Wanted(node_id, funding_sat, push_msat, announce)
-        work = partial(self._open, wanted, kind, _purse(feerate_per_kw, coins))
+        wanted = Wanted(node_id, funding_sat or 0, push_msat, announce, channel_type, scid_alias, options)
+        purse = purse_of(feerate_per_kw, coins, min_confirmations)
+        work = partial(self._open, wanted, await self._choices(wanted), purse, is_all=funding_sat is None)
         return await self._node.once.run(key, "open", (node_id, funding_sat, push_msat), work)
 
-    async def _open(self, wanted: Wanted, kind: ChannelType | None, purse: Purse) -> View:
+    async def _open(self, wanted: Wanted, choices: Choices, purse: Purse, *, is_all: bool) -> View:
+        if is_all:
+            wanted, purse = await self._largest(wanted, purse)
         async with self._funded(wanted):
-            record = await self._opened(wanted, kind, self._node.openings.batch(1, purse))
+            record = await self._opened(wanted, choices, self._node.openings.batch(1, purse))
             return await self._published([record])
+
+    async def _choices(self, wanted: Wanted) -> Choices:
+        """Raises Refused for what is wrong with it, before any peer is asked."""
+        given.channel_type(wanted.channel_type, scid_alias=wanted.scid_alias)
+        options = wanted.options or Options()
+        script = await self._node.client.script_of(options.close_address) if options.close_address else b""
+        return options.choices(script)
+
+    async def _largest(self, wanted: Wanted, purse: Purse) -> tuple[Wanted, Purse]:
+        """The largest channel that the wallet can fund, with the inputs and the feerate at which that holds."""
+        chain, most_sat = self._node.chain, self._node.channels.policy.max_funding_sat
+        if not self._session(wanted).features.supports(Feature.OPTION_SUPPORT_LARGE_CHANNEL):
+            most_sat = min(most_sat, LARGE_FUNDING_SAT - 1)
+        kept_sat, rate = chain.reserve.wanted_sat(1), purse.feerate_per_kw or chain.feerate_per_kw
+        free_sat = await self._node.client.wallet_balance() - chain.reserve.promised_sat - kept_sat
+        all_sat = min(free_sat, await chain.fundings.selectable_sat(purse.min_confirmations, purse.coins))
+        if all_sat < self._node.channels.policy.min_funding_sat:
+            raise Refused(
+                f"funding_sat: {max(0, all_sat)} sat are spendable beyond the anchor reserve of {kept_sat} sat, "
+                "which is too little for a channel"
+            )
+        quote = await chain.quote(
+            [Output(all_sat, p2wsh(b""))], replace(purse, feerate_per_kw=rate), less_fee=True
+        )
+        tx = parse(quote.tx)
+        # without change to absorb it, bitcoind's rounding of each input's fee would leave the inputs short
+        margin_sat = 0 if len(tx.outputs) > 1 else fee_sat(rate, 4 * (len(tx.inputs) + 1))
+        funding_sat = all_sat - quote.fee_sat - margin_sat
+        coins = tuple(each.outpoint for each in tx.inputs) if funding_sat <= most_sat else purse.coins
+        return replace(wanted, funding_sat=min(funding_sat, most_sat)), Purse(
+            coins, rate, purse.min_confirmations
+        )
 
     async def openmany(
         self,
@@ -101,22 +143,28 @@ class ChannelCalls(Calls):
         feerate_per_kw: int | None = None,
         coins: list[str] | None = None,
         key: str = "",
+        min_confirmations: int = 0,
     ) -> View:
         """Open several channels with one funding transaction (batch open). Either all open or none does.
 
-        `feerate_per_kw`, `coins` and `key` are as for `open`.
+        The other arguments, and the fields of each channel, are as for `open`.
         """
         if not 0 < len(channels) <= MAX_AT_ONCE:
             raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_AT_ONCE}")
-        work = partial(self._open_many, channels, _purse(feerate_per_kw, coins))
-        return await self._node.once.run(key, "openmany", tuple(channels), work)
+        choices = [await self._choices(each) for each in channels]
+        work = partial(self._open_many, channels, choices, purse_of(feerate_per_kw, coins, min_confirmations))
+        return await self._node.once.run(key, "openmany", tuple(each.identity for each in channels), work)
 
-    async def _open_many(self, channels: list[Wanted], purse: Purse) -> View:
+    async def _open_many(self, channels: list[Wanted], choices: list[Choices], purse: Purse) -> View:
         async with self._funded(*channels):
-            return await self._open_together(channels, self._node.openings.batch(len(channels), purse))
+            return await self._open_together(
+                channels, choices, self._node.openings.batch(len(channels), purse)
+            )
 
-    async def _open_together(self, channels: list[Wanted], batch: Batch) -> View:
-        opening = [asyncio.ensure_future(self._opened(each, None, batch)) for each in channels]
+    async def _open_together(self, channels: list[Wanted], choices: list[Choices], batch: Batch) -> View:
+        opening = [
+            asyncio.ensure_future(self._opened(*each, batch)) for each in zip(channels, choices, strict=True)
+        ]
         ended, _ = await asyncio.wait(opening, return_when=asyncio.FIRST_EXCEPTION)
         batch.give_up("another channel of the same transaction can't be opened")
         found = await asyncio.gather(*opening, return_exceptions=True)
@@ -132,13 +180,20 @@ class ChannelCalls(Calls):
         self._node.chain.outlook.check_channels()  # where bitcoind is away, that is what to say
         return self._node.chain.reserve.promise(sum(each.funding_sat for each in channels), len(channels))
 
-    async def _opened(self, wanted: Wanted, kind: ChannelType | None, batch: Batch) -> Record:
+    def _session(self, wanted: Wanted) -> Session:
         session = self._node.switchboard.session_of(given.node_id(wanted.node_id))
         if session is None:
             raise Refused(
                 f"node_id: {wanted.node_id} is not connected; connect to this peer first",
                 error_code=ErrorCode.PEER_NOT_CONNECTED,
             )
+        return session
+
+    async def _opened(self, wanted: Wanted, choices: Choices, batch: Batch) -> Record:
+        session, kind = (
+            self._session(wanted),
+            given.channel_type(wanted.channel_type, scid_alias=wanted.scid_alias),
+        )
         anchors = kind is None or kind.anchors
         return await self._node.openings.open(
             session,
@@ -148,6 +203,7 @@ class ChannelCalls(Calls):
             announce=wanted.announce,
             kind=kind,
             batch=batch,
+            choices=choices,
         )
 
     async def _published(self, records: list[Record]) -> View:
@@ -192,12 +248,11 @@ class ChannelCalls(Calls):
                     f"feerate; use at least {least}"
                 )
             feerates = feerates.capped(max_feerate_per_kw)
-        script, client = b"", self._node.client
+        script, client = record.channel.local.upfront_shutdown_script, self._node.client
+        is_agreed = record.channel.closing is not None and record.channel.closing.local_script
         if address is not None:
             script = await client.script_of(address)
-        elif (
-            record.channel.closing is None or not record.channel.closing.local_script
-        ):  # else where it pays already
+        elif not script and not is_agreed:
             script = await client.new_script()
         await self._command(record, lambda command: ev.Shutdown(command, script, feerates))
         return {"channel_id": channel_id}
@@ -228,8 +283,23 @@ class ChannelCalls(Calls):
                 f"channel_id: the channel is {record.channel.phase.value}, not force-closed; "
                 "to bump a cooperative close, repeat `close` with a higher feerate_per_kw"
             )
-        self._node.chain.sweeper.bump(record, given.feerate(feerate_per_kw))
+        await self._check_bump(record, given.feerate(feerate_per_kw))
+        self._node.chain.sweeper.bump(record, feerate_per_kw)
         return {"channel_id": channel_id}
+
+    async def _check_bump(self, record: Record, feerate_per_kw: int) -> None:
+        """The other channels' anchor reserve stays. The sweeper itself spends it where a deadline asks for that."""
+        reserve, cost_sat = self._node.chain.reserve, bump_cost_sat(record, feerate_per_kw)
+        if not cost_sat or not (kept_sat := reserve.others_sat()):
+            return
+        client = self._node.client
+        # the change of an earlier child counts as unconfirmed
+        wallet_sat = await client.wallet_balance() + await client.unconfirmed_balance()
+        if cost_sat > wallet_sat - kept_sat:
+            raise Refused(
+                f"feerate_per_kw: {feerate_per_kw} would take about {cost_sat} sat of the wallet's {wallet_sat}, and "
+                f"{kept_sat} sat are the anchor reserve of other channels; use a lower feerate, or fund the wallet"
+            )
 
     async def _command(self, record: Record, event: Callable[[int], ev.Shutdown | ev.ForceClose]) -> None:
         openings = self._node.openings
@@ -244,7 +314,3 @@ class ChannelCalls(Calls):
             raise Refused(
                 f"channel_id: {error}; `closes` shows its pending sweeps", error_code=ErrorCode.CHANNEL_CLOSED
             ) from error
-
-
-def _purse(feerate_per_kw: int | None, coins: list[str] | None) -> Purse:
-    return Purse(given.coins(coins or ()), None if feerate_per_kw is None else given.feerate(feerate_per_kw))

@@ -1,14 +1,10 @@
 """Calls that find one thing by its name, for programs that keep the name alone."""
 
-from node.backend.api import given, views
+from node.backend.api import given, graph_details, views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
-from node.errors import Missing
+from node.errors import Invalid, Missing
 from node.gossip.graph import KnownChannel
-from node.wire import bolt7
-from node.wire.codec import decode
-
-DISABLED = 2  # of an update's channel_flags
 
 
 class LookupCalls(Calls):
@@ -22,7 +18,7 @@ class LookupCalls(Calls):
         number, payment = found
         return views.payment(payment, number)
 
-    async def graphnode(self, *, node_id: str) -> View:
+    async def graphnode(self, *, node_id: str, details: bool = False) -> View:
         """Look up a node in the public graph, with its channels as `graphchannel` returns them."""
         graph, wanted = self._node.graph, given.node_id(node_id)
         known = graph.nodes.get(wanted)
@@ -34,49 +30,36 @@ class LookupCalls(Calls):
             each for each in tuple(graph.channels.values()) if wanted in (each.node_id_1, each.node_id_2)
         )
         return {
-            **views.known_node(known),
-            **_said(known.announcement),
-            "channels": [_channel(each) for each in theirs],
+            **graph_details.node_of(known),
+            "channels": [self._graph_channel(each, details=details) for each in theirs],
         }
 
-    async def graphchannel(self, *, short_channel_id: str) -> View:
-        """Look up a channel in the public graph. `terms` holds the routing policy of each direction, or null."""
-        known = self._node.graph.channels.get(given.short_channel_id(short_channel_id, "short_channel_id"))
+    async def graphchannel(
+        self, *, short_channel_id: str = "", funding_outpoint: str = "", details: bool = False
+    ) -> View:
+        """Look up a channel in the public graph, by its id or by its funding output (TXID:OUTPUT).
+
+        `terms` holds the routing policy of each direction, or null. `details` adds the funding txid, the height of a
+        close, and the signatures of its announcement.
+        """
+        if short_channel_id and funding_outpoint:
+            raise Invalid("funding_outpoint: cannot be combined with short_channel_id; give one of them")
+        if funding_outpoint:
+            name = "funding_outpoint"
+            number = self._node.chain.public.short_channel_id(*given.coins([funding_outpoint])[0]) or 0
+        else:
+            name = "short_channel_id"
+            number = given.short_channel_id(short_channel_id, name)
+        known = self._node.graph.channels.get(number)
         if known is None:
             raise Missing(
-                f"short_channel_id: the graph has no such channel: {short_channel_id}; it has only public ones"
+                f"{name}: the graph has no such channel: {short_channel_id or funding_outpoint}; it has only public ones"
             )
-        return _channel(known)
+        return self._graph_channel(known, details=details)
 
-
-def _channel(known: KnownChannel) -> View:
-    return {**views.known_channel(known), "terms": [_terms(known.update(0)), _terms(known.update(1))]}
-
-
-def _terms(raw: bytes | None) -> View | None:
-    if raw is None:
-        return None
-    update = decode(raw)
-    assert isinstance(update, bolt7.ChannelUpdate)
-    return {
-        "base_msat": update.fee_base_msat,
-        "ppm": update.fee_proportional_millionths,
-        "cltv_delta": update.cltv_expiry_delta,
-        "htlc_minimum_msat": update.htlc_minimum_msat,
-        "htlc_maximum_msat": update.htlc_maximum_msat,
-        "disabled": bool(update.channel_flags & DISABLED),
-        "updated_s": update.timestamp,
-    }
-
-
-def _said(raw: bytes | None) -> View:
-    """What a node says of itself."""
-    if raw is None:
-        return {"alias": "", "color": "#000000", "updated_s": 0}
-    made = decode(raw)
-    assert isinstance(made, bolt7.NodeAnnouncement)
-    return {
-        "alias": made.alias.rstrip(bytes(1)).decode(errors="replace"),
-        "color": f"#{made.rgb_color.hex()}",
-        "updated_s": made.timestamp,
-    }
+    def _graph_channel(self, known: KnownChannel, *, details: bool) -> View:
+        return (
+            graph_details.channel(known, self._node, signatures=True)
+            if details
+            else graph_details.with_terms(known)
+        )

@@ -1,15 +1,25 @@
 """Calls about the wallet that funds channels, and about who speaks for the node."""
 
+from collections.abc import Awaitable, Sequence
+from typing import TypeVar
+
 from node.backend.api import given
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
-from node.backend.chain.chain_client import ChainUnavailable, Outpoint
-from node.bitcoin.transaction import Output
+from node.backend.api.wanted import MAX_SAT, checked_label, purse_of
+from node.backend.chain.chain_client import AddressType, ChainUnavailable
+from node.backend.chain.fundings import named
+from node.backend.channels.batch import Purse
+from node.backend.store.tables import LABELS, LabelRow
+from node.bitcoin.transaction import Output, parse
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.spoken import speaker
-from node.errors import ErrorCode, Invalid, Refused
+from node.errors import ErrorCode, Invalid, MalformedMessage, Refused
+
+T = TypeVar("T")
 
 MAX_TEXT = 4_096  # characters that are signed
+MAX_OUTPUTS = 1_000  # of one withdrawal: a standard transaction has room for them
 MAX_BLOCKS = 1_008  # a week: bitcoind looks no further ahead
 
 
@@ -26,9 +36,21 @@ class WalletCalls(Calls):
             "free_sat": max(0, sat - kept_sat - reserve.promised_sat),
         }
 
-    async def newaddress(self) -> View:
-        """Return a new address of the wallet."""
-        return {"address": await self._node.client.new_address()}
+    async def newaddress(
+        self, *, address_type: AddressType = "bech32", change: bool = False, unused: bool = False
+    ) -> View:
+        """Return a new address of the wallet; `bech32m` is Taproot.
+
+        With `unused`, the same address is returned until a transaction pays it or the backend restarts.
+        """
+        client, known = self._node.client, self._node.chain.unused_addresses
+        if not unused:
+            return {"address": await client.new_address(address_type, change=change)}
+        if change:
+            raise Invalid("unused: cannot be combined with change; leave one out")
+        if address_type not in known or (await client.receive_addresses()).get(known[address_type], True):
+            known[address_type] = await client.new_address(address_type)
+        return {"address": known[address_type]}
 
     async def feerate(self, *, blocks: int = 6) -> View:
         """Return bitcoind's feerate estimate for confirmation within `blocks`, and the minimum relay feerate."""
@@ -49,58 +71,128 @@ class WalletCalls(Calls):
         feerate_per_kw: int | None = None,
         coins: list[str] | None = None,
         key: str = "",
+        min_confirmations: int = 0,
+        label: str = "",
     ) -> View:
         """Send on-chain funds to an address, keeping the anchor reserve. Without `amount_sat`, send all the rest.
 
-        `coins` restricts the inputs to these UTXOs (TXID:OUTPUT). `key` is an idempotency key.
+        `coins` restricts the inputs to these UTXOs (TXID:OUTPUT), and `min_confirmations` to confirmed ones. `key` is an
+        idempotency key.
         """
-        outpoints = given.coins(coins or ())
+        purse, label = purse_of(feerate_per_kw, coins, min_confirmations), checked_label(label)
         return await self._node.once.run(
             key,
             "withdraw",
             (address, amount_sat),
-            lambda: self._withdraw(address, amount_sat, feerate_per_kw, outpoints),
+            lambda: self._withdraw(address, amount_sat, {}, purse, label),
         )
 
-    async def _withdraw(
-        self, address: str, amount_sat: int | None, feerate_per_kw: int | None, coins: tuple[Outpoint, ...]
+    async def withdrawmany(
+        self,
+        *,
+        outputs: dict[str, int],
+        feerate_per_kw: int | None = None,
+        coins: list[str] | None = None,
+        key: str = "",
+        min_confirmations: int = 0,
+        label: str = "",
     ) -> View:
-        async with self._node.chain.reserve.spending:
-            return await self._send(address, amount_sat, feerate_per_kw, coins)
+        """Pay several addresses with one transaction. `outputs` maps each to its sat; the rest is as for `withdraw`."""
+        purse, label = purse_of(feerate_per_kw, coins, min_confirmations), checked_label(label)
+        first, *more = _checked(outputs).items()
+        return await self._node.once.run(
+            key,
+            "withdrawmany",
+            tuple(sorted(outputs.items())),
+            lambda: self._withdraw(*first, dict(more), purse, label),
+        )
 
-    async def _send(
-        self, address: str, amount_sat: int | None, feerate_per_kw: int | None, coins: tuple[Outpoint, ...]
+    async def withdrawfee(
+        self,
+        *,
+        outputs: dict[str, int],
+        feerate_per_kw: int | None = None,
+        coins: list[str] | None = None,
+        min_confirmations: int = 0,
     ) -> View:
-        client, free_sat = self._node.client, (await self.wallet())["free_sat"]
-        all_sat = await self._held_sat(coins) if coins else free_sat
-        sent_sat = all_sat if amount_sat is None else amount_sat
-        if not 0 < sent_sat <= free_sat:
-            raise Refused(
-                f"amount_sat: {sent_sat} is out of range; use 1 to {free_sat}, since the rest of the wallet is the "
-                "anchor reserve or funds channels that are being opened"
-            )
+        """Return the fee and the inputs that `withdrawmany` would use now. Nothing is signed or sent."""
+        purse, chain = purse_of(feerate_per_kw, coins, min_confirmations), self._node.chain
+        quote = await chain.quote(await self._outputs(_checked(outputs)), purse, less_fee=False)
+        return {
+            "fee_sat": quote.fee_sat,
+            "feerate_per_kw": purse.feerate_per_kw or chain.feerate_per_kw,
+            "coins": [named(each.outpoint) for each in parse(quote.tx).inputs],
+        }
+
+    async def _outputs(self, amounts_sat: dict[str, int]) -> Sequence[Output]:
+        return [
+            Output(sat, await self._node.client.script_of(address)) for address, sat in amounts_sat.items()
+        ]
+
+    async def _withdraw(
+        self, address: str, amount_sat: int | None, more: dict[str, int], purse: Purse, label: str
+    ) -> View:
         chain = self._node.chain
-        rate = given.feerate(feerate_per_kw) if feerate_per_kw is not None else chain.feerate_per_kw
-        output = Output(sent_sat, await client.script_of(address))
-        try:
-            txid = await chain.fundings.withdraw(
-                output, rate, coins, less_fee=amount_sat is None, height=chain.height
+        async with chain.reserve.spending:
+            free_sat = (await self.wallet())["free_sat"]
+            sent_sat = await self._all_sat(purse, free_sat) if amount_sat is None else amount_sat
+            if not 0 < (total_sat := sent_sat + sum(more.values())) <= free_sat:
+                raise Refused(
+                    f"amount_sat: {total_sat} is out of range; use 1 to {free_sat}, since the rest of the wallet is the "
+                    "anchor reserve or funds channels that are being opened"
+                )
+            first, *others = await self._outputs({address: sent_sat} | more)
+            sending = chain.fundings.withdraw(
+                first,
+                purse.feerate_per_kw or chain.feerate_per_kw,
+                purse.coins,
+                less_fee=amount_sat is None,
+                height=chain.height,
+                more=others,
+                min_confirmations=purse.min_confirmations,
             )
-        except ChainUnavailable as error:
+            return self._labelled(await _sent(sending), label)
+
+    async def _all_sat(self, purse: Purse, free_sat: int) -> int:
+        held_sat = await self._node.chain.fundings.selectable_sat(purse.min_confirmations, purse.coins)
+        if free_sat and not held_sat:
             raise Refused(
-                f"{error}; it may have been sent all the same: check `transactions` before you retry",
-                error_code=ErrorCode.OUTCOME_UNKNOWN,
-            ) from error
+                f"the wallet has no UTXO with {purse.min_confirmations} confirmations that is free; see `coins`"
+            )
+        return held_sat if purse.coins else min(held_sat, free_sat)
+
+    def _labelled(self, txid: bytes, label: str) -> View:
+        """The answer does not wait for the database: the transaction is out, and the caller has to hear of it."""
+        if label:
+            self._node.journal.write(LABELS.add, *LabelRow(txid, label))
         return {"txid": txid[::-1].hex()}
 
-    async def _held_sat(self, coins: tuple[Outpoint, ...]) -> int:
-        known = {coin.outpoint: coin.output.sat for coin in await self._node.client.wallet_coins()}
-        for txid, output in coins:
-            if (txid, output) not in known:
-                raise Refused(
-                    f"coins: {txid[::-1].hex()}:{output} is not a UTXO that the wallet can spend; see `coins`"
-                )
-        return sum(known[coin] for coin in coins)
+    async def cpfp(self, *, coin: str, feerate_per_kw: int, max_fee_sat: int | None = None) -> View:
+        """Speed up an unconfirmed transaction by spending its output `coin` (TXID:OUTPUT) back to the wallet (CPFP).
+
+        Parent and child together reach the feerate. A second call replaces the child (RBF). The fee may take half of the
+        output, or `max_fee_sat`, and none of the anchor reserve. For a force close and its sweeps, use `bump`.
+        """
+        (outpoint,), chain = given.coins([coin]), self._node.chain
+        async with chain.reserve.spending:
+            txid, fee_sat = await _sent(
+                chain.manual.cpfp(outpoint, given.feerate(feerate_per_kw), max_fee_sat)
+            )
+        return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
+
+    async def broadcast(self, *, tx: str, label: str = "") -> View:
+        """Broadcast a signed transaction, given in hex.
+
+        It is refused if it spends a channel, the anchor reserve, or what a funding transaction or a sweep needs.
+        """
+        label, chain = checked_label(label), self._node.chain
+        try:
+            raw = bytes.fromhex(tx)
+            parse(raw)
+        except (ValueError, MalformedMessage) as error:
+            raise Invalid("tx: is not a transaction in hex") from error
+        async with chain.reserve.spending:
+            return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
 
     async def signmessage(self, *, text: str) -> View:
         """Sign a message with the node key, in the format of LND and Core Lightning."""
@@ -114,3 +206,22 @@ class WalletCalls(Calls):
         if node_id is None:
             raise Invalid("signature: not a valid `signmessage` signature")
         return {"node_id": node_id.hex(), "known": node_id in self._node.graph.nodes}
+
+
+def _checked(outputs: dict[str, int]) -> dict[str, int]:
+    if not 0 < len(outputs) <= MAX_OUTPUTS:
+        raise Invalid(f"outputs: {len(outputs)} entries given; use 1 to {MAX_OUTPUTS}")
+    for address, sat in outputs.items():
+        if not 0 < sat <= MAX_SAT:
+            raise Invalid(f"outputs: {sat} sat for {address!r:.100} is out of range; use 1 to {MAX_SAT}")
+    return outputs
+
+
+async def _sent(sending: Awaitable[T]) -> T:
+    try:
+        return await sending
+    except ChainUnavailable as error:
+        raise Refused(
+            f"{error}; it may have been sent all the same: check `transactions` before you retry",
+            error_code=ErrorCode.OUTCOME_UNKNOWN,
+        ) from error

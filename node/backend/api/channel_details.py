@@ -1,0 +1,200 @@
+"""Everything that the API tells of one channel, beyond `views.channel`."""
+
+from msgspec.structs import asdict
+
+from node.backend.api import views
+from node.backend.api.node import Node
+from node.backend.api.views import View
+from node.backend.chain.fundings import named
+from node.backend.channels.channels import Record
+from node.backend.graph.own_terms import amounts_msat
+from node.bitcoin.addresses import address_of
+from node.bitcoin.fees import commitment_fee_sat
+from node.bitcoin.transaction import parse, txid, weight
+from node.channel import commitments
+from node.channel import views as sides
+from node.channel.balance import limbo_sat
+from node.channel.model import Channel, Htlc, Phase
+from node.channel.parameters import Party
+from node.channel.resolutions import Resolution, resolutions
+from node.payment.htlc import HtlcKey
+
+FUNDING_WITNESS_WEIGHT = 224  # BOLT 3, expected weight of a commitment
+
+
+def details(record: Record, node: Node) -> View:
+    ch = record.channel
+    funding, close_script = ch.funding, ch.local.upfront_shutdown_script
+    uptime_s, lifetime_s = node.switchboard.uptime_s(record)
+    return {
+        **views.channel(record, node.channels),
+        "funding_outpoint": named((funding.txid, funding.output_index)) if funding else None,
+        "funding_height": funding.height if funding else 0,
+        "first_height": funding.first_height if funding else 0,
+        "minimum_depth": ch.minimum_depth,
+        "height": node.chain.height,
+        "chain_hash": ch.chain_hash[::-1].hex(),
+        "memo": ch.memo,
+        "push_msat": ch.push_msat,
+        "sent_total_msat": ch.sent_msat,
+        "received_total_msat": ch.received_msat,
+        "uptime_s": uptime_s,
+        "lifetime_s": lifetime_s,
+        "aliases_negotiated": ch.features.scid_alias,
+        "is_stale": ch.is_stale,
+        "close_address": address_of(close_script, node.config.network) if close_script else None,
+        "local_limits": _limits(ch.local, set_by=ch.remote),
+        "remote_limits": _limits(ch.remote, set_by=ch.local),
+        "commitment": _commitment(record),
+        "htlcs": _htlcs(ch, node),
+        "terms": _terms(record, node) if ch.phase in {Phase.NORMAL, Phase.SHUTTING_DOWN} else None,
+        "close": _close(record, node),
+    }
+
+
+def _limits(party: Party, *, set_by: Party) -> View:
+    """What one side has to keep to."""
+    return {
+        "to_self_delay": set_by.to_self_delay,
+        "reserve_sat": set_by.channel_reserve_sat,
+        "dust_limit_sat": party.dust_limit_sat,
+        "htlc_minimum_msat": set_by.htlc_minimum_msat,
+        "max_htlc_value_in_flight_msat": set_by.max_htlc_value_in_flight_msat,
+        "max_accepted_htlcs": set_by.max_accepted_htlcs,
+    }
+
+
+def _commitment(record: Record) -> View | None:
+    """Our latest. The opener's balance is without the commitment fee and the anchors."""
+    ch, commit = record.channel, record.channel.local_commit
+    if commit is None or ch.remote_commit is None:
+        return None
+    built = commitments.local_commitment(ch, record.keys, commit)
+    cost_msat = sides.cost_msat(ch, commit.feerate_per_kw, len(built.htlcs))
+    return {
+        "number": commit.number,
+        "txid": commit.txid[::-1].hex(),
+        "remote_txid": ch.remote_commit.txid[::-1].hex(),
+        "remote_next_txid": ch.remote_next.txid[::-1].hex() if ch.remote_next else None,
+        "feerate_per_kw": commit.feerate_per_kw,
+        "weight": weight(built.tx) + FUNDING_WITNESS_WEIGHT,
+        "base_fee_sat": commitment_fee_sat(ch.form, commit.feerate_per_kw, len(built.htlcs)),
+        "fee_sat": _fee_sat(ch, built.tx),
+        "local_msat": max(0, commit.local_msat - cost_msat * ch.is_opener),
+        "remote_msat": max(0, commit.remote_msat - cost_msat * (not ch.is_opener)),
+    }
+
+
+def _fee_sat(ch: Channel, tx: bytes) -> int:
+    return ch.funding_sat - sum(output.sat for output in parse(tx).outputs)
+
+
+def _htlcs(ch: Channel, node: Node) -> list[View]:
+    """Those of our latest commitment."""
+    ours, theirs = sides.select(ch, sides.SIGNED, local=True), sides.select(ch, sides.UNREVOKED, local=False)
+    found = []
+    for is_offered, htlcs, in_theirs in zip((True, False), ours, theirs, strict=True):
+        ids = {each.id for each in in_theirs}
+        for htlc in htlcs:
+            key = HtlcKey(ch.channel_id, is_offered, htlc.id)
+            found.append(_htlc(htlc, key, node) | {"in_both_commitments": htlc.id in ids})
+    return found
+
+
+def _htlc(htlc: Htlc, key: HtlcKey, node: Node) -> View:
+    other = node.htlcs.tied_to(key)
+    record = None if other is None else node.channels.by_id.get(other.channel_id)
+    number = None if record is None else record.channel.short_channel_id or record.channel.alias
+    return {
+        "direction": "offered" if key.offered else "received",
+        "id": htlc.id,
+        "payment_hash": htlc.payment_hash.hex(),
+        "amount_msat": htlc.amount_msat,
+        "cltv_expiry": htlc.cltv_expiry,
+        "forward_channel": views.short_channel_id(number),
+        "forward_id": None if other is None else other.htlc_id,
+    }
+
+
+def _terms(record: Record, node: Node) -> View:
+    """Both routing policies; the peer's only as it told us directly, which it does while the channel is unannounced."""
+    ours, theirs = node.announcer.own_terms.of(record), node.announcer.peer_terms(record)
+    least_msat, most_msat = amounts_msat(record, ours)
+    local = {
+        **asdict(ours),
+        "htlc_minimum_msat": least_msat,
+        "htlc_maximum_msat": most_msat,
+        "updated_s": node.announcer.signed_s(record),
+    }
+    if theirs is None:
+        return {"local": local, "remote": None}
+    remote = {
+        "base_msat": theirs.fee_base_msat,
+        "ppm": theirs.fee_proportional_millionths,
+        "cltv_delta": theirs.cltv_expiry_delta,
+        "htlc_minimum_msat": theirs.htlc_minimum_msat,
+        "htlc_maximum_msat": theirs.htlc_maximum_msat,
+        "disabled": theirs.disabled,
+        "updated_s": theirs.updated_s,
+    }
+    return {"local": local, "remote": remote}
+
+
+def _close(record: Record, node: Node) -> View | None:
+    """None until a close has begun."""
+    ch, spent, closing = record.channel, record.channel.spent, record.channel.closing
+    kind, tx = _closing_tx(record)
+    if kind is None:
+        return None
+    height = spent.height if spent else 0
+    paid = {output.script: output.sat for output in parse(tx).outputs} if tx else {}
+    is_live = ch.channel_id in node.channels.by_id
+    return {
+        "kind": kind,
+        "txid": txid(tx)[::-1].hex() if tx else None,
+        "tx": tx.hex(),
+        "weight": weight(tx) if tx else 0,
+        "fee_sat": _fee_sat(ch, tx) if tx else 0,
+        "height": height,
+        "depth": max(0, node.chain.height - height + 1) if height else 0,
+        "cooperative": None
+        if closing is None
+        else {
+            "begun_by_us": closing.is_ours,
+            "local_script": closing.local_script.hex(),
+            "remote_script": closing.remote_script.hex(),
+            "local_sat": paid.get(closing.local_script, 0),
+            "remote_sat": paid.get(closing.remote_script, 0),
+            "feerate_per_kw": closing.feerates.preferred_per_kw,
+        },
+        "limbo_sat": limbo_sat(ch, record.keys) if is_live else 0,
+        "outputs": [_resolution(each) for each in resolutions(ch, record.keys)],
+        "sweeps": node.chain.sweeper.pending(record) if is_live else [],
+    }
+
+
+def _closing_tx(record: Record) -> tuple[str | None, bytes]:
+    """Its kind as in `Spent`, and the transaction that was seen, or else our newest."""
+    ch = record.channel
+    if ch.spent is not None:
+        return ch.spent.kind, ch.spent.tx
+    if ch.phase is Phase.DATA_LOSS or (ch.phase is Phase.FORCE_CLOSED and ch.is_doubted):
+        return "awaited", b""  # our commitment may be revoked, so it is not signed
+    if ch.phase is Phase.FORCE_CLOSED:
+        return "local", commitments.published(ch, record.keys)
+    if ch.closing is not None:
+        return "mutual", ch.closing.txs[-1] if ch.closing.txs else b""
+    return None, b""
+
+
+def _resolution(each: Resolution) -> View:
+    return {
+        "what": each.what,
+        "outpoint": named((each.txid, each.output_index)),
+        "sat": each.sat,
+        "direction": each.direction,
+        "stage": 2 if each.is_second_stage else 1,
+        "maturity_height": each.maturity_height,
+        "outcome": each.outcome.value,
+        "spending_txid": each.spender[::-1].hex() or None,
+    }

@@ -1,0 +1,73 @@
+"""Custom messages (BOLT 1, types from 32768) that peers send, for programs that listen.
+
+They have a stream of their own: a peer that floods it must not make anybody miss an invoice or a payment.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from node.errors import ErrorCode, Refused
+from node.peer.routing import FIRST_CUSTOM_TYPE
+from node.wire.codec import Unknown
+from node.wire.ids import NodeId
+
+MAX_READERS = 8
+MAX_UNREAD = 256  # messages of one reader: 16 MB at most
+BEAT_S = 15.0
+
+
+class Received(NamedTuple):
+    node_id: NodeId
+    message: Unknown
+
+
+class _Reader:
+    def __init__(self) -> None:
+        self.unread = deque[Received]()
+        self.missed = 0
+        self.wake = asyncio.Event()
+
+
+class CustomMessages:
+    def __init__(self) -> None:
+        self._readers: list[_Reader] = []
+        self.sending = asyncio.Lock()
+
+    def receive(self, node_id: NodeId, message: Unknown) -> None:
+        if message.number < FIRST_CUSTOM_TYPE:
+            return
+        for reader in self._readers:
+            if len(reader.unread) < MAX_UNREAD:
+                reader.unread.append(Received(node_id, message))
+            else:
+                reader.missed += 1
+            reader.wake.set()
+
+    def read(self) -> AsyncIterator[Received | int]:
+        """Messages from now on, and counts of those dropped; 0 at the start and as a keepalive. Raises Refused."""
+        if len(self._readers) >= MAX_READERS:
+            raise Refused(
+                f"{MAX_READERS} message streams are open, which is the limit; close one",
+                error_code=ErrorCode.LIMIT_REACHED,
+            )
+        return self._news(_Reader())
+
+    async def _news(self, reader: _Reader) -> AsyncIterator[Received | int]:
+        self._readers.append(reader)
+        try:
+            yield 0
+            while True:
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(reader.wake.wait(), BEAT_S)
+                is_idle = not reader.wake.is_set()
+                reader.wake.clear()
+                while reader.unread:
+                    yield reader.unread.popleft()
+                if reader.missed or is_idle:
+                    missed, reader.missed = reader.missed, 0
+                    yield missed
+        finally:
+            self._readers.remove(reader)
