@@ -4,15 +4,15 @@ import json
 import math
 import sys
 import time
-from collections.abc import Iterable
-from contextlib import nullcontext
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from typing import Annotated, Any
 
 import typer
 
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.inputs.amounts import parse_msat, parse_sat
 from node.inputs.text import printable, quoted
 from node.operations.asking import Node, asks
@@ -22,6 +22,7 @@ PIPED_WIDTH = 160  # columns for who is no terminal: nothing is cut short in a l
 SAT = 1_000  # msat
 KW_PER_VBYTE = 250  # a feerate of one satoshi a virtual byte, by a thousand units of weight
 ANSWER_MARGIN_S = 10.0  # beyond the time that a payment may take
+LOOKUP_S = 5.0
 OPEN_ANSWER_S = 90.0  # the slowest peer has a minute
 SHOWN = 20  # payments and invoices, unless more are asked for
 AMOUNT_HELP = "Amount in satoshis, or with a unit: 50,000, 50k, 1.5M, 1500msat, 0.01btc."
@@ -232,7 +233,8 @@ def pay(
     way = {} if by is None else {"out_channel": find_channel(node("channels"), by)["channel_id"]}
     text = f" for {quoted(wanted['description'])}" if wanted["description"] else ""
     ask_first(f"Pay {shown_sat(asked_msat)} sat to {wanted['node_id']}{text}?", yes=yes)
-    _pay(node, "pay", timeout_s, as_json=as_json, bolt11=bolt11, **amount, **limits, **way)
+    with _unless_in_flight(node, wanted["payment_hash"]):
+        _pay(node, "pay", timeout_s, as_json=as_json, bolt11=bolt11, **amount, **limits, **way)
 
 
 def send(
@@ -315,6 +317,26 @@ def invoices(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
         ),
         "no invoices",
     )
+
+
+@contextmanager
+def _unless_in_flight(node: Node, payment_hash: str) -> Iterator[None]:
+    """A payment that the payee holds must not read like a failure, or people pay another way as well."""
+    try:
+        yield
+    except Refused as error:
+        is_in_flight = error.error_code is ErrorCode.PAYMENT_IN_FLIGHT
+        if error.error_code is ErrorCode.OUTCOME_UNKNOWN:
+            with suppress(Refused):
+                seen = node("payment", answer_s=LOOKUP_S, payment_hash=payment_hash)
+                is_in_flight = seen["status"] == "running"
+        if not is_in_flight:
+            raise
+        raise Refused(
+            f"payment {payment_hash} is under way (in flight) and may still succeed; do not pay another way. "
+            "Follow it with `lnnode payments` or `lnnode htlcs`",
+            error_code=ErrorCode.PAYMENT_IN_FLIGHT,
+        ) from error
 
 
 def _pay(node: Node, how: str, timeout_s: float, *, as_json: bool, **arguments: object) -> None:
