@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from node.channel import views
 from node.channel.claims import Claim, claims, outputs
 from node.channel.commitments import local_commitment
-from node.channel.model import Channel, Fulfilled, Phase, Spent
+from node.channel.model import ENDED, Channel, Fulfilled, Phase, Spent
 from node.crypto.derivation import ChannelKeys
 
 
@@ -41,4 +41,6 @@ def expected_claims(ch: Channel, keys: ChannelKeys) -> tuple[Claim, ...]:
 
 def limbo_sat(ch: Channel, keys: ChannelKeys) -> int:
     """Our outputs of a force close that no confirmed transaction has swept yet."""
+    if ch.phase not in ENDED:  # the peer's commitment may leave the mempool again
+        return 0
     return sum(each.sat for each in (*claims(ch, keys), *expected_claims(ch, keys)) if is_ours(ch, each))

@@ -6,7 +6,6 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from datetime import UTC, datetime
 from typing import Annotated, Any
 
 import typer
@@ -16,6 +15,7 @@ from node.errors import ErrorCode, Refused
 from node.inputs.amounts import parse_msat, parse_sat
 from node.inputs.text import printable, quoted
 from node.operations.asking import Node, asks
+from node.operations.records import MESSAGE_TYPE, custom_records, purpose
 from node.runtime.addresses import split_address
 
 PIPED_WIDTH = 160  # columns for who is no terminal: nothing is cut short in a log or a pipe
@@ -24,6 +24,7 @@ KW_PER_VBYTE = 250  # a feerate of one satoshi a virtual byte, by a thousand uni
 ANSWER_MARGIN_S = 10.0  # beyond the time that a payment may take
 LOOKUP_S = 5.0
 OPEN_ANSWER_S = 90.0  # the slowest peer has a minute
+CLOSED_PHASES = ("closing", "force_closed", "data_loss")  # nothing more is negotiated in them
 SHOWN = 20  # payments and invoices, unless more are asked for
 AMOUNT_HELP = "Amount in satoshis, or with a unit: 50,000, 50k, 1.5M, 1500msat, 0.01btc."
 
@@ -42,7 +43,7 @@ MaxFee = Annotated[
     str | None, typer.Option(metavar="AMOUNT", help="Fee limit. Default: 1% or 10 sat, whichever is more.")
 ]
 ChannelName = Annotated[
-    str, typer.Argument(help="Short channel id (BLOCKxTXxOUTPUT), or a unique prefix of the channel id.")
+    str, typer.Argument(help="Its name in `lnnode channels`, or a unique prefix of the channel id.")
 ]
 
 
@@ -70,20 +71,36 @@ def info(node: Node, as_json: AsJson = False) -> None:
     if as_json:
         print_json(seen)
         return
-    held_msat = sum(each["local_msat"] for each in node("channels"))
+    wallet_sat = seen["wallet"]["sat"]  # as of the last block
+    if not seen["chain_trouble"]:
+        with suppress(Refused):
+            wallet_sat = node("wallet")["confirmed_sat"]
     print_pairs(
         {
             "node": seen["node_id"],
             "alias": seen["alias"],
             "network": f"{seen['network']}, block {seen['block_height']}",
             "addresses": ", ".join(seen["addresses"]) or "none announced",
-            "channels": f"{seen['channels']}, with {shown_sat(held_msat)} sat of local balance",
-            "wallet": f"{seen['wallet']['sat']:,} sat, of which {seen['wallet']['kept_for_closes_sat']:,} is the anchor reserve",
+            **_holdings(node),
+            "wallet": f"{wallet_sat:,} sat, of which {seen['wallet']['kept_for_closes_sat']:,} is the anchor reserve",
             "forwards": f"{seen['forwards']['settled']} settled, {shown_sat(seen['forwards']['fee_msat'])} sat earned",
         }
     )
     if trouble := seen["chain_trouble"]:
         typer.secho(f"NO NEW CHANNELS: {trouble}", fg="red", err=True)
+
+
+def _holdings(node: Node) -> dict[str, str]:
+    """Each satoshi once: what a close has paid is the wallet's."""
+    known = node("channels")
+    live = [each for each in known if each["phase"] not in CLOSED_PHASES]
+    live_msat = sum(each["balance_msat"] for each in live)
+    closing_msat = [each["balance_msat"] for each in known if each["phase"] == "closing"]
+    closing_msat += [each["limbo_sat"] * SAT for each in node("closes")["closes"]]
+    lines = {"channels": f"{len(live)}, with {shown_sat(live_msat)} sat of ours"}
+    if count := sum(map(bool, closing_msat)):
+        lines["closing"] = f"{count}, with {shown_sat(sum(closing_msat))} sat to come before fees"
+    return lines
 
 
 def peers(node: Node, as_json: AsJson = False) -> None:
@@ -94,7 +111,7 @@ def peers(node: Node, as_json: AsJson = False) -> None:
         return
     print_table(
         ("node", "frontend", "address", "channels"),
-        ((p["node_id"], p["frontend"] or "-", p["address"], str(p["channels"])) for p in seen),
+        ((p["node_id"], p["frontend"] or "offline", p["address"], str(p["channels"])) for p in seen),
         "no peers: lnnode connect NODE_ID@HOST:PORT",
     )
 
@@ -117,9 +134,9 @@ def channels(node: Node, as_json: AsJson = False) -> None:
         ("channel", "peer", "state", "capacity", "can send", "can receive"),
         (
             (
-                each["short_channel_id"] or each["channel_id"][:16],
+                channel_name(each),
                 each["node_id"][:16],
-                each["phase"] if each["phase"] != "normal" or each["usable"] else "peer offline",
+                each["state"],
                 f"{each['capacity_sat']:,}",
                 shown_sat(each["spendable_msat"]),
                 shown_sat(each["receivable_msat"]),
@@ -127,6 +144,7 @@ def channels(node: Node, as_json: AsJson = False) -> None:
             for each in seen
         ),
         "no channels: lnnode open NODE_ID@HOST:PORT SAT",
+        aside=("peer", "state"),
     )
 
 
@@ -200,9 +218,19 @@ def close(
     ask_first(f"{how} the channel with {found['node_id']}, {ours}?", yes=yes)
     where: dict[str, Any] = {} if to is None else {"address": to}
     node("forceclose" if force else "close", channel_id=found["channel_id"], **where)
-    typer.echo(
-        "force close started; `lnnode closes` shows the progress" if force else "cooperative close started"
-    )
+    typer.echo(_close_outcome(find_channel(node("channels"), found["channel_id"]), force=force))
+
+
+def _close_outcome(channel: dict[str, Any], *, force: bool) -> str:
+    if force and channel["phase"] == "force_closed":
+        return "force close started; `lnnode closes` shows the progress"
+    if force:
+        return (
+            "nothing was broadcast yet: the peer has not confirmed our channel state; see `lnnode channels`"
+        )
+    if channel["link"] != "online" and channel["phase"] != "closing":
+        return "the peer is offline: the close starts when it reconnects; --force closes without it"
+    return "cooperative close started"
 
 
 def pay(
@@ -246,11 +274,19 @@ def send(
     ] = 60.0,
     yes: Yes = False,
     as_json: AsJson = False,
+    message: Annotated[
+        str | None, typer.Option(metavar="TEXT", help=f"A message for the payee (record {MESSAGE_TYPE}).")
+    ] = None,
+    record: Annotated[
+        list[str] | None,
+        typer.Option(metavar="TYPE=HEX", help="A custom record, of type 65536 or above. Repeatable."),
+    ] = None,
 ) -> None:
     """Pay a node without an invoice (keysend)."""
-    amount_msat = parse_msat(sat, "amount")
+    amount_msat, records = parse_msat(sat, "amount"), custom_records(message, record or [])
+    more = {"custom_records": records} if records else {}
     ask_first(f"Send {shown_sat(amount_msat)} sat to {to}?", yes=yes)
-    _pay(node, "keysend", timeout_s, as_json=as_json, node_id=to, amount_msat=amount_msat)
+    _pay(node, "keysend", timeout_s, as_json=as_json, node_id=to, amount_msat=amount_msat, **more)
 
 
 def invoice(
@@ -280,7 +316,7 @@ def payments(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
         print_json(seen)
         return
     print_table(
-        ("payment", "to", "sat", "fee", "state"),
+        ("payment", "to", "sat", "fee", "state", "for"),
         (
             (
                 each["payment_hash"][:16],
@@ -288,6 +324,7 @@ def payments(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
                 shown_sat(each["amount_msat"]),
                 shown_sat(each["fee_msat"]),
                 f"failed: {each['reason']}" if each["status"] == "failed" else each["status"],
+                purpose(each),
             )
             for each in reversed(seen)
         ),
@@ -301,22 +338,27 @@ def invoices(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
     if as_json:
         print_json(seen)
         return
-    now_s = datetime.now(UTC).timestamp()
     print_table(
         ("payment", "created", "sat", "paid", "state", "for"),
         (
             (
                 each["payment_hash"][:16],
                 time.strftime("%Y-%m-%d %H:%M", time.localtime(each["created_s"])),
-                "any" if each["amount_msat"] is None else shown_sat(each["amount_msat"]),
+                _asked(each),
                 shown_sat(each["received_msat"] or each["held_msat"]),
-                "expired" if each["state"] == "open" and each["expires_at_s"] < now_s else each["state"],
-                each["description"],
+                "expired" if each["expired"] else each["state"],
+                purpose(each),
             )
             for each in reversed(seen)
         ),
         "no invoices",
     )
+
+
+def _asked(received: dict[str, Any]) -> str:
+    if received["amount_msat"] is None:
+        return "-" if received["keysend"] else "any"
+    return shown_sat(received["amount_msat"])
 
 
 @contextmanager
@@ -356,9 +398,22 @@ def _pay(node: Node, how: str, timeout_s: float, *, as_json: bool, **arguments: 
         raise typer.Exit(1)
 
 
+def channel_name(channel: dict[str, Any]) -> str:
+    """Until it has a short channel id: both ends of its id, since those of one funding transaction begin alike."""
+    return str(channel["short_channel_id"] or f"{channel['channel_id'][:10]}..{channel['channel_id'][-4:]}")
+
+
+def is_named(channel: dict[str, Any], name: str) -> bool:
+    start, _, end = name.lower().partition("..")
+    is_its_id = (
+        bool(start) and channel["channel_id"].startswith(start) and channel["channel_id"].endswith(end)
+    )
+    return bool(is_its_id or name == channel["short_channel_id"])
+
+
 def find_channel(known: list[dict[str, Any]], name: str) -> dict[str, Any]:
     """Raises Refused where it names no channel, or several."""
-    found = [c for c in known if name and (c["channel_id"].startswith(name) or name == c["short_channel_id"])]
+    found = [c for c in known if is_named(c, name)]
     if len(found) != 1:
         raise Refused(
             f'"{name}" matches {len(found) or "no"} channel{"s" if found else ""}; see `lnnode channels`'
@@ -378,7 +433,8 @@ def ask_first(question: str, *, yes: bool) -> None:
 
 def shown_sat(msat: int) -> str:
     """Whole satoshis, with what is less than one where there is such."""
-    return f"{msat // SAT:,}" if msat % SAT == 0 else f"{msat / SAT:,.3f}"
+    whole, rest = divmod(abs(msat), SAT)
+    return f"{'-' if msat < 0 else ''}{whole:,}" + (f".{rest:03}" if rest else "")
 
 
 def waiting(what: str) -> Any:
@@ -412,16 +468,18 @@ def print_pairs(pairs: dict[str, str]) -> None:
         typer.echo(f"{name:<{width}}  {printable(value)}")
 
 
-def print_table(columns: tuple[str, ...], rows: Iterable[tuple[str, ...]], empty: str) -> None:
+def print_table(
+    columns: tuple[str, ...], rows: Iterable[tuple[str, ...]], empty: str, aside: tuple[str, ...] = ()
+) -> None:
+    """`aside`: the columns that move below their row first in a narrow terminal. A pipe gets one line per row."""
     from rich.console import Console  # noqa: PLC0415 - a frontend never needs it
-    from rich.table import Column, Table  # noqa: PLC0415 - as above
-    from rich.text import Text  # noqa: PLC0415 - as above
 
-    table = Table(*(Column(name, no_wrap=True) for name in columns), box=None, header_style="bold")
-    for row in rows:
-        table.add_row(*(Text(printable(cell)) for cell in row))  # what peers wrote is no markup
-    if not table.row_count:
+    from node.operations.layout import Listing  # noqa: PLC0415 - as above
+
+    listing, console = Listing(columns, rows, aside), Console()
+    if not listing.rows:
         typer.echo(empty)
-        return
-    console = Console() if sys.stdout.isatty() else Console(width=PIPED_WIDTH)
-    console.print(table)
+    elif sys.stdout.isatty():
+        console.print(listing)
+    else:
+        typer.echo("\n".join(line.plain for line in listing.lines(console, None)))

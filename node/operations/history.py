@@ -1,20 +1,27 @@
 """What was earned, forwarded, sent and received: tables for people, CSV for whoever keeps the accounts."""
 
 import csv
+import math
+import re
 import sys
-from collections.abc import Iterator
-from datetime import UTC, date, datetime, timedelta
-from typing import Annotated, Any, TextIO
+from collections.abc import Iterable
+from datetime import UTC, date, datetime
+from typing import Annotated, TextIO
 
 import typer
 
 from node.errors import Refused
+from node.inputs.text import csv_cell
+from node.operations.accounts import DAY_S, Period, Row, activity, statement
 from node.operations.asking import Node, asks
 from node.operations.daily import SHOWN, AsJson, Count, print_json, print_table, shown_sat
 
-PAGE = 5_000  # entries asked for at once
-US_PER_S = 1_000_000  # the numbers of entries are microseconds since 1970
 MONTH_DAYS = 30
+NODE_ID = re.compile(r"\b([0-9a-f]{16})[0-9a-f]{50}\b")
+CSV_COLUMNS = (
+    *("time", "what", "sat", "fee_sat", "payment_hash", "with", "description"),
+    *("wallet_sat", "channels_sat", "txid", "channel_id"),
+)
 
 Since = Annotated[
     datetime | None, typer.Option(formats=["%Y-%m-%d"], help="First day (UTC). Default: 30 days back.")
@@ -54,6 +61,7 @@ def forwards(
             for each in reversed(seen)
         ),
         "no forwards",
+        aside=("took", "why") if failed else ("took",),
     )
 
 
@@ -90,6 +98,7 @@ def earned(
             for each in (*seen, {"date": "total", **total})
         ),
         "",
+        aside=("received", "sent"),
     )
 
 
@@ -102,76 +111,60 @@ def history(
         bool, typer.Option("--each-forward", help="Print one line per forward instead of one per day.")
     ] = False,
 ) -> None:
-    """List payments sent, payments received and routing income, oldest first."""
+    """List payments, routing income and on-chain transactions with their fees, oldest first.
+
+    The CSV begins with an opening balance, and its `sat` column adds up to the wallet plus the channels.
+    """
     first, last = _span(since, until)
-    entries = sorted(_entries(node, first, last, each_forward=each_forward), key=lambda entry: entry[0])
-    columns = ("time", "what", "sat", "fee_sat", "payment_hash", "with", "description")
+    # without --until, also what a clock that was ahead has dated in the future
+    period = Period(_start_s(first), _start_s(last) + DAY_S if until else math.inf)
     if as_csv:
-        _write(sys.stdout, columns, entries)
+        now_s = datetime.now(UTC).timestamp()
+        write_csv(sys.stdout, statement(node, period, now_s, each_forward=each_forward))
         return
-    rows = (
-        (when, what, sat, fee, key[:16], who[:16], text) for when, what, sat, fee, key, who, text in entries
-    )
-    print_table(("time", "what", "sat", "fee", "payment", "with", "for"), rows, "nothing in this period")
-
-
-Entry = tuple[str, str, str, str, str, str, str]
-
-
-def _entries(node: Node, first: date, last: date, *, each_forward: bool) -> Iterator[Entry]:
-    """What came in is positive, what went out negative, with its fee within."""
-    for each in _pages(node, "payments", first, last):
-        if each["status"] == "settled":
-            what, left_msat = ("rebalanced", 0) if each["to_ourselves"] else ("sent", each["amount_msat"])
-            spent = -(left_msat + each["fee_msat"])
-            names = each["payment_hash"], each["destination"], ""
-            yield _time(each["number"] / US_PER_S), what, _plain(spent), _plain(each["fee_msat"]), *names
-    for each in _pages(node, "invoices", first, last, number="paid_number", state="settled"):
-        what, names = (
-            "keysend" if each["keysend"] else "received",
-            (each["payment_hash"], "", each["description"]),
-        )
-        yield _time(each["received_s"]), what, _plain(each["received_msat"]), "0", *names
-    if each_forward:
-        for each in _pages(node, "forwards", first, last):
-            channels = f"{each['in_channel']} to {each['out_channel']}"
-            yield _time(each["ended_s"]), "forward", _plain(each["fee_msat"]), "0", "", channels, ""
-        return
-    for each in node("days"):
-        if each["forwarded"] and first <= date.fromisoformat(each["date"]) <= last:
-            count = f"{each['forwarded']} forwards"
-            yield (
-                f"{each['date']} 23:59:59",
-                "forwards",
-                _plain(each["forward_fees_msat"]),
-                "0",
-                "",
-                "",
-                count,
+    print_table(
+        ("time", "what", "sat", "fee", "payment or txid", "with", "for"),
+        (
+            (
+                _time(row.time_s),
+                row.what,
+                shown_sat(row.msat),
+                shown_sat(row.fee_msat),
+                (row.payment_hash or row.txid)[:16],
+                NODE_ID.sub(r"\1", row.counterparty),
+                row.description,
             )
+            for row in activity(node, period, each_forward=each_forward)
+        ),
+        "nothing in this period",
+        aside=("with", "for"),
+    )
 
 
-def _pages(
-    node: Node, call: str, first: date, last: date, *, number: str = "number", **arguments: Any
-) -> Iterator[dict[str, Any]]:
-    """All entries of these days, a page at a time."""
-    after, before = _number(first) - 1, _number(last + timedelta(days=1))
-    while page := node(call, after=after, before=before, count=PAGE, **arguments):
-        yield from page
-        after = page[-1][number]
+def write_csv(out: TextIO, rows: Iterable[Row]) -> None:
+    writer = csv.writer(out)
+    writer.writerow(CSV_COLUMNS)
+    for row in rows:
+        writer.writerow(
+            (
+                *(_time(row.time_s), row.what, _plain(row.msat), _plain(row.fee_msat)),
+                *(row.payment_hash, row.counterparty, csv_cell(row.description)),
+                *(_plain(row.wallet_msat), _plain(row.channels_msat), row.txid, row.channel_id),
+            )
+        )
 
 
 def _span(since: datetime | None, until: datetime | None) -> tuple[date, date]:
     """First and last day. Raises Refused."""
     last = until.date() if until else datetime.now(UTC).date()
-    first = since.date() if since else last - timedelta(days=MONTH_DAYS)
+    first = since.date() if since else date.fromordinal(max(1, last.toordinal() - MONTH_DAYS))
     if first > last:
         raise Refused(f"--since {first} is after {last}")
     return first, last
 
 
-def _number(day: date) -> int:
-    return int(datetime(day.year, day.month, day.day, tzinfo=UTC).timestamp()) * US_PER_S
+def _start_s(day: date) -> int:
+    return (day - date(1970, 1, 1)).days * DAY_S
 
 
 def _time(seconds: float) -> str:
@@ -182,15 +175,3 @@ def _plain(msat: int) -> str:
     """Satoshis as programs read them, exactly."""
     sign, whole = "-" if msat < 0 else "", abs(msat)
     return f"{sign}{whole // 1_000}" + (f".{whole % 1_000:03}" if whole % 1_000 else "")
-
-
-def _write(out: TextIO, columns: tuple[str, ...], entries: list[Entry]) -> None:
-    writer = csv.writer(out)
-    writer.writerow(columns)
-    writer.writerows(map(_harmless, entries))
-
-
-def _harmless(entry: Entry) -> tuple[str, ...]:
-    """What others wrote must not become a formula in a spreadsheet."""
-    *ours, text = entry
-    return *ours, f"'{text}" if text[:1] in ("=", "+", "-", "@", "\t", "\r") else text

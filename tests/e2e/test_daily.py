@@ -1,8 +1,10 @@
 """A day's work with `lnnode` alone, at a node that runs: no curl, no JSON, and a question before money moves."""
 
 import asyncio
+import csv
 import json
 import os
+from decimal import Decimal
 
 import pytest
 import pytest_asyncio
@@ -72,14 +74,15 @@ async def test_a_day(cluster):
     assert "settled" in await lnnode(cluster, "invoices")
     assert await lnnode(cluster, "forwards") == "no forwards"
     assert "20,000" not in await lnnode(cluster, "earned"), "what was received is no fee"
-    books = [line.split(",") for line in (await lnnode(cluster, "history", "--csv")).splitlines()]
-    assert [(what, sat, fee) for _, what, sat, fee, *_ in books] == [
-        ("what", "sat", "fee_sat"),
+    books = list(csv.DictReader((await lnnode(cluster, "history", "--csv")).splitlines()))
+    assert sum(Decimal(row["channels_sat"]) for row in books) == Decimal("969992.5")
+    books = [row for row in books if row["payment_hash"]]
+    assert [(row["what"], row["sat"], row["fee_sat"]) for row in books] == [
         ("sent", "-50000.500", "0"),
         ("sent", "-7", "0"),
         ("received", "20000", "0"),
     ]
-    assert books[-1][-1] == "a chain"
+    assert books[-1]["description"] == "a chain"
 
     (channel,) = json.loads(await lnnode(cluster, "channels", "--json"))
     assert channel["remote_msat"] == 50_000_500 + 7_000 - 20_000_000

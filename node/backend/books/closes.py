@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from node.backend.books.entries import Entry, Kind
 from node.backend.chain.chain_client import Outpoint, WalletTransaction
+from node.bitcoin.fees import opener_cost_sat
 from node.bitcoin.scripts import anchor, p2wsh
 from node.bitcoin.transaction import Output, parse
 from node.channel import views
@@ -77,14 +78,14 @@ def _cooperative(
     moved_msat = wallet_sat * SAT
     yield entry(
         Kind.CLOSE,
-        "cooperative close",
+        f"cooperative close; {wallet_sat:,} sat to the wallet",
         wallet_msat=moved_msat,
         channels_msat=-moved_msat - fee_msat,
         fee_msat=fee_msat,
     )
     if elsewhere_sat:
         text = "our balance, paid to an address outside the wallet"
-        yield entry(Kind.WITHDRAWAL, text, channels_msat=-elsewhere_sat * SAT)
+        yield entry(Kind.WITHDRAWAL, text, channels_msat=-elsewhere_sat * SAT, script=script)
     yield from _remainder(ch, entry, missing_msat - fee_msat, 0)
 
 
@@ -98,12 +99,8 @@ def _forced(ch: Channel, spent: Spent, claims: Sequence[Claim], spenders: Spende
         and (is_ours(ch, each) or each.outpoint in spenders or each.output_index in staged)
     }
     ours_msat = sum(each.sat for each in limbo.values()) * SAT
-    missing_msat, trimmed_msat = owned_msat(ch) - ours_msat, _trimmed_msat(ch, spent)
-    anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (ch.local, ch.remote)}
-    cost_sat = ch.funding_sat - sum(
-        each.sat for each in parse(spent.tx).outputs if each.script not in anchors
-    )
-    fee_msat = _fee_msat(missing_msat - trimmed_msat, cost_sat) if ch.is_opener else 0
+    missing_msat, (cost_sat, trimmed_msat) = owned_msat(ch) - ours_msat, _costs(ch, spent)
+    fee_msat = _fee_msat(missing_msat, cost_sat) if ch.is_opener else 0
     text = CLOSES.get(spent.kind, "force close by the peer") + f"; {ours_msat // SAT:,} sat to sweep"
     entries = [
         entry(Kind.CLOSE, text, channels_msat=-fee_msat, fee_msat=fee_msat),
@@ -147,27 +144,27 @@ def _remainder(ch: Channel, entry: partial[Entry], missing_msat: int, trimmed_ms
         kind, text = Kind.RECOVERY, "paid by the close beyond the recorded balance"
     elif missing_msat < SAT:
         kind, text = Kind.DUST, "millisatoshis, which no on-chain output can hold"
-    elif missing_msat <= trimmed_msat + dust_limit_msat:
-        kind, text = Kind.DUST, "HTLCs or a balance below the dust limit, and millisatoshis"
+    elif missing_msat <= trimmed_msat + dust_limit_msat + len(ch.offered) * SAT + len(ch.received) * SAT:
+        kind, text = Kind.DUST, "trimmed HTLCs, a balance below the dust limit, or millisatoshis"
     else:
         kind, text = Kind.LOST, "recorded balance that the close did not pay"
     yield entry(kind, text, channels_msat=-missing_msat)
 
 
-def _trimmed_msat(ch: Channel, spent: Spent) -> int:
-    """HTLCs that were ours, and too small for an output of the commitment."""
-    commit = {"local": ch.local_commit, "remote": ch.remote_commit, "remote_next": ch.remote_next}.get(
-        spent.kind
-    )
-    if commit is None:
-        return 0
-    local = spent.kind == "local"
+def _costs(ch: Channel, spent: Spent) -> tuple[int, int]:
+    """The commitment's fee with its anchors in sat, and the msat of our HTLCs that were too small for an output."""
+    commits = {"local": ch.local_commit, "remote": ch.remote_commit, "remote_next": ch.remote_next}
+    if (commit := commits.get(spent.kind)) is None:  # its feerate and HTLCs are unknown
+        anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (ch.local, ch.remote)}
+        return ch.funding_sat - sum(
+            each.sat for each in parse(spent.tx).outputs if each.script not in anchors
+        ), 0
+    local, states = spent.kind == "local", views.UNREVOKED if spent.kind == "remote" else views.SIGNED
     limits = views.dust(ch, local=local, feerate_per_kw=commit.feerate_per_kw)
-    offered, received = views.select(
-        ch, views.UNREVOKED if spent.kind == "remote" else views.SIGNED, local=local
-    )
-    unpaid = [h.amount_msat for h in offered if not isinstance(h.resolution, Fulfilled)]
-    earned = [h.amount_msat for h in received if isinstance(h.resolution, Fulfilled)]
-    return sum(each for each in unpaid if each < limits.offered_msat) + sum(
-        each for each in earned if each < limits.received_msat
-    )
+    offered, received = views.select(ch, states, local=local)
+    small_offered = [htlc for htlc in offered if htlc.amount_msat < limits.offered_msat]
+    small_received = [htlc for htlc in received if htlc.amount_msat < limits.received_msat]
+    untrimmed = len(offered) + len(received) - len(small_offered) - len(small_received)
+    ours = [htlc for htlc in small_offered if not isinstance(htlc.resolution, Fulfilled)]
+    ours += [htlc for htlc in small_received if isinstance(htlc.resolution, Fulfilled)]
+    return opener_cost_sat(ch.form, commit.feerate_per_kw, untrimmed), sum(htlc.amount_msat for htlc in ours)

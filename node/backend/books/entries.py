@@ -34,7 +34,7 @@ class Entry(Struct, frozen=True):
     channels_msat: int = 0
     fee_msat: int = 0
     channels: tuple[Channel, ...] = ()
-    address: str = ""
+    script: bytes = b""  # that a deposit or a withdrawal paid
 
 
 def distinct(channels: Iterable[Channel]) -> tuple[Channel, ...]:

@@ -56,14 +56,14 @@ class Ledger:
         if swept:
             return [self._sweep(known, swept, wallet_msat)]
         foreign = [each for each in tx.inputs if each.outpoint not in self._coins]
-        scripts = (each.witness[-1] for each in foreign if each.witness)
-        if bumped := distinct(self._anchors[script] for script in scripts if script in self._anchors):
+        witnessed = (each.witness[-1] for each in foreign if each.witness)
+        if bumped := distinct(self._anchors[each] for each in witnessed if each in self._anchors):
             text = "fee bump of a force close, less the anchor that it spends"
             fee_msat = max(0, -wallet_msat)
             return [entry(Kind.CPFP, text, wallet_msat=wallet_msat, fee_msat=fee_msat, channels=bumped)]
         if foreign and wallet_msat >= 0:
-            address = known.addresses.get(min(known.ours, default=0), "")
-            return [entry(Kind.DEPOSIT, "on-chain deposit", wallet_msat=wallet_msat, address=address)]
+            script = tx.outputs[min(known.ours, default=0)].script
+            return [entry(Kind.DEPOSIT, "on-chain deposit", wallet_msat=wallet_msat, script=script)]
         if foreign:
             text = "a transaction with inputs of others; its fee is unknown"
             return [entry(Kind.WITHDRAWAL, text, wallet_msat=wallet_msat)]
@@ -82,7 +82,7 @@ class Ledger:
                 text = f"channel of {ch.funding_sat:,} sat"
                 yield entry(Kind.OPEN, text, channels_msat=output.sat * SAT, channels=(ch,))
             elif index not in known.ours:
-                yield entry(Kind.WITHDRAWAL, "on-chain payment", address=known.addresses.get(index, ""))
+                yield entry(Kind.WITHDRAWAL, "on-chain payment", script=output.script)
 
     def _sweep(self, known: WalletTransaction, swept: dict[int, Limbo], wallet_msat: int) -> Entry:
         """`swept`: by input index."""
@@ -94,7 +94,9 @@ class Ledger:
         names = ", ".join(dict.fromkeys(each.name for each in swept.values()))
         return Entry(
             Kind.SWEEP,
-            f"HTLC transaction for {names}" if staged_sat else f"sweep of {names}",
+            f"HTLC transaction for {names}"
+            if staged_sat
+            else f"sweep of {names}; {known.sat:,} sat to the wallet",
             known.tx.txid,
             known.height,
             wallet_msat=wallet_msat,

@@ -510,7 +510,6 @@ def _wallet_transaction(found: dict[str, Any], entries: list[dict[str, Any]]) ->
         time_s=found["time"],
         height=found.get("blockheight", 0),
         ours=frozenset(entry["vout"] for entry in entries if entry["category"] != "send"),
-        addresses={entry["vout"]: entry["address"] for entry in entries if entry.get("address")},
     )
 
 

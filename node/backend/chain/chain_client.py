@@ -96,7 +96,6 @@ class WalletTransaction(Struct, frozen=True):
     time_s: int  # when the wallet first saw it
     height: int  # 0: in the mempool
     ours: frozenset[int]  # output indexes
-    addresses: dict[int, str]  # by output index
 
     @property
     def sat(self) -> int:

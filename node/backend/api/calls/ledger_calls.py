@@ -1,12 +1,15 @@
 """The call that accounts are made from."""
 
+from functools import partial
+
 from node.backend.api import views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.listing import AT_ONCE, listed
 from node.backend.api.views import View
-from node.backend.books.entries import Entry
+from node.backend.books.entries import Entry, Kind
 from node.backend.books.ledger import Ledger
-from node.backend.store.tables import CHANNELS
+from node.backend.store.tables import CLOSED_CHANNELS, LABELS, ChannelRow, Rows
+from node.bitcoin.addresses import address_of
 from node.channel.claims import outputs
 from node.channel.model import Channel, decode
 from node.runtime.in_turns import in_turns
@@ -51,13 +54,16 @@ class LedgerCalls(Calls):
         }
 
     async def _closed(self) -> dict[ChannelId, tuple[Channel, int]]:
-        rows = [row for row in await self._read(CHANNELS.all.read) if row.closed]
-        return dict(await listed((row.channel_id, (decode(row.data), row.key_index)) for row in rows))
+        found: dict[ChannelId, tuple[Channel, int]] = {}
+        while rows := await self._read(partial(_closed_after, next(reversed(found), b""))):
+            found |= {row.channel_id: (decode(row.data), row.key_index) for row in rows}
+        return found
 
     async def _dated(self, entries: list[Entry], wallet_times: dict[bytes, int]) -> list[View]:
         heights = sorted({each.height for each in entries if each.txid not in wallet_times})
         block_times = dict(zip(heights, await self._node.client.block_times(heights), strict=True))
         now_s = int(self._node.runtime.now())  # for a block that a reorg has just removed
+        network, labels = self._node.config.network, dict(await self._read(LABELS.all.read))
 
         def time_s(entry: Entry) -> int:
             return wallet_times.get(entry.txid) or block_times.get(entry.height) or now_s
@@ -66,11 +72,19 @@ class LedgerCalls(Calls):
             is_from_wallet = entry.wallet_msat != 0
             return time_s(entry), not entry.height, entry.height, entry.txid, not is_from_wallet
 
-        return await listed(_shown(each, time_s(each)) for each in sorted(entries, key=order))
+        return await listed(
+            _shown(each, time_s(each), network, labels.get(each.txid, ""))
+            for each in sorted(entries, key=order)
+        )
 
 
-def _shown(entry: Entry, time_s: int) -> View:
+def _closed_after(channel_id: bytes, store: Rows) -> list[ChannelRow]:
+    return CLOSED_CHANNELS.read(store, channel_id, AT_ONCE)
+
+
+def _shown(entry: Entry, time_s: int, network: str, label: str) -> View:
     peers = dict.fromkeys(ch.remote_node_id.hex() for ch in entry.channels)
+    memos = (ch.memo for ch in entry.channels if entry.kind is Kind.OPEN)
     return {
         "time_s": time_s,
         "what": entry.kind.value,
@@ -81,6 +95,6 @@ def _shown(entry: Entry, time_s: int) -> View:
         "block_height": entry.height or None,
         "channel_ids": [ch.channel_id.hex() for ch in entry.channels],
         "node_ids": list(peers),
-        "address": entry.address or None,
-        "description": entry.description,
+        "address": address_of(entry.script, network) if entry.script else None,
+        "description": "; ".join(filter(None, (label, *memos, entry.description))),
     }

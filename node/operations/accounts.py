@@ -1,0 +1,170 @@
+"""The node's accounts: every change of what it owns, in the wallet and in channels, as one list."""
+
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from node.operations.records import purpose
+
+Ask = Callable[..., Any]  # a call of the API, by its name
+
+PAGE = 5_000  # entries asked for at once
+US_PER_S = 1_000_000  # no entry's number is below its time in microseconds since 1970
+DAY_S = 86_400
+LEDGER_ANSWER_S = 600.0  # it reads every transaction of the wallet
+
+
+class Row(NamedTuple):
+    """What came in is positive, what went out negative, its fee included."""
+
+    time_s: float
+    what: str
+    description: str = ""
+    channels_msat: int = 0
+    wallet_msat: int = 0
+    fee_msat: int = 0
+    payment_hash: str = ""
+    counterparty: str = ""
+    txid: str = ""
+    channel_id: str = ""
+
+    @property
+    def msat(self) -> int:
+        return self.wallet_msat + self.channels_msat
+
+
+class Period(NamedTuple):
+    start_s: float
+    end_s: float  # the first moment after it
+
+    def holds(self, time_s: float) -> bool:
+        return self.start_s <= time_s < self.end_s
+
+
+def activity(ask: Ask, period: Period, *, each_forward: bool) -> list[Row]:
+    """The rows of this period, oldest first."""
+    ledger = ask("ledger", answer_s=LEDGER_ANSWER_S)
+    rows = _rows(ask, ledger, period, _number(period.start_s), each_forward=each_forward)
+    return _in_order([row for row in rows if period.holds(row.time_s)])
+
+
+def statement(ask: Ask, period: Period, now_s: float, *, each_forward: bool) -> list[Row]:
+    """As `activity`, after an opening balance, so that the rows add up to what the node owned at the period's end."""
+    ledger = ask("ledger", answer_s=LEDGER_ANSWER_S)
+    listed, wallet_msat, channels_msat = [], 0, 0
+    for row in _reconciled(_rows(ask, ledger, period, 0, each_forward=each_forward), ledger, now_s):
+        if period.holds(row.time_s):
+            listed.append(row)
+        elif row.time_s < period.start_s:
+            wallet_msat += row.wallet_msat
+            channels_msat += row.channels_msat
+    opening = Row(
+        period.start_s, "opening balance", "the sum of all earlier rows", channels_msat, wallet_msat
+    )
+    return [opening] * bool(wallet_msat or channels_msat) + _in_order(listed)
+
+
+def _reconciled(rows: Iterator[Row], ledger: dict[str, Any], now_s: float) -> Iterator[Row]:
+    """With a last row for whatever the channels hold and no record explains, so that it is never hidden."""
+    unexplained_msat = ledger["channels_msat"]
+    for row in rows:
+        unexplained_msat -= row.channels_msat
+        yield row
+    if not unexplained_msat:
+        return
+    if ledger["has_unknown_pushes"]:
+        first_s = min((each["time_s"] for each in ledger["entries"] if each["what"] == "open"), default=now_s)
+        yield Row(
+            first_s,
+            "adjustment",
+            "pushes and forwards that an older release did not record",
+            unexplained_msat,
+        )
+    else:
+        yield Row(
+            now_s, "adjustment", "a change of channel balances that no record explains", unexplained_msat
+        )
+
+
+def _rows(
+    ask: Ask, ledger: dict[str, Any], period: Period, after: int, *, each_forward: bool
+) -> Iterator[Row]:
+    """All that the node has, except payments and invoices numbered up to `after`."""
+    yield from map(_on_chain, ledger["entries"])
+    yield from _payments(ask, after, ledger["number"])
+    for each in ledger["stranded"]:
+        text = "; ".join(filter(None, (purpose(each), "its on-chain claim is pending")))
+        amount_msat = each["received_msat"] + each["stranded_msat"]
+        yield Row(each["created_s"], "received", text, amount_msat, payment_hash=each["payment_hash"])
+    if each_forward:
+        for each in _pages(ask, "forwards", _number(period.start_s), ledger["number"]):
+            if period.holds(each["ended_s"]):
+                channels = f"{each['in_channel']} to {each['out_channel']}"
+                yield Row(each["ended_s"], "forward", "routing fee", each["fee_msat"], counterparty=channels)
+    for each in ledger["days"]:
+        end_s = (each["day"] + 1) * DAY_S - 1
+        if each["forwarded"] and not (each_forward and period.holds(end_s)):
+            count = "1 forward" if each["forwarded"] == 1 else f"{each['forwarded']} forwards"
+            yield Row(end_s, "forwards", count, each["forward_fees_msat"])
+        if each["lost_sat"]:
+            text = "forwards that were claimed downstream after they were failed upstream"
+            yield Row(end_s, "lost", text, -each["lost_sat"] * 1_000)
+
+
+def _on_chain(entry: dict[str, Any]) -> Row:
+    return Row(
+        entry["time_s"],
+        entry["what"],
+        entry["description"] + ("" if entry["block_height"] else " (unconfirmed)"),
+        entry["channels_msat"],
+        entry["wallet_msat"],
+        entry["fee_msat"],
+        counterparty=entry["address"] or " ".join(entry["node_ids"]),
+        txid=entry["txid"],
+        channel_id=" ".join(entry["channel_ids"]),
+    )
+
+
+def _payments(ask: Ask, after: int, before: int) -> Iterator[Row]:
+    circular = set[str]()
+    for each in _pages(ask, "payments", after, before):
+        if each["status"] != "settled":
+            continue
+        if each["to_ourselves"]:
+            circular.add(each["payment_hash"])
+        what, left_msat = ("rebalanced", 0) if each["to_ourselves"] else ("sent", each["amount_msat"])
+        yield Row(
+            each["begun_s"] or each["number"] / US_PER_S,
+            what,
+            purpose(each),
+            -left_msat - each["fee_msat"],
+            fee_msat=each["fee_msat"],
+            payment_hash=each["payment_hash"],
+            counterparty=each["destination"],
+        )
+    for each in _pages(ask, "invoices", after, before, number="paid_number", state="settled"):
+        if each["payment_hash"] not in circular:  # paying our own invoice is no income
+            what = "keysend" if each["keysend"] else "received"
+            yield Row(
+                each["received_s"],
+                what,
+                purpose(each),
+                each["received_msat"],
+                payment_hash=each["payment_hash"],
+            )
+
+
+def _pages(
+    ask: Ask, call: str, after: int, before: int, *, number: str = "number", **arguments: Any
+) -> Iterator[dict[str, Any]]:
+    while page := ask(call, after=after, before=before, count=PAGE, **arguments):
+        yield from page
+        after = page[-1][number]
+
+
+def _number(time_s: float) -> int:
+    """Below that of every entry from this time on."""
+    return max(0, int(time_s) * US_PER_S - 1)
+
+
+def _in_order(rows: list[Row]) -> list[Row]:
+    return sorted(rows, key=lambda row: row.time_s)

@@ -1,0 +1,45 @@
+"""Custom records of a keysend on the command line."""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from node.errors import Invalid
+from node.inputs.text import quoted
+
+MESSAGE_TYPE = "34349334"  # a chat message in UTF-8, by the convention that Whatsat began
+RECORD = re.compile(r"([0-9]{1,20})=((?:[0-9a-fA-F]{2})*)")
+
+
+def custom_records(message: str | None, records: list[str]) -> dict[str, str]:
+    """As the API takes them: hex by decimal type. Raises Invalid."""
+    found = {} if message is None else {MESSAGE_TYPE: message.encode(errors="surrogateescape").hex()}
+    for each in records:
+        if (parts := RECORD.fullmatch(each.strip())) is None:
+            raise Invalid(
+                f"--record: {quoted(each)} is not TYPE=HEX, such as 65537=c0ffee; for text, use --message"
+            )
+        number = str(int(parts[1]))
+        if number in found:
+            raise Invalid(
+                f"--record: type {number} is given twice (--message is type {MESSAGE_TYPE}); give it once"
+            )
+        found[number] = parts[2].lower()
+    return found
+
+
+def purpose(payment: Mapping[str, Any]) -> str:
+    """What an invoice or a payment of the API says of itself: its description, its message, its other records."""
+    records = dict(payment.get("custom_records") or {})
+    message = _readable(records.pop(MESSAGE_TYPE, ""))
+    others = (f"{number}={_readable(value)}" for number, value in records.items())
+    return "; ".join(filter(None, (payment.get("description"), message, *others)))
+
+
+def _readable(hexed: str) -> str:
+    """Text where it is text, as a podcast's JSON is; else hex."""
+    try:
+        text = bytes.fromhex(hexed).decode()
+    except UnicodeDecodeError:
+        return hexed
+    return hexed if re.search(r"[\x00-\x08]", text) else text

@@ -1,0 +1,39 @@
+"""The accounts of nodes that an earlier release left add up, whatever that release did not record."""
+
+import pytest
+from in_process_cli import channels_sat, exported, total, wallet_sat
+from kept import RELEASES, kept
+from test_going_on import Return
+
+from lnsim.world.loop import run
+
+pytestmark = pytest.mark.exploration
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_csv_reconciles(release):
+    async def go_on():
+        town = await kept(release).town(seed=2)
+        try:
+            back = Return(town)
+            await back.start(None)
+            await back.decide()
+            await back.bury()
+            before = await exported(back.alice.ask)
+            await back.pay()
+            town.mine(1)
+
+            async def is_mined():
+                return (await back.alice.ask("getinfo"))["block_height"] == town.chain.node.chain.height
+
+            await town.until(is_mined, "Alice has the block")
+            rows = await exported(back.alice.ask)
+            assert total(rows, "wallet_sat") == await wallet_sat(back.alice.ask)
+            assert total(rows, "channels_sat") == await channels_sat(back.alice.ask)
+            assert total(rows, what="adjustment") == total(before, what="adjustment"), (
+                "new business is itemized"
+            )
+        finally:
+            town.close()
+
+    run(go_on())
