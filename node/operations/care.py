@@ -11,6 +11,7 @@ from node.operations.asking import Node, asks
 from node.operations.daily import (
     AsJson,
     ChannelName,
+    channel_name,
     find_channel,
     per_kw,
     print_json,
@@ -44,7 +45,7 @@ def alarms(node: Node, as_json: AsJson = False) -> None:
 
 def closes(node: Node, as_json: AsJson = False) -> None:
     """List force closes with their unswept outputs and deadlines."""
-    seen = node("closes")["closes"]
+    seen = node("closes", mempool=True)["closes"]
     if as_json:
         print_json(seen)
         return
@@ -52,12 +53,16 @@ def closes(node: Node, as_json: AsJson = False) -> None:
         ("channel", "peer", "output", "sat", "deadline", "state"),
         (row for close in seen for row in _claims(close)),
         "none",
+        aside=("peer", "state"),
     )
 
 
 def _claims(close: dict[str, Any]) -> list[tuple[str, ...]]:
-    names = close["channel_id"][:16], close["node_id"][:16]
-    if not close["claims"]:
+    names = channel_name(close), close["node_id"][:16]
+    claims = [*close["claims"], *close["expected"]]
+    if not claims and close["commitment"] is None:
+        return [(*names, "unknown", "", "", "waits for the peer's force close")]
+    if not claims:
         depth = f"{close['depth']} confirmations" if close["depth"] else "commitment unconfirmed"
         return [(*names, "nothing to sweep", "", "", depth)]
     return [
@@ -65,10 +70,10 @@ def _claims(close: dict[str, Any]) -> list[tuple[str, ...]]:
             *names,
             each["what"].replace("_", " "),
             f"{each['sat']:,}",
-            str(each["deadline_height"] or "-"),
+            str(each.get("deadline_height") or "-"),
             each["state"],
         )
-        for each in close["claims"]
+        for each in claims
     ]
 
 
@@ -94,7 +99,7 @@ def htlcs(
         print_json(seen)
         return
     print_table(
-        ("payment", "peer", "", "sat", "blocks left", "waits for"),
+        ("payment", "peer", "direction", "sat", "blocks left", "waits for"),
         (
             (
                 each["payment_hash"][:16],

@@ -16,7 +16,9 @@ from node.operations.daily import (
     MaxFee,
     Yes,
     ask_first,
+    channel_name,
     find_channel,
+    is_named,
     print_json,
     print_table,
     shown_sat,
@@ -122,7 +124,10 @@ def rebalance(
     limit = {} if max_fee_msat is None else {"max_fee_msat": max_fee_msat}
     cost = "one percent" if max_fee_msat is None else f"{shown_sat(max_fee_msat)} sat"
     moved = f"{shown_sat(amount_msat)} sat"
-    ask_first(f"Move {moved} from {_name(first)} to {_name(last)}, for fees of {cost} at most?", yes=yes)
+    ask_first(
+        f"Move {moved} from {channel_name(first)} to {channel_name(last)}, for fees of {cost} at most?",
+        yes=yes,
+    )
     channels = {"out_channel": first["channel_id"], "in_channel": last["channel_id"]}
     with waiting("looking for a route"):
         result = node(
@@ -147,11 +152,7 @@ def _scope(seen: dict[str, Any], name: str) -> dict[str, Any]:
     """The argument of `setfees` that a user's word stands for. Raises Refused where it could be several, or none."""
     if name == DEFAULT:
         return {}
-    channels = [
-        {"channel_id": each["channel_id"]}
-        for each in seen["channels"]
-        if name and (each["channel_id"].startswith(name) or each["short_channel_id"] == name)
-    ]
+    channels = [{"channel_id": each["channel_id"]} for each in seen["channels"] if is_named(each, name)]
     peers = {each["node_id"] for each in (*seen["channels"], *seen["peers"])}
     if len(name) == NODE_ID_DIGITS:  # of whom there is no channel yet
         peers.add(name)
@@ -176,6 +177,7 @@ def _print(node: Node, seen: dict[str, Any]) -> None:
         ("channel", "peer", "local", "base", "ppm", "delta", "min", "max", "discount", "set for"),
         _rows(seen, ours),
         "no such channel",
+        aside=("set for", "discount", "peer"),
     )
 
 
@@ -185,7 +187,7 @@ def _rows(seen: dict[str, Any], ours: dict[str, str]) -> Iterator[tuple[str, ...
     for each in seen.get("peers", ()):
         yield "all with", each["node_id"][:16], "", *_terms(each)
     for each in seen["channels"]:
-        yield _name(each), each["node_id"][:16], ours.get(each["channel_id"], "-"), *_terms(each)
+        yield channel_name(each), each["node_id"][:16], ours.get(each["channel_id"], "-"), *_terms(each)
 
 
 def _terms(each: dict[str, Any]) -> Iterable[str]:
@@ -215,10 +217,6 @@ def _nearer(sources: dict[str, str]) -> str:
         for place in ("channel", "peer")
     }
     return "; ".join(f"{place}: {', '.join(names)}" for place, names in places.items() if names)
-
-
-def _name(channel: dict[str, Any]) -> str:
-    return str(channel["short_channel_id"] or channel["channel_id"][:16])
 
 
 def _shown(msat: int | None) -> str:

@@ -2,33 +2,36 @@
 
 from typing import Any
 
-from rich.table import Column, Table
+from rich.text import Text
+
+from node.inputs.text import printable
+from node.operations.layout import Listing
 
 COLUMNS = ("frontend", "state", "sessions", "in", "out", "version", "delay", "queue", "graph", "heard")
 STYLES = {"serving": "green", "syncing": "yellow", "draining": "yellow", "drained": "cyan"}
 
 
-def frontends(view: dict[str, Any]) -> Table:
+def frontends(view: dict[str, Any]) -> Listing:
     """One line each; a version that is not the backend's stands out."""
-    table = Table(*(Column(name, no_wrap=True) for name in COLUMNS), box=None, header_style="bold")
-    for each in sorted(view["frontends"], key=lambda each: str(each["id"])):
-        state, version = each["state"], each["version"]
-        behind = each["graph_behind"]
-        table.add_row(
-            each["id"],
-            f"[{STYLES[state]}]{state}[/]",
-            str(each["sessions"]),
-            _size(each["bytes_in"]),
-            _size(each["bytes_out"]),
-            version if version == view["backend"]["version"] else f"[yellow]{version}[/]",
-            f"{each['delay_ms']:.1f} ms",
-            _size(each["queue_bytes"]),
-            "current" if behind <= 0 else f"{behind} behind for {each['graph_age_s']:.0f} s",
-            f"{each['silent_s']:.1f} s ago",
-        )
-    for each in view["away"]:
-        table.add_row(each["id"], "[yellow]away[/]", f"{each['held']} held")
-    return table
+    here = sorted(view["frontends"], key=lambda each: str(each["id"]))
+    away = [(each["id"], Text("away", "yellow"), f"{each['held']} held") for each in view["away"]]
+    return Listing(COLUMNS, [*(_row(each, view["backend"]["version"]) for each in here), *away])
+
+
+def _row(each: dict[str, Any], backend_version: str) -> tuple[str | Text, ...]:
+    state, version, behind = each["state"], each["version"], each["graph_behind"]
+    return (
+        each["id"],
+        Text(state, STYLES[state]),
+        str(each["sessions"]),
+        _size(each["bytes_in"]),
+        _size(each["bytes_out"]),
+        Text(printable(version), "" if version == backend_version else "yellow"),
+        f"{each['delay_ms']:.1f} ms",
+        _size(each["queue_bytes"]),
+        "current" if behind <= 0 else f"{behind} behind for {each['graph_age_s']:.0f} s",
+        f"{each['silent_s']:.1f} s ago",
+    )
 
 
 def _size(count: float) -> str:

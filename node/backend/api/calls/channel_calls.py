@@ -269,10 +269,18 @@ class ChannelCalls(Calls):
         found = [v for r in self._node.channels.by_id.values() for v in views.htlcs(r, tied_to, height)]
         return {"htlcs": [view for view in found if wanted in ("", view["payment_hash"])]}
 
-    async def closes(self) -> View:
-        """List force-closed channels with each unswept output, its deadline, its feerate and its state."""
+    async def closes(self, *, mempool: bool = False) -> View:
+        """List force-closed channels with each unswept output, its deadline, its feerate and its state.
+
+        Until the commitment confirms, its outputs are in `expected`. `mempool` adds channels whose peer has
+        broadcast a commitment that is still unconfirmed.
+        """
         sweeper = self._node.chain.sweeper
-        records = [r for r in self._node.channels.by_id.values() if r.channel.phase in ENDED]
+        records = [
+            r
+            for r in self._node.channels.by_id.values()
+            if r.channel.phase in ENDED or (mempool and r.channel.spent and r.channel.spent.kind != "mutual")
+        ]
         return {"closes": [views.close(record, sweeper.overview(record)) for record in records]}
 
     async def bump(self, *, channel_id: str, feerate_per_kw: int) -> View:

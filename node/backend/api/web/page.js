@@ -6,6 +6,7 @@ const SPAN_S = 120;         // of the curves
 const MOST_CHANNELS = 200;
 const MOST_NEWS = 40;
 const MOST_NOTES = 4;
+const MESSAGE_TYPE = 34349334;  // the custom record of a keysend's chat message
 
 const $ = (id) => document.getElementById(id);
 const count = new Intl.NumberFormat("en-US");
@@ -183,24 +184,40 @@ async function showNode() {
 // channels
 
 const BALANCE = ["local", "", "remote"];
+// ids of one funding transaction differ only at their end
+const channelName = (each) => each.short_channel_id ?? `${each.channel_id.slice(0, 10)}..${each.channel_id.slice(-4)}`;
+
+function balances(each) {
+  // what a close has paid is in the wallet, and the rest is listed with the force closes
+  if (["closed", "force closed", "force closing", "recovering"].includes(each.state)) return BALANCE.map(() => element("td"));
+  return [
+    element("td", { class: "number" }, sat(each.local_msat)),
+    element("td", { class: "bar" }, element("span", { class: "balance" }, element("i", { style: `width:${100 * each.local_msat / (1000 * each.capacity_sat || 1)}%` }))),
+    element("td", { class: "number" }, sat(each.remote_msat))];
+}
+
+function outputs(close) {
+  const known = [...close.claims, ...close.expected];
+  if (known.length) return known;
+  if (!close.commitment) return [{ what: "unknown", sat: 0, state: "waits for the peer's force close" }];
+  return [{ what: "nothing to sweep", sat: 0, state: close.depth ? `${close.depth} confirmations` : "unconfirmed" }];
+}
 
 async function showChannels() {
-  const [channels, { closes }] = await Promise.all([ask("channels"), ask("closes")]);
+  const [channels, { closes }] = await Promise.all([ask("channels"), ask("closes", { mempool: true })]);
   channels.sort((a, b) => b.capacity_sat - a.capacity_sat);
   $("channel-count").textContent = channels.length > MOST_CHANNELS ? `${count.format(channels.length)}, the largest ${MOST_CHANNELS}` : channels.length;
   const head = ["channel", "peer", "state", ...BALANCE];
   $("channels").replaceChildren(
     element("tr", {}, ...head.map((name) => element("th", BALANCE.includes(name) && name ? { class: "number" } : {}, name))),
     ...channels.slice(0, MOST_CHANNELS).map((each) => element("tr", {},
-      element("td", {}, each.short_channel_id ?? each.channel_id.slice(0, 12)), element("td", {}, element("code", {}, each.node_id.slice(0, 16))),
-      element("td", {}, each.phase === "normal" && !each.usable ? "peer offline" : each.phase.replaceAll("_", " ")),
-      element("td", { class: "number" }, sat(each.local_msat)),
-      element("td", { class: "bar" }, element("span", { class: "balance" }, element("i", { style: `width:${100 * each.local_msat / (1000 * each.capacity_sat || 1)}%` }))),
-      element("td", { class: "number" }, sat(each.remote_msat)))));
+      element("td", {}, channelName(each)), element("td", {}, element("code", {}, each.node_id.slice(0, 16))),
+      element("td", {}, each.state),
+      ...balances(each))));
   $("closes-section").hidden = !closes.length;
   $("closes").replaceChildren(element("tr", {}, ...["channel", "output", "sat", "deadline", "state"].map((name) => element("th", {}, name))),
-    ...closes.flatMap((close) => (close.claims.length ? close.claims : [{ what: "nothing to sweep", sat: 0, state: close.depth ? `${close.depth} confirmations` : "unconfirmed" }])
-      .map((each) => element("tr", {}, element("td", {}, element("code", {}, close.channel_id.slice(0, 12))), element("td", {}, each.what.replaceAll("_", " ")),
+    ...closes.flatMap((close) => outputs(close)
+      .map((each) => element("tr", {}, element("td", {}, channelName(close)), element("td", {}, each.what.replaceAll("_", " ")),
         element("td", { class: "number" }, count.format(each.sat)), element("td", {}, each.deadline_height ?? "–"), element("td", {}, each.state)))));
 }
 
@@ -218,6 +235,11 @@ function tell(list, most, kind, ...parts) {
 const note = (text) => tell("notes", MOST_NOTES, "", text);
 const pass = (...parts) => tell("news", MOST_NEWS, ...parts);
 
+function message({ custom_records: records }) {
+  const bytes = (records[MESSAGE_TYPE] ?? "").match(/../g) ?? [];
+  return new TextDecoder().decode(Uint8Array.from(bytes, (pair) => parseInt(pair, 16)));
+}
+
 function hear(event) {
   if (event.kind === "note") return note(event.text);
   if (event.kind === "forward") {
@@ -231,7 +253,8 @@ function hear(event) {
   }
   if (event.kind === "invoice" && event.paid) {
     passed++;
-    return pass("settled", `received${event.description ? `: ${event.description}` : ""}`, `${sat(event.received_msat)} sat`);
+    const text = event.description || message(event);
+    return pass("settled", `received${text ? `: ${text}` : ""}`, `${sat(event.received_msat)} sat`);
   }
 }
 
