@@ -60,9 +60,11 @@ check: venv
 	@$(BIN)/tox run -e lint,types,check
 
 # A wheel for hosts that run the node, and the versions that it was tested with.
-dist: venv
+# pip fetches setuptools for the build, and installs nothing. Before version 25.3 it reads the first variable.
+dist: | $(VENV)/pyvenv.cfg
 	@rm -rf build dist
-	@$(BIN)/uv build --quiet --wheel --build-constraints constraints.txt --out-dir dist
+	@PIP_CONSTRAINT="$(CURDIR)/constraints.txt" PIP_BUILD_CONSTRAINT="$(CURDIR)/constraints.txt" \
+		$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir dist .
 	@cp constraints.txt dist/
 	@ls dist/*
 

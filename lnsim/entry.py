@@ -3,35 +3,33 @@
 import os
 import signal
 import sys
-from collections.abc import Callable
 from typing import Any
 
 BAD_USAGE = 2
 INTERRUPTED = 130
-OF_THE_EXTRA = ("pbk", "psutil")
 OTHER_DEMO_COMMANDS = {"kill", "address", "fund", "--help"}
 
 
 def main() -> None:
     """Entry point."""
+    try:
+        _main()
+    except ModuleNotFoundError as error:  # a command may import more once it runs
+        from node.runtime.extras import install_line  # noqa: PLC0415 - start-up time
+
+        _say(install_line(error))
+        sys.exit(BAD_USAGE)
+
+
+def _main() -> None:
     heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler  # not where it is to be ignored
     if heard:
         signal.signal(signal.SIGINT, _leave_at_once)
-    run = _load()
+    from lnsim.cli import main as run  # noqa: PLC0415 - the import may fail, and takes its time
+
     if heard:  # a demo listens itself once it has something to clean up
         signal.signal(signal.SIGINT, _leave if _runs_demo() else signal.default_int_handler)
     run()
-
-
-def _load() -> Callable[[], None]:
-    try:
-        from lnsim.cli import main as run  # noqa: PLC0415 - the import is what may fail, and takes its time
-    except ModuleNotFoundError as error:
-        if error.name not in OF_THE_EXTRA:
-            raise
-        _say(f"{error.name} is missing; install the simulator with its extra: pip install 'lnsim[sim]'")
-        sys.exit(BAD_USAGE)
-    return run
 
 
 def _leave(_number: int, _frame: Any) -> None:

@@ -33,7 +33,8 @@ from node.runtime.config import (
     load_backend,
 )
 from node.runtime.documented import documented_defaults
-from node.runtime.files import raise_file_limit, room_for
+from node.runtime.extras import install_line
+from node.runtime.files import raise_file_limit, room_for, share_with_group
 from node.runtime.release import release
 from node.runtime.runtime import SystemRuntime
 from node.runtime.watchdog import feed_watchdog
@@ -79,7 +80,10 @@ AcceptOlder = Annotated[
 def main() -> None:
     """Entry point: a refusal is one line on stderr and exit status 2."""
     with reporting("lnnode"):
-        app()
+        try:
+            app()
+        except ModuleNotFoundError as error:
+            raise Refused(install_line(error)) from error
 
 
 @app.command(rich_help_panel="Run a process")
@@ -292,6 +296,8 @@ async def _backend(
     try:
         if await _unless(_start(node, *servers), stop):
             link, api = settings.link_address, settings.api_address
+            if settings.link_group_access:
+                share_with_group(link)
             _announce(ready="backend", node_id=node.node_id.hex(), api=api, link=link)
             await _either(stop, node.stop_requested)
     finally:
@@ -329,6 +335,8 @@ async def _standalone(
     watched = await _watched(place, parts)
     try:
         if await _unless(_start(node, *servers), stop):
+            if settings.backend.link_group_access:
+                share_with_group(settings.backend.link_address)
             _announce(ready="standalone", node_id=node.node_id.hex(), api=api, listen=node.listen_address)
             await _either(stop, node.backend.stop_requested)
     finally:

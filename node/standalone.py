@@ -72,7 +72,7 @@ async def lead(
     try:
         from node.backend.store import leadership
     except ImportError as error:
-        raise Refused(f"database: {error}; install lnsim[postgres]") from error
+        raise Refused(f"database: {error}; run: pip install 'lnsim[postgres]'") from error
     config.directory.mkdir(parents=True, exist_ok=True)
     return await leadership.lead(config, runtime, standby=standby)
 

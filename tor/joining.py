@@ -81,7 +81,7 @@ class _Error(Struct, frozen=True):
 
 def parse_token(text: str) -> Token:
     """No message shows the token."""
-    bare = "".join(text.split()).strip("'\"")
+    bare = "".join(text.split()).strip("'\"`")
     body = bare.removeprefix(TOKEN_PREFIX)
     try:
         token = msgspec.json.decode(base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)), type=Token)
@@ -136,12 +136,12 @@ class Member:
         )
 
     def ask(self) -> Roster:
-        """The leader's roster; nothing is written."""
-        return self._call("sync", {"trusts": self.trusts()}, Roster)
+        """The leader's roster. Nothing is written, and the leader takes it for no sign of life."""
+        return self._call("sync", {"trusts": self.trusts(), "probe": True}, Roster)
 
     def sync(self) -> Roster:
         """Follow the leader's roster, and renew the certificate when it says so."""
-        roster = self.ask()
+        roster = self._call("sync", {"trusts": self.trusts()}, Roster)
         self._store(roster)
         if roster.renew:
             key, request = _new_key()

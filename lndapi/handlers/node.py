@@ -33,7 +33,7 @@ async def get_info(node: Node, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
         best_header_timestamp=int(now_s()) - info["block_age_s"],
         synced_to_chain=info["chain_failure"] is None and info["chain_trouble"] is None,
         synced_to_graph=True,
-        testnet=info["network"] == "testnet",
+        testnet=info["network"] in ("testnet", "testnet4"),
         chains=(ln.Chain(chain="bitcoin", network=info["network"]),),
         uris=tuple(f"{info['node_id']}@{address}" for address in info["addresses"]),
     )

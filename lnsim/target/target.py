@@ -27,7 +27,7 @@ ADDRESS = re.compile(r"([0-9a-fA-F]{66})@(.+)")
 ANSWER_TIMEOUT_S = 10.0
 READ_BYTES = 65_536
 CHAIN_HASH_SIZE = 32
-NETWORKS = ("regtest", "signet", "testnet")  # load and rude peers are for test networks
+NETWORKS = ("regtest", "signet", "testnet", "testnet4")  # load and rude peers are for test networks
 OF_OUR_PROCESSES = re.compile(r"(f[1-9]\d*|frontend|backend|links|chain|tor|lntor|onion)\..+")
 HEIGHT = "chain.height"
 

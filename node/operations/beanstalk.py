@@ -9,6 +9,7 @@ from importlib import metadata
 from pathlib import Path
 
 from node.errors import Refused
+from node.runtime.release import release
 
 DISTRIBUTION = "lnsim"
 PACKAGE = Path(__file__).parents[1]
@@ -18,12 +19,14 @@ EPOCH = (1980, 1, 1, 0, 0, 0)  # the same release makes the same bundle, byte fo
 PROCFILE = "web: ./run.sh\n"
 
 RUN = r"""#!/bin/bash
-# Starts a frontend: its name is its instance's address, told by the instance metadata service, version 2.
+# Starts a frontend. Without LNNODE_ID, its name is the instance's address, from the metadata service (IMDSv2).
 set -euo pipefail
 umask 077
-metadata="${METADATA:-http://169.254.169.254}"
-token=$(curl -fsS --retry 3 -m 5 -X PUT -H 'X-aws-ec2-metadata-token-ttl-seconds: 60' "$metadata/latest/api/token")
-address=$(curl -fsS --retry 3 -m 5 -H "X-aws-ec2-metadata-token: $token" "$metadata/latest/meta-data/local-ipv4")
+if [[ -z "${LNNODE_ID:-}" ]]; then
+    metadata="${METADATA:-http://169.254.169.254}"
+    token=$(curl -fsS --retry 3 -m 5 -X PUT -H 'X-aws-ec2-metadata-token-ttl-seconds: 60' "$metadata/latest/api/token")
+    LNNODE_ID=$(curl -fsS --retry 3 -m 5 -H "X-aws-ec2-metadata-token: $token" "$metadata/latest/meta-data/local-ipv4")
+fi
 
 mkdir -p secrets
 for name in ${!FILE_@}; do
@@ -32,7 +35,7 @@ for name in ${!FILE_@}; do
     unset "$name"
 done
 
-export LNNODE_ID="${LNNODE_ID:-$address}"
+export LNNODE_ID
 export LNNODE_LISTEN="${LNNODE_LISTEN:-0.0.0.0:9735}"
 export LNNODE_ADMIN="${LNNODE_ADMIN:-0.0.0.0:9740}"
 export LNNODE_DRAIN_S="${LNNODE_DRAIN_S:-30}"
@@ -42,12 +45,11 @@ exec "${PYTHON:-python3}" -c 'from node.cli import main; main()' frontend
 SETTINGS = """option_settings:
   aws:elasticbeanstalk:environment:
     LoadBalancerType: network
-  aws:elasticbeanstalk:environment:proxy:
-    ProxyServer: none
   # The port is open only while the frontend is ready, so that a TCP check says as much as /readyz.
   aws:elasticbeanstalk:environment:process:default:
     Port: 9735
     Protocol: TCP
+    HealthCheckInterval: 10
   aws:elbv2:listener:default:
     ListenerEnabled: false
   aws:elbv2:listener:9735:
@@ -60,16 +62,32 @@ SETTINGS = """option_settings:
     DisableIMDSv1: true
   aws:elasticbeanstalk:command:
     DeploymentPolicy: Rolling
+Resources:
+  # A draining frontend closes its port and so fails the health check. By default the balancer would then cut its peers.
+  AWSEBV2LoadBalancerTargetGroup:
+    Type: AWS::ElasticLoadBalancingV2::TargetGroup
+    Properties:
+      TargetGroupAttributes:
+        - {Key: target_health_state.unhealthy.connection_termination.enabled, Value: "false"}
+        - {Key: target_health_state.unhealthy.draining_interval_seconds, Value: "300"}
+        - {Key: deregistration_delay.connection_termination.enabled, Value: "false"}
+        - {Key: deregistration_delay.timeout_seconds, Value: "20"}
 """
 
 
 def bundle(target: Path) -> list[str]:
     """Write it; the names of its members. Raises Refused where it can't be written."""
+    version = release()
     members = {
         "Procfile": (PROCFILE, PLAIN),
         "run.sh": (RUN, EXECUTABLE),
         "requirements.txt": (_requirements(), PLAIN),
         ".ebextensions/frontend.config": (SETTINGS, PLAIN),
+        # Where importlib.metadata looks for the version: the code is copied here, not installed.
+        f"{DISTRIBUTION}-{version}.dist-info/METADATA": (
+            f"Metadata-Version: 2.1\nName: {DISTRIBUTION}\nVersion: {version}\n",
+            PLAIN,
+        ),
     }
     for path in sorted(PACKAGE.rglob("*.py")):
         members[f"node/{path.relative_to(PACKAGE).as_posix()}"] = (path.read_text(), PLAIN)
@@ -86,6 +104,6 @@ def bundle(target: Path) -> list[str]:
 
 
 def _requirements() -> str:
-    """The base: an extra's requirement names it in its marker."""
-    wanted = metadata.requires(DISTRIBUTION) or []
+    """The base and the extra `aws`. An extra's requirement names it in its marker."""
+    wanted = (each.removesuffix('; extra == "aws"') for each in metadata.requires(DISTRIBUTION) or [])
     return "".join(f"{each}\n" for each in wanted if "extra ==" not in each)

@@ -9,7 +9,7 @@ from node.backend.store.lease import connect
 from node.errors import Refused
 from node.operations.finding import Finding, bad, good, warn
 from node.runtime.postgres import Connection, text_of
-from node.runtime.postgres_url import hosts_of
+from node.runtime.postgres_url import hosts_of, is_verified
 from node.runtime.pulse import since_boot_s
 
 MAX_DATABASE_SKEW_S = 2.0
@@ -47,6 +47,11 @@ def examine(url: str, now_s: float) -> Iterator[Finding]:
             "start PostgreSQL, let it listen here and this host in (docs/operate/database.md), or correct `database`",
         )
         return
+    if not is_verified(url):
+        yield warn(
+            "database: the server's certificate is not verified, so whoever is on the path can forge channel states",
+            "add ?sslmode=verify-full&sslrootcert=CA_FILE to `database`",
+        )
     if skew_s > MAX_DATABASE_SKEW_S:
         yield warn(f"clock: {skew_s:.1f} s from the database's", "run an NTP client on both hosts")
     else:

@@ -1,7 +1,10 @@
-"""How many files a process may have open: each connection is one."""
+"""A process's files: how many it may have open, since each connection is one, and who may open its sockets."""
 
 import contextlib
 import resource
+from pathlib import Path
+
+from node.runtime.addresses import split_address
 
 SPARE_FILES = 100  # for what a process has open besides: links, logs, libraries
 
@@ -14,6 +17,11 @@ def raise_file_limit() -> int:
     ):  # systems that allow less than they say: what there is, stays
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
+def share_with_group(address: str) -> None:
+    """A Unix socket of ours. Its group is that of the process, or of its directory if that is setgid."""
+    Path(split_address(address)[1]).chmod(0o660)
 
 
 def room_for(connections: int) -> int:

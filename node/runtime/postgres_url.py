@@ -1,6 +1,9 @@
 """A PostgreSQL URL, checked and split into its hosts; no message shows any part of it."""
 
+import os
 import re
+import secrets
+from collections.abc import Mapping
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
@@ -10,6 +13,9 @@ from node.errors import Refused
 Host = dict[str, str]  # libpq's connection parameters
 
 PER_HOST = ("host", "hostaddr", "port")
+# The backend writes, so it uses only a primary; each of these allows one.
+SESSION_ATTRIBUTES = ("read-write", "primary", "any")
+LOCAL = re.compile(r"|[/@].*|localhost|127(\.\d+){3}|::1")  # a Unix socket, or loopback
 # As libpq reads it: the credentials end at the first @, unless a / comes first.
 URL = re.compile(r"postgres(?:ql)?://(?:(?P<credentials>[^@/]*)@)?(?P<place>[^?]*)")
 MALFORMED = (
@@ -19,8 +25,8 @@ MALFORMED = (
 
 
 def hosts_of(url: str) -> list[Host]:
-    """In the URL's order. Raises Refused, also where libpq would take a piece of the password for a host, port, role
-    or database: its errors quote those.
+    """In the order in which they are tried. Raises Refused, also where libpq would take a piece of the password for a
+    host, port, role or database: its errors quote those.
     """
     parts = URL.match(url)
     if parts and ("@" in parts["place"] or re.search(r"\?.*password=", parts["credentials"] or "")):
@@ -39,5 +45,26 @@ def hosts_of(url: str) -> list[Host]:
         raise Refused(
             "database: host, hostaddr and port are lists of different lengths; give one of each per server"
         )
-    shared.pop("target_session_attrs", None)  # only a primary will do, whatever the URL says
-    return [shared | {key: each[index] for key, each in lists.items()} for index in range(count)]
+    if shared.pop("target_session_attrs", "any") not in SESSION_ATTRIBUTES:
+        raise Refused(
+            "database: target_session_attrs: the backend writes, so it always looks for the primary; "
+            "set read-write, or leave it out"
+        )
+    order = shared.get("load_balance_hosts", "disable")
+    if order not in ("disable", "random"):
+        raise Refused("database: load_balance_hosts: is not valid; use disable or random")
+    hosts = [shared | {key: each[index] for key, each in lists.items()} for index in range(count)]
+    if order == "random":  # libpq is given one host at a time, and shuffles only that host's addresses
+        secrets.SystemRandom().shuffle(hosts)
+    return hosts
+
+
+def is_verified(url: str, environment: Mapping[str, str] = os.environ) -> bool:
+    """Whether every server on another host must prove its name: by default libpq takes any certificate, or none."""
+    for host in hosts_of(url):
+        place = host.get("hostaddr") or host.get("host") or environment.get("PGHOST", "")
+        is_local = LOCAL.fullmatch(place)
+        implied = "verify-full" if host.get("sslrootcert") == "system" else ""
+        if not is_local and (host.get("sslmode") or environment.get("PGSSLMODE") or implied) != "verify-full":
+            return False
+    return True

@@ -19,15 +19,28 @@ SEED_SIZE = 32
 CHAIN_HASHES = {
     "mainnet": bytes.fromhex("6fe28c0ab6f1b372c1a6a246ae63f74f931e8365e15a089c68d6190000000000"),
     "testnet": bytes.fromhex("43497fd7f826957108f4a30fd9cec3aeba79972084e90ead01ea330900000000"),
+    "testnet4": bytes.fromhex("43f08bdab050e35b567c864b91f47f50ae725ae2de53bcfbbaf284da00000000"),
     "signet": bytes.fromhex("f61eee3b63a380a477a063af32b2bbc97c9ff9f01f2c4225e973988108000000"),
     "regtest": bytes.fromhex("06226e46111a0b59caaf126043eb5bbf28c34f3a5e332a1fc7b2b73cf188910f"),
 }
 # Of a new channel, what we push to the peer at most: a frontend that was taken over can answer for it, and keeps the
 # push. One per cent is the reserve that the peer has to hold. Where coins are free, nobody minds.
-MAX_PUSH_PPM = {"mainnet": 10_000, "testnet": 10_000, "signet": 10_000, "regtest": 1_000_000}
+MAX_PUSH_PPM = {
+    "mainnet": 10_000,
+    "testnet": 10_000,
+    "testnet4": 10_000,
+    "signet": 10_000,
+    "regtest": 1_000_000,
+}
 # Where coins are free, and blocks come on demand, three show that it works.
-MINIMUM_DEPTH = {"mainnet": 6, "testnet": 6, "signet": 6, "regtest": 3}
-INVOICE_NETWORKS = {"mainnet": "bitcoin", "testnet": "testnet", "signet": "signet", "regtest": "regtest"}
+MINIMUM_DEPTH = {"mainnet": 6, "testnet": 6, "testnet4": 6, "signet": 6, "regtest": 3}
+INVOICE_NETWORKS = {
+    "mainnet": "bitcoin",
+    "testnet": "testnet",
+    "testnet4": "testnet",
+    "signet": "signet",
+    "regtest": "regtest",
+}
 
 FEATURES = Features.of(
     compulsory=(Feature.VAR_ONION_OPTIN, Feature.OPTION_STATIC_REMOTEKEY, Feature.PAYMENT_SECRET),

@@ -1,6 +1,7 @@
 """SQLite: write-ahead log, synchronous=FULL, one file that one backend holds."""
 
 import contextlib
+import errno
 import os
 import sqlite3
 from pathlib import Path
@@ -21,6 +22,7 @@ from node.errors import Ended, Refused
 DATABASE = "lnnode.sqlite"  # in the data_dir
 LOCKS = Path("/proc/locks")
 LOCK_TIMEOUT_S = 1.0  # a backend that is just ending lets go sooner; another one never does
+WHERE_TO_WRITE = "The backend writes the copy: under its systemd unit, use /var/backups/lnnode or /tmp"
 BACKUP_PAGES = 256  # a megabyte at a time: a commit waits for one such step, about a millisecond
 BACKUP_PAUSE_S = 0.005  # while a commit is under way
 EPOCH, COMMITS = "epoch", "commits"
@@ -119,11 +121,11 @@ class SqliteStore(Store):
         return int.from_bytes(self.meta(key) or b"", "big")
 
     def backup(self, target: Path) -> None:
-        if target.exists():
+        if os.path.lexists(target):
             raise Refused(f"{target}: exists; name a new file")
         draft = target.with_name(target.name + ".partial")
-        draft.unlink(missing_ok=True)
         try:
+            draft.unlink(missing_ok=True)
             handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             os.close(handle)
             copy = sqlite3.connect(draft, check_same_thread=False)
@@ -138,8 +140,11 @@ class SqliteStore(Store):
             draft.rename(target)
             sync(target.parent)
         except (OSError, sqlite3.Error) as error:
-            draft.unlink(missing_ok=True)
-            raise Refused(f"{target}: {error}; nothing was left there") from error
+            with contextlib.suppress(OSError):
+                draft.unlink()
+            is_denied = isinstance(error, OSError) and error.errno in (errno.EROFS, errno.EACCES)
+            remedy = f". {WHERE_TO_WRITE}" if is_denied else ""
+            raise Refused(f"{target}: {error}; nothing was left there{remedy}") from error
 
     def leads(self) -> bool:
         return True  # the file is locked for as long as we live

@@ -3,16 +3,19 @@
 import base64
 import os
 import subprocess
+import sys
 import threading
 import zipfile
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
+import yaml
 from typer.testing import CliRunner
 
 from node.cli import app
 from node.operations.beanstalk import bundle
+from node.runtime.release import release
 
 
 class Metadata(BaseHTTPRequestHandler):
@@ -58,7 +61,7 @@ def test_it_holds_a_frontend_and_nothing_of_a_simulation(tmp_path: Path):
         assert "prometheus-client" in archive.read("requirements.txt").decode()
         assert "kernel" not in archive.read("requirements.txt").decode()
     assert {"Procfile", "node/cli.py", "node/frontend/frontend.py"} <= set(names)
-    assert not [name for name in names if name.startswith(("lnsim", "tests"))]
+    assert not [name for name in names if name.startswith(("lnsim/", "tests"))]
 
 
 def test_it_starts_a_frontend_named_by_its_instance(tmp_path: Path, metadata: str):
@@ -87,6 +90,37 @@ def test_it_starts_a_frontend_named_by_its_instance(tmp_path: Path, metadata: st
     assert "frontend" in lines
     assert (tmp_path / "secrets" / "key_pem").read_bytes() == b"a key"
     assert (tmp_path / "secrets" / "key_pem").stat().st_mode & 0o077 == 0
+
+
+@pytest.fixture
+def unpacked(tmp_path: Path) -> Path:
+    bundle(tmp_path / "a.zip")
+    with zipfile.ZipFile(tmp_path / "a.zip") as archive:
+        archive.extractall(tmp_path)
+    return tmp_path
+
+
+def test_it_installs_boto3_and_no_other_extra(unpacked: Path):
+    lines = (unpacked / "requirements.txt").read_text().splitlines()
+    assert [line for line in lines if "boto" in line or "extra" in line] == ["boto3>=1.40"]
+
+
+def test_it_knows_its_version_without_being_installed(unpacked: Path):
+    code = "from node.runtime.release import release; print(release())"
+    said = subprocess.check_output([sys.executable, "-ES", "-c", code], cwd=unpacked, text=True)
+    assert said.strip() == release() != "unknown"
+
+
+def test_the_balancer_keeps_the_peers_of_a_draining_frontend(unpacked: Path):
+    settings = yaml.safe_load((unpacked / ".ebextensions/frontend.config").read_text())
+    attributes = settings["Resources"]["AWSEBV2LoadBalancerTargetGroup"]["Properties"][
+        "TargetGroupAttributes"
+    ]
+    assert {
+        "Key": "target_health_state.unhealthy.connection_termination.enabled",
+        "Value": "false",
+    } in attributes
+    assert "aws:elasticbeanstalk:environment:proxy" not in settings["option_settings"]  # Python has no "none"
 
 
 def test_a_place_that_can_not_be_written_is_named(tmp_path: Path):

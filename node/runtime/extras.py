@@ -1,0 +1,26 @@
+"""What to tell someone who runs a command whose extra is not installed."""
+
+import shlex
+import sys
+
+EXTRA_OF = {
+    "boto3": "aws",
+    "botocore": "aws",
+    "grpc": "lnd",
+    "pbk": "sim",
+    "plotly": "sim",
+    "psutil": "sim",
+    "psycopg": "postgres",
+    "ray": "ray",
+    "stem": "tor",
+}
+
+
+def install_line(error: ModuleNotFoundError) -> str:
+    """Raises the error itself where no extra has that module: then it is a bug of ours."""
+    module = (error.name or "").partition(".")[0]
+    if module not in EXTRA_OF:
+        raise error
+    return (
+        f"{module} is missing; run: {shlex.quote(sys.executable)} -m pip install 'lnsim[{EXTRA_OF[module]}]'"
+    )

@@ -1,0 +1,19 @@
+"""Where the command `lntor` begins: without its extra, it says what to install."""
+
+import shlex
+import sys
+
+MISSING_EXTRA = 2
+
+
+def main() -> None:
+    """Entry point."""
+    try:
+        from tor.cli import main as run  # noqa: PLC0415 - the import is what may fail
+    except ModuleNotFoundError as error:
+        if (error.name or "").partition(".")[0] != "stem":
+            raise
+        python = shlex.quote(sys.executable)
+        sys.stderr.write(f"lntor: stem is missing; run: {python} -m pip install 'lnsim[tor]'\n")
+        sys.exit(MISSING_EXTRA)
+    run()
