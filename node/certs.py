@@ -1,7 +1,6 @@
 """`lnnode certs`: a private authority for the link, one certificate a member, each revocable alone."""
 
 import datetime as dt
-import os
 from pathlib import Path
 from typing import Annotated
 
@@ -20,6 +19,7 @@ from node.runtime.certificates import (
     read_revocations,
     revocations,
 )
+from node.runtime.private_files import write_private
 
 AUTHORITY_DAYS = 3_650
 MEMBER_DAYS = 825
@@ -50,7 +50,7 @@ def init(
         return
     authority = new_authority(_now(), days)
     _keep(place, "authority", authority)
-    _write(place / "revoked.pem", revocations(authority, {}, _now()))
+    write_private(place / "revoked.pem", revocations(authority, {}, _now()))
     (place / "issued").mkdir(mode=0o700)
     typer.echo(f"{place}: CA created; keep authority.key off all hosts that run a member")
     typer.echo("next: lnnode certs issue NAME --role backend, and one --role frontend for each frontend")
@@ -59,22 +59,38 @@ def init(
 @app.command("issue")
 def issue_member(
     name: Annotated[str, typer.Argument(help="The frontend's id, or any name for a backend.")],
-    role: Annotated[Role, typer.Option(help="The member's role: backend or frontend.")] = Role.FRONTEND,
+    role: Annotated[
+        Role | None,
+        typer.Option(
+            metavar="backend|frontend", help="The member's role. By default the one it has, or frontend."
+        ),
+    ] = None,
     place: Place = DEFAULT_PLACE,
     days: Annotated[int, typer.Option(min=1, help="Validity in days.")] = MEMBER_DAYS,
 ) -> None:
     """Issue a member's certificate and key. Use the same name again to renew it."""
-    if role is Role.SHARED or name in ("authority", "revoked", "shared"):
+    place = place.expanduser()
+    role = role or _role_of(place, name)
+    if role in (Role.SHARED, Role.TOR) or name in ("authority", "revoked", "shared"):
         raise Refused(
             f'cannot issue "{name}" as {role.value}: the role must be backend or frontend, and the names '
             "authority, revoked and shared are reserved; for a shared certificate use `init --shared`"
         )
-    place = place.expanduser()
     issued = issue(_authority(place), name, role, _now(), days)
     serial = read_certificate(issued.certificate, name).serial_number
-    _write(place / "issued" / f"{serial:x}.pem", issued.certificate)
+    write_private(place / "issued" / f"{serial:x}.pem", issued.certificate)
     _keep(place, name, issued)
     _show_settings(place, name, "authority")
+
+
+def _role_of(place: Path, name: str) -> Role:
+    """That of its newest certificate: a renewal must not turn a backend into a frontend."""
+    current = place / f"{name}.pem"
+    earlier = [each for each in _issued(place) if member_of(each).name == name]
+    if earlier and current.exists():
+        return member_of(read_certificate(_read(current), str(current))).role
+    newest = max(earlier, key=lambda each: each.not_valid_before_utc, default=None)
+    return Role.FRONTEND if newest is None else member_of(newest).role
 
 
 @app.command()
@@ -91,7 +107,7 @@ def revoke(
         raise Refused(f'nothing was issued to "{name}"; `lnnode certs show` lists who has a certificate')
     for certificate in found:
         serials.setdefault(certificate.serial_number, _now())
-    _write(place / "revoked.pem", revocations(authority, serials, _now()))
+    write_private(place / "revoked.pem", revocations(authority, serials, _now()))
     typer.echo(
         f"{name}: {len(found)} revoked; copy {place / 'revoked.pem'} to every member; no restart is needed"
     )
@@ -147,21 +163,8 @@ def _issued(place: Path) -> list[x509.Certificate]:
 
 def _keep(place: Path, name: str, issued: Issued) -> None:
     """The key first, so that no certificate is ever without; nobody else may read it."""
-    _write(place / f"{name}.key", issued.key)
-    _write(place / f"{name}.pem", issued.certificate)
-
-
-def _write(path: Path, data: bytes) -> None:
-    """Whole or not at all: members read these files while they change."""
-    draft = path.with_name(path.name + ".new")
-    draft.unlink(missing_ok=True)
-    handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    try:
-        os.write(handle, data)
-        os.fsync(handle)
-    finally:
-        os.close(handle)
-    draft.rename(path)
+    write_private(place / f"{name}.key", issued.key)
+    write_private(place / f"{name}.pem", issued.certificate)
 
 
 def _read(path: Path) -> bytes:

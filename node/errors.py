@@ -35,6 +35,14 @@ class ErrorCode(StrEnum):
     STOPPING = "stopping", "The backend is stopping. What the call started continues after the restart."
     INTERNAL_ERROR = "internal_error", "A bug in the node. The call may have taken effect; see the log."
 
+    # errors of the join endpoint
+    TOKEN_INVALID = "token_invalid", "This node did not issue the join token, or issued it for another role."
+    TOKEN_USED = "token_used", "The join token was used already."
+    TOKEN_EXPIRED = "token_expired", "The join token has expired."
+    RATE_LIMITED = "rate_limited", "Too many joins from this address have failed. Retry later."
+    NAME_TAKEN = "name_taken", "Another member has this name."
+    MEMBER_REMOVED = "member_removed", "The certificate is that of a removed member, or was replaced."
+
     # API errors: peers and channels
     PEER_NOT_CONNECTED = "peer_not_connected", "The call needs a connection to the peer."
     CHANNEL_NOT_FOUND = "channel_not_found", "The node has no such channel, or it is fully resolved."

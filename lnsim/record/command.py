@@ -12,7 +12,7 @@ from lnsim.record.replay import scenario_of
 from lnsim.scenario.load import dump
 from node.errors import Refused
 from node.operations.asking import Node, asks
-from node.operations.commands import seconds
+from node.operations.durations import seconds
 
 WRONG = 2
 LND = Path("~/.lnd")

@@ -26,6 +26,8 @@ from node.backend.graph.public_outputs import PublicOutputs
 from node.backend.link.greeting import Callers
 from node.backend.link.links import FrontendLink
 from node.backend.link.shared_limits import SharedLimits
+from node.backend.members.endpoint import JoinEndpoint
+from node.backend.members.membership import Membership
 from node.backend.payments.intercepting import Intercepting
 from node.backend.payments.pathfinding import Pathfinding
 from node.backend.payments.receiving import Receiving
@@ -49,11 +51,12 @@ from node.crypto.spoken import sign_text
 from node.errors import Ended, Refused
 from node.gossip.graph import Graph
 from node.link.messages import Limits
-from node.runtime import logs, tls
-from node.runtime.certificates import Role
+from node.runtime import logs
 from node.runtime.config import BackendConfig
 from node.runtime.handshakes import Handshakes
+from node.runtime.https_port import HttpsPort
 from node.runtime.runtime import Listener, Runtime
+from node.runtime.tls import Tls
 from node.wire.ids import NodeId
 
 SWEEP_INTERVAL_S = 0.5
@@ -90,7 +93,6 @@ class Backend:
         self.store = store
         self.version = version
         self._hints = hints
-        self.tls = tls.load(config.tls, Role.BACKEND, runtime.now)
         self.stop_requested = asyncio.Event()
         known = store.meta("node_id")
         seed = identity.load_seed(config.directory, runtime.entropy(identity.SEED_SIZE), first=known is None)
@@ -123,6 +125,18 @@ class Backend:
         self._is_silent = False  # because the lease ran out
         self.waits_for = ""  # before it has started
         self._build(identity.channel_seed(seed), identity.backup_secret(seed))
+        self.membership = Membership(
+            runtime, self.journal, config, seed, self.node_id, self.switchboard.links
+        )
+        self.membership.load(store)
+        self._endpoint = JoinEndpoint(
+            runtime, self.journal, config, self.membership, seed, self.may_speak, self.commands.onion_address
+        )
+        self._join_port: HttpsPort | None = None
+
+    @property
+    def tls(self) -> Tls | None:
+        return self.membership.tls
 
     def _build(self, channel_seed: bytes, backup_secret: bytes) -> None:
         """Who needs whom; nothing runs yet.
@@ -248,8 +262,17 @@ class Backend:
             spawn(self._sweep(), "sweep"),
         ]
         spawn(self.recovery.begin(), "recovery")
-        self._listener = await self.runtime.listen(self.config.link_address, self._link, tls=self.tls)
+        await self._open_ports()
         log.info("started", node_id=self.node_id.hex(), height=tip.height, channels=len(self.channels.by_id))
+
+    async def _open_ports(self) -> None:
+        await self.membership.start()
+        if self.tls is not None:
+            self._tasks.append(self.runtime.spawn(self.membership.run(), "membership"))
+            if self.membership.is_managed:
+                address = self.config.cluster.listen
+                self._join_port = HttpsPort(address, self.tls, self._endpoint.answer, self.runtime.spawn)
+        self._listener = await self.runtime.listen(self.config.link_address, self._link, tls=self.tls)
 
     def _has_channels(self) -> bool:
         return bool(LIVE_CHANNELS.read(self.store))
@@ -292,8 +315,9 @@ class Backend:
         returns = not self.stop_requested.is_set() or self.store.lease_left_s is not None
         self.stop_requested.set()
         self.htlcs.resting = self.sending.resting = self.handshakes.resting = True
-        if self._listener is not None:
-            self._listener.close()
+        for port in (self._listener, self._join_port):
+            if port is not None:
+                port.close()
         links = list(self.switchboard.links.values())
         for link in links:
             link.leave(returns=returns)
@@ -386,8 +410,6 @@ class Backend:
                 self.chain.outlook.sweep()
                 self.graph_ages.sample(self.runtime.monotonic(), self.graph.sequence)
                 self.callers.sweep(self.runtime.monotonic())
-                if self.tls is not None:
-                    self.tls.sweep()
             if turn % LOOK_EVERY == 0:
                 self.runtime.spawn(self.chain.look(), "look")
                 self.chain.sweeper.retry()

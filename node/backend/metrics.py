@@ -9,7 +9,7 @@ from node.backend.api.cluster import graph_sequence, sessions
 from node.backend.backend import Backend
 from node.backend.chain.outlook import CAUSES
 from node.backend.health import complaints
-from node.runtime.metrics import counter, counters, gauge, gauges, histogram
+from node.runtime.metrics import certificate_expiry, counter, counters, gauge, gauges, histogram
 
 Rows = list[tuple[tuple[str, ...], float]]
 
@@ -26,12 +26,26 @@ def gather(node: Backend) -> Iterator[Metric]:
     if not node.running:  # a standby, or one on its way
         return
     yield from _links(node)
+    yield from _members(node)
     yield from _peers(node)
     yield from _channels(node)
     yield from _payments(node)
     yield from _store_and_chain(node)
     yield from _closes(node)
     yield from _graph(node)
+
+
+def _members(node: Backend) -> Iterator[Metric]:
+    if node.tls is None:
+        return
+    yield certificate_expiry(node.tls.expires_s)
+    rows, by = node.membership.registry.active, ("member", "role")
+    expiries: Rows = [((row.name, row.role), row.expires_s) for row in rows]
+    about = "when each member's certificate expires"
+    yield gauges("lnnode_member_certificate_expiry_timestamp_seconds", about, by, expiries)
+    states = [(row, node.membership.state(row)) for row in rows]
+    up: Rows = [((row.name, row.role), state != "down") for row, state in states if state != "unknown"]
+    yield gauges("lnnode_member_up", "1 if the member is in touch with the leader", by, up)
 
 
 def _links(node: Backend) -> Iterator[Metric]:

@@ -50,7 +50,7 @@ class Admission:
     """Mutable; one for the life of a frontend."""
 
     def __init__(self, exempt: Iterable[str], max_connections: int, now_s: float) -> None:
-        self._exempt = Networks(exempt)
+        self.exempt = Networks(exempt)
         self._max_connections = max_connections  # of this process, whatever its share
         self._shares = UNLIMITED
         self._fresh = Bucket(0.0, now_s)
@@ -68,7 +68,7 @@ class Admission:
 
     def is_exempt(self, address: str) -> bool:
         """Whether no limit of one address holds for it."""
-        return address in self._exempt
+        return address in self.exempt
 
     @property
     def shares(self) -> int:
@@ -120,7 +120,7 @@ class Admission:
                 del self._sources[name]
 
     def _source(self, address: str, now_s: float) -> _Source | None:
-        if address in self._exempt or _ip(address) is None:
+        if address in self.exempt or _ip(address) is None:
             return None
         name = site(address)
         source = self._sources.pop(name, None)

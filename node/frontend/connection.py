@@ -18,9 +18,11 @@ from node.link.messages import Established, HeldSession
 from node.peer.connection import ActBuffer
 from node.peer.handshake import ACT_ONE_SIZE, ACT_THREE_SIZE, ACT_TWO_SIZE, HandshakeFailed, HandshakeResult
 from node.peer.notice import warning
+from node.peer.proxy import is_header
 from node.peer.routing import Route, is_custom
 from node.peer.session import Session
 from node.peer.transport import Transport
+from node.runtime import logs
 from node.runtime.addresses import join_address
 from node.runtime.bucket import Bucket
 from node.wire.addresses import public_descriptor
@@ -34,6 +36,8 @@ ONION_MESSAGE = OnionMessage.number.to_bytes(2, "big")
 PEER_STORAGE = PeerStorage.number.to_bytes(2, "big")
 WRITE_HIGH_BYTES = 256 * 1024
 STRANGERS_WRITE_HIGH_BYTES = 64 * 1024  # what one that does not read holds of our memory, and a slice
+
+log = logs.get("connection")
 
 
 class Hold(Enum):
@@ -156,6 +160,10 @@ class PeerConnection(asyncio.Protocol):
 
     def _handshake(self, data: bytes) -> None:
         assert self._acts is not None
+        if self.dial is None and is_header(data):
+            log.warning("proxy_unexpected", address=self.address)
+            self.close("version")
+            return
         self._acts.receive(data)
         if self._waiting_for_backend or not self._frontend.uplink.is_up:
             return

@@ -25,6 +25,7 @@ class Door(asyncio.Protocol):
         self._trusted = trusted
         self._only_trusted = only_trusted
         self._header = ProxyHeader()
+        self._source = ""
         self._socket: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -32,7 +33,7 @@ class Door(asyncio.Protocol):
         # uvloop's transports are not asyncio's subclasses
         self._socket = socket = cast(asyncio.Transport, transport)
         host, port, *_ = socket.get_extra_info("peername") or ("", 0)
-        source = join_address(str(host), int(port))
+        self._source = source = join_address(str(host), int(port))
         if source in self._trusted:
             self._timer = asyncio.get_running_loop().call_later(HEADER_TIMEOUT_S, socket.abort)
         elif self._only_trusted:
@@ -47,7 +48,7 @@ class Door(asyncio.Protocol):
         try:
             proxied = self._header.receive(data)
         except MalformedMessage as error:
-            log.warning("proxy_malformed", error=str(error))
+            log.warning("proxy_malformed", address=self._source, error=str(error))
             self._socket.abort()
             return
         if proxied is not None:

@@ -29,6 +29,9 @@ from node.peer.session import SessionRules
 from node.runtime import logs, node_key, tls
 from node.runtime.certificates import Role
 from node.runtime.config import FrontendConfig
+from node.runtime.join_protocol import Roster
+from node.runtime.joining import links_of
+from node.runtime.member_sync import MemberSync
 from node.runtime.runtime import Listener, Runtime
 from node.wire.features import Features
 
@@ -65,6 +68,9 @@ class Frontend:
         self._config = config
         self.connections: dict[int, PeerConnection] = {}
         self.uplink = Uplink(runtime, self, frontend_id, version)
+        self.uplink.addresses = (config.listen,)
+        self.sync = MemberSync(runtime, config) if config.cluster.is_managed else None
+        self._backends = list(config.backends)
         self.tls = tls.load(config.tls, Role.FRONTEND, runtime.now)
         self._key = node_key.load(config.node_key) if config.handshakes == "frontend" else None
         self._local: LocalHandshakes | None = None
@@ -103,10 +109,20 @@ class Frontend:
     async def start(self) -> None:
         """Connect to the backend; the port opens once the graph is current (`listening`)."""
         spawn = self.runtime.spawn
+        if self.sync is not None:
+            self._take_roster(self.sync.roster)
         self._tasks = [
-            spawn(self.uplink.run(self._config.backends, self._config.reconnect_s, self.tls), "uplink"),
+            spawn(self.uplink.run(self._backends, self._config.reconnect_s, self.tls), "uplink"),
             spawn(self._sweep(), "sweep"),
         ]
+        if self.sync is not None:
+            self._tasks.append(spawn(self.sync.follow(self._take_roster), "cluster"))
+
+    def _take_roster(self, roster: Roster) -> None:
+        """What the cluster says adds to the configuration."""
+        self._backends[:] = links_of(self._config, roster) or self._backends
+        self._proxies = Networks((*self._config.proxy_from, *roster.proxy_from))
+        self.admission.exempt = Networks((*self._config.limits_exempt, *roster.limits_exempt))
 
     async def stop(self) -> None:
         """Close every connection, then the link."""

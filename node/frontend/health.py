@@ -9,6 +9,8 @@ def complaints(frontend: Frontend) -> list[str]:
     if uplink.welcomed is None:
         away = f"backend away, {frontend.held} sessions held"
         found.append(f"the backend refuses: {uplink.rejected}; {away}" if uplink.rejected else away)
+    if frontend.sync is not None and frontend.sync.removed:
+        found.append(frontend.sync.removed)
     if not frontend.gossip.current:
         found.append("the graph is not current")
     if frontend.draining is not None:

@@ -7,7 +7,7 @@ from prometheus_client.metrics_core import Metric
 
 from node.frontend.frontend import Frontend
 from node.frontend.health import complaints
-from node.runtime.metrics import counter, counters, gauge, gauges, histogram
+from node.runtime.metrics import certificate_expiry, counter, counters, gauge, gauges, histogram
 
 QUANTILES = (0.5, 0.9, 0.99, 1.0)
 
@@ -17,6 +17,8 @@ def gather(frontend: Frontend) -> Iterator[Metric]:
     yield gauges("lnnode_frontend_info", "identity of the frontend", ("frontend", "version"), [labels])
     yield gauge("lnnode_frontend_ready", "1 if the frontend accepts peers", not complaints(frontend))
     yield gauge("lnnode_frontend_draining", "1 if the frontend is draining", frontend.draining is not None)
+    if frontend.tls is not None:
+        yield certificate_expiry(frontend.tls.expires_s)
     yield from _link(frontend)
     yield from _sessions(frontend)
     yield from _gossip(frontend)

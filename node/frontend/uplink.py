@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from itertools import cycle
+from itertools import count
 from typing import Protocol, assert_never, cast
 
 from node.errors import MalformedMessage
@@ -120,11 +120,12 @@ class Uplink(asyncio.Protocol):
     async def run(self, addresses: Sequence[str], pause_s: float, tls: Tls | None = None) -> None:
         """Connect, again and again: a frontend never ends because its backend is away.
 
-        Of several addresses one leads; the others do not listen, or are not welcomed.
+        Of several addresses one leads; the others do not listen, or are not welcomed. The list may change meanwhile.
         """
         self._tls = tls
         away: set[str] = set()
-        for address in cycle(addresses):
+        for attempt in count():
+            address = addresses[attempt % len(addresses)]
             self._lost.clear()
             self._reader = frames.FrameReader()
             try:

@@ -8,15 +8,13 @@ from typing import Annotated, Any
 
 import typer
 
-from node.errors import Refused
-from node.operations import care, daily, history, routing, wallet
+from node.operations import care, daily, history, members, routing, wallet
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
+from node.operations.durations import seconds
 from node.operations.render import commands as render
 from node.runtime.config import load_backend
 from node.runtime.runtime import SystemRuntime
-
-UNITS_S = {"s": 1.0, "m": 60.0, "h": 3600.0}
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
@@ -27,6 +25,7 @@ def register(app: typer.Typer) -> None:
     wallet.register(app)
     routing.register(app)
     care.register(app)
+    members.register(app)
     render.register(app)
     for asking in (cluster, drain, undrain):
         app.command(rich_help_panel="Cluster")(asks(asking))
@@ -113,19 +112,6 @@ def doctor(
         typer.echo(f"{signs[each.level]}  {each.text}" + (f"\n      {each.mend}" if each.mend else ""))
     if worst(found) is Level.BAD:
         raise typer.Exit(1)
-
-
-def seconds(text: str) -> float:
-    """60s, 5m, 1h, or seconds alone. Raises Refused."""
-    unit = UNITS_S.get(text[-1:])
-    number = text if unit is None else text[:-1]
-    try:
-        value = float(number) * (unit or 1.0)
-    except ValueError:
-        value = -1.0
-    if not 0 <= value < float("inf"):
-        raise Refused(f'"{text}" is not a duration; use 60s, 5m or 1h')
-    return value
 
 
 def _show(view: dict[str, Any], *, as_json: bool) -> None:

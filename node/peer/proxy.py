@@ -24,6 +24,11 @@ _SIZES = {_INET: 12, _INET6: 36, _UNIX: 216}
 _PORT = re.compile(rb"0|[1-9][0-9]{0,4}")
 
 
+def is_header(data: bytes) -> bool:
+    """Whether these bytes begin as a header of either version does. No BOLT 8 act does."""
+    return data.startswith((V1_START, SIGNATURE[: len(V1_START)]))
+
+
 class Proxied(Struct, frozen=True):
     """The header's word: whom the connection comes from ("HOST:PORT"), "" where it says nothing about that."""
 

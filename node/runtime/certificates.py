@@ -5,24 +5,31 @@ self-signed certificate for all, names nobody: whoever has it may be any member.
 """
 
 import datetime as dt
+import re
+import secrets
+from collections.abc import Sequence
 from enum import Enum
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec import Struct
 
-from node.errors import Refused
+from node.errors import Invalid, Refused
 
 ORGANIZATION = "lnnode"
 CLOCK_SKEW = dt.timedelta(hours=1)  # a new certificate is good on hosts whose clocks are a little behind
 MAX_NAME = 64  # characters, X.520's limit for a common name
 Key = ec.EllipticCurvePrivateKey
+PublicKey = ec.EllipticCurvePublicKey
+REVOCATION_LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 
 USAGES = {
     "backend": (ExtendedKeyUsageOID.SERVER_AUTH,),
     "frontend": (ExtendedKeyUsageOID.CLIENT_AUTH,),
+    "tor": (ExtendedKeyUsageOID.CLIENT_AUTH,),
     "shared": (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
 }
 
@@ -31,6 +38,7 @@ class Role(Enum):
     BACKEND = "backend"
     FRONTEND = "frontend"
     SHARED = "shared"
+    TOR = "tor"
 
 
 class Member(Struct, frozen=True):
@@ -39,6 +47,9 @@ class Member(Struct, frozen=True):
     name: str
     role: Role
     serial: int
+    issuer: str = ""  # the subject of its CA
+    issued_s: int = 0
+    expires_s: int = 0
 
     def speaks_for(self, name: str) -> bool:
         """Whether a frontend may go by this name: by that of its certificate, if that is its own."""
@@ -53,9 +64,10 @@ class Issued(Struct, frozen=True):
 
 
 def new_authority(now: dt.datetime, days: int) -> Issued:
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = _subject("authority", "authority")
-    builder = _builder(name, name, key, now, days).add_extension(
+    key = new_key()
+    # OpenSSL finds an issuer by its name, and during a rotation two CAs are trusted.
+    name = _subject(f"authority {secrets.token_hex(8)}", "authority")
+    builder = _builder(name, name, key.public_key(), now, days).add_extension(
         x509.BasicConstraints(ca=True, path_length=0), critical=True
     )
     return _signed(builder.add_extension(_key_usage(authority=True), critical=True), key, key)
@@ -63,9 +75,9 @@ def new_authority(now: dt.datetime, days: int) -> Issued:
 
 def new_shared(now: dt.datetime, days: int) -> Issued:
     """One certificate for everybody, signed by itself."""
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = new_key()
     name = _subject("shared", Role.SHARED.value)
-    return _signed(_leaf(_builder(name, name, key, now, days), Role.SHARED), key, key)
+    return _signed(_leaf(_builder(name, name, key.public_key(), now, days), Role.SHARED), key, key)
 
 
 def issue(authority: Issued, name: str, role: Role, now: dt.datetime, days: int) -> Issued:
@@ -74,10 +86,67 @@ def issue(authority: Issued, name: str, role: Role, now: dt.datetime, days: int)
         raise Refused(
             f'"{name}" is not a valid member name; use 1 to {MAX_NAME} letters, no spaces, no slashes'
         )
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = new_key()
+    return Issued(certify(authority, key.public_key(), name, role, now, days), key_pem(key))
+
+
+def certify(
+    authority: Issued,
+    key: PublicKey,
+    name: str,
+    role: Role,
+    now: dt.datetime,
+    days: int,
+    serial: int | None = None,
+    *,
+    calls_leader: bool = False,
+) -> bytes:
+    """A certificate for a key that stays with its owner. `calls_leader`: a backend is a TLS client too."""
     issuer = read_certificate(authority.certificate, "the authority")
-    builder = _leaf(_builder(_subject(name, role.value), issuer.subject, key, now, days), role)
-    return _signed(builder, key, read_key(authority.key, "the authority's key"))
+    signer = read_key(authority.key, "the authority's key")
+    builder = _leaf(
+        _builder(_subject(name, role.value), issuer.subject, key, now, days, serial),
+        role,
+        is_client=calls_leader,
+    )
+    identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
+    return pem_of(builder.add_extension(identifier, critical=False).sign(signer, hashes.SHA256()))
+
+
+def new_key() -> Key:
+    return ec.generate_private_key(ec.SECP256R1())
+
+
+def key_pem(key: Key) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+
+
+def pem_of(certificate: x509.Certificate) -> bytes:
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def fingerprint(certificate: x509.Certificate) -> str:
+    return certificate.fingerprint(hashes.SHA256()).hex()
+
+
+def signing_request(key: Key) -> str:
+    """A CSR that only proves possession of the key: the backend decides name and role."""
+    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+
+
+def requested_key(csr: str) -> PublicKey:
+    """Raises Invalid."""
+    try:
+        request = x509.load_pem_x509_csr(csr.encode())
+        key, is_signed = request.public_key(), request.is_signature_valid
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
+        raise Invalid("csr: is not a certificate signing request in PEM") from error
+    if not is_signed or not isinstance(key, PublicKey) or not isinstance(key.curve, ec.SECP256R1):
+        raise Invalid("csr: must be for a P-256 key, and signed by it")
+    return key
 
 
 def revocations(authority: Issued, serials: dict[int, dt.datetime], now: dt.datetime) -> bytes:
@@ -103,7 +172,11 @@ def member_of(certificate: x509.Certificate) -> Member:
     roles = [str(each.value) for each in subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)]
     if len(names) != 1 or len(roles) != 1 or roles[0] not in USAGES:
         raise Refused("the certificate names no member and no role; `lnnode certs issue` makes one that does")
-    return Member(names[0], Role(roles[0]), certificate.serial_number)
+    return Member(
+        *(names[0], Role(roles[0]), certificate.serial_number, certificate.issuer.rfc4514_string()),
+        issued_s=int((certificate.not_valid_before_utc + CLOCK_SKEW).timestamp()),
+        expires_s=int(certificate.not_valid_after_utc.timestamp()),
+    )
 
 
 def read_certificate(pem: bytes, what: str) -> x509.Certificate:
@@ -125,19 +198,34 @@ def read_key(pem: bytes, what: str) -> Key:
     return key
 
 
-def read_revocations(pem: bytes, authority: x509.Certificate, what: str) -> dict[int, dt.datetime]:
-    """Serial numbers and since when. Raises Refused where the list is not the authority's."""
+def read_authorities(pem: bytes, what: str) -> list[x509.Certificate]:
+    """Every CA in a file: two during a rotation. Raises Refused."""
     try:
-        listed = x509.load_pem_x509_crl(pem)
+        found = x509.load_pem_x509_certificates(pem)
     except ValueError as error:
-        raise Refused(f"{what}: holds no revocation list in PEM; `lnnode certs init` makes one") from error
-    public = authority.public_key()
-    assert isinstance(public, ec.EllipticCurvePublicKey)
-    if not listed.is_signature_valid(public):
-        raise Refused(
-            f"{what}: is not signed by the CA; copy revoked.pem from the directory of `lnnode certs`"
-        )
-    return {each.serial_number: each.revocation_date_utc for each in listed}
+        raise Refused(f"{what}: holds no certificate in PEM; `lnnode certs` makes them") from error
+    if not all(isinstance(each.public_key(), PublicKey) for each in found):
+        raise Refused(f"{what}: is not a CA certificate from `lnnode certs`")
+    return found
+
+
+def read_revocations(
+    pem: bytes, authority: x509.Certificate | Sequence[x509.Certificate], what: str
+) -> dict[int, dt.datetime]:
+    """Serial numbers and since when, of every list in the file. Raises Refused where one is of no given CA."""
+    try:
+        lists = [x509.load_pem_x509_crl(each) for each in REVOCATION_LIST.findall(pem)]
+    except ValueError:
+        lists = []
+    if not lists or len(lists) != pem.count(b"-----BEGIN"):
+        raise Refused(f"{what}: holds no revocation list in PEM; `lnnode certs init` makes one")
+    keys = [each.public_key() for each in (authority if isinstance(authority, Sequence) else [authority])]
+    for listed in lists:
+        if not any(isinstance(key, PublicKey) and listed.is_signature_valid(key) for key in keys):
+            raise Refused(
+                f"{what}: is not signed by the CA; copy revoked.pem from the directory of `lnnode certs`"
+            )
+    return {each.serial_number: each.revocation_date_utc for listed in lists for each in listed}
 
 
 def _subject(name: str, role: str) -> x509.Name:
@@ -151,25 +239,33 @@ def _subject(name: str, role: str) -> x509.Name:
 
 
 def _builder(
-    subject: x509.Name, issuer: x509.Name, key: Key, now: dt.datetime, days: int
+    subject: x509.Name,
+    issuer: x509.Name,
+    key: PublicKey,
+    now: dt.datetime,
+    days: int,
+    serial: int | None = None,
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
+        .public_key(key)
+        .serial_number(serial or x509.random_serial_number())
         .not_valid_before(now - CLOCK_SKEW)
         .not_valid_after(now + dt.timedelta(days=days))
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
 
-def _leaf(builder: x509.CertificateBuilder, role: Role) -> x509.CertificateBuilder:
+def _leaf(
+    builder: x509.CertificateBuilder, role: Role, *, is_client: bool = False
+) -> x509.CertificateBuilder:
+    usages = dict.fromkeys((*USAGES[role.value], *(USAGES["frontend"] if is_client else ())))
     return (
         builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(authority=False), critical=True)
-        .add_extension(x509.ExtendedKeyUsage(USAGES[role.value]), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=True)
     )
 
 
@@ -188,8 +284,4 @@ def _key_usage(*, authority: bool) -> x509.KeyUsage:
 
 
 def _signed(builder: x509.CertificateBuilder, key: Key, signer: Key) -> Issued:
-    certificate = builder.sign(signer, hashes.SHA256())
-    private = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    return Issued(certificate.public_bytes(serialization.Encoding.PEM), private)
+    return Issued(pem_of(builder.sign(signer, hashes.SHA256())), key_pem(key))

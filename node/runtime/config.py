@@ -22,6 +22,7 @@ from node.payment.terms import MAX_FEE
 from node.runtime.addresses import is_loopback, split_address
 from node.runtime.allowance_config import AllowanceConfig
 from node.runtime.backup_config import ChannelBackupConfig
+from node.runtime.cluster_config import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig, check_cluster
 from node.runtime.environment import override
 from node.runtime.limits_config import LimitsConfig
 from node.runtime.section import Section, about
@@ -145,6 +146,16 @@ class TlsConfig(Section, frozen=True):
         return bool(self.certificate)
 
 
+def _managed_tls(cluster: ClusterConfig) -> TlsConfig:
+    member = str(cluster.path / MEMBER_FILE)
+    return TlsConfig(certificate=member, key=member, authority=str(cluster.path / AUTHORITY_FILE))
+
+
+def _fill_tls(config: "BackendConfig | FrontendConfig") -> None:
+    if config.cluster.is_managed and config.tls == TlsConfig():
+        msgspec.structs.force_setattr(config, "tls", _managed_tls(config.cluster))
+
+
 Host = Annotated[str, Meta(max_length=300)]
 
 
@@ -242,6 +253,10 @@ class BackendConfig(Section, frozen=True):
     tor: TorConfig = TorConfig()
     tls: TlsConfig = TlsConfig()
     log: LogConfig = LogConfig()
+    cluster: ClusterConfig = ClusterConfig()
+
+    def __post_init__(self) -> None:
+        _fill_tls(self)
 
     @property
     def directory(self) -> Path:
@@ -306,6 +321,10 @@ class FrontendConfig(Section, frozen=True):
         str, about("HOST:PORT of this host's SOCKS proxy. If empty, the backend's `tor.socks`.")
     ] = ""
     log: LogConfig = LogConfig()
+    cluster: ClusterConfig = ClusterConfig()
+
+    def __post_init__(self) -> None:
+        _fill_tls(self)
 
     @property
     def backends(self) -> tuple[str, ...]:
@@ -486,6 +505,9 @@ def _check_link(config: Section, source: str) -> None:
             f"{source}: link_group_access: needs a socket outside data_dir; set link: unix:/run/lnnode/link.sock"
         )
     tls = config.tls
+    check_cluster(config.cluster, source, is_backend=isinstance(config, BackendConfig))
+    if config.cluster.is_managed and tls != _managed_tls(config.cluster):
+        raise Refused(f"{source}: tls: cannot be combined with cluster.directory; remove one of them")
     if any((tls.certificate, tls.key, tls.authority)):
         for part in ("certificate", "key", "authority"):
             if not getattr(tls, part):
@@ -512,7 +534,9 @@ def _check_front(config: Section, source: str) -> None:
                 ipaddress.ip_network(network, strict=False)
             except ValueError as error:
                 raise Refused(f"{source}: {field}: {error}; use an address or NETWORK/BITS") from error
-    if (config.proxy_listen or config.proxy_on_listen) and not config.proxy_from:
+    if (config.proxy_listen or config.proxy_on_listen) and not (
+        config.proxy_from or config.cluster.is_managed
+    ):
         raise Refused(f"{source}: proxy_from: is missing; list the addresses of the load balancers")
     if (
         config.handshakes == "frontend"

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import socket
+import ssl
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -10,8 +11,10 @@ from typing import Any
 import uvicorn
 
 from node.errors import Refused
+from node.runtime import logs
 from node.runtime.addresses import join_address, split_address
 from node.runtime.http_callers import Caller
+from node.runtime.private_files import stamps
 from node.runtime.socket_files import binding
 
 BACKLOG = 32  # accepted at once, before any of them can be let go
@@ -60,6 +63,27 @@ def _ending_streams(application: Any) -> Any:
     return answering
 
 
+class _Renewed:
+    """Gives each TLS connection the certificate that the files hold now."""
+
+    def __init__(self, certificate: str, key: str) -> None:
+        self._files = (certificate, key)
+        self._stamps: object = None
+        self._context: ssl.SSLContext | None = None
+
+    def __call__(self, connection: Any, _name: str | None, _first: object) -> None:
+        if (now := stamps(*self._files)) != self._stamps:
+            self._stamps = now
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            try:
+                context.load_cert_chain(*self._files)
+                self._context = context
+            except OSError as error:  # half written, perhaps: what was read before stays in force
+                logs.get("tls").error("tls_files_unusable", error=f"{self._files[0]}: {error}")
+        if self._context is not None:
+            connection.context = self._context
+
+
 class HttpServer:
     def __init__(self, application: Any, address: str, tls: tuple[str, str] | None = None) -> None:
         """Takes its address at once; `tls`: files of a certificate and its key. Raises Refused where it can't have it."""
@@ -90,6 +114,7 @@ class HttpServer:
                 timeout_graceful_shutdown=1,
             )
         )
+        self._renewed = _Renewed(certificate, key) if certificate and key else None
         self._task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
@@ -100,6 +125,8 @@ class HttpServer:
                 await self._task
                 raise OSError("the HTTP server did not start")
             await asyncio.sleep(0.01)
+        if self._server.config.ssl is not None:  # OpenSSL calls it also for clients that name no server
+            self._server.config.ssl.sni_callback = self._renewed
 
     async def stop(self) -> None:
         self._server.should_exit = True

@@ -39,6 +39,11 @@ def gauge(name: str, about: str, value: float) -> Metric:
     return GaugeMetricFamily(name, about, float(value))
 
 
+def certificate_expiry(expires_s: float) -> Metric:
+    about = "when this process's certificate, or its CA, expires"
+    return gauge("lnnode_certificate_expiry_timestamp_seconds", about, expires_s)
+
+
 def counter(name: str, about: str, value: float) -> Metric:
     return CounterMetricFamily(name, about, float(value))
 

@@ -5,12 +5,13 @@ import errno
 import socket
 import ssl
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.addresses import join_address
-from node.runtime.tls import Gate, ProtocolFactory, Tls, explain
+from node.runtime.tls import Admitting, Gate, ProtocolFactory, explain
 
 HANDSHAKE_TIMEOUT_S = 5.0  # a member's takes milliseconds
 MAX_HANDSHAKES = 64  # strangers at once; what they hold is a socket and a buffer each
@@ -23,12 +24,13 @@ log = logs.get("tls")
 
 
 class TlsListener:
-    def __init__(self, place: socket.socket, address: str, tls: Tls, factory: ProtocolFactory) -> None:
+    def __init__(self, place: socket.socket, address: str, tls: Admitting, factory: ProtocolFactory) -> None:
         self.address = address
         self._socket = place
         self._tls = tls
         self._factory = factory
         self._handshakes: dict[asyncio.Task[None], None] = {}  # oldest first
+        self._unopened: set[socket.socket] = set()
         self._accepting: asyncio.Task[None] | None = None
         self._said_s = 0.0
         self._said = 0
@@ -57,13 +59,21 @@ class TlsListener:
                     oldest = next(iter(self._handshakes))
                     del self._handshakes[oldest]
                     oldest.cancel()
+                self._unopened.add(connection)
                 task = loop.create_task(self._shake(connection, join_address(peer[0], peer[1])))
                 self._handshakes[task] = None
-                task.add_done_callback(lambda done: self._handshakes.pop(done, None))
+                task.add_done_callback(partial(self._ended, connection))
         finally:
             self._socket.close()
 
+    def _ended(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
+        self._handshakes.pop(task, None)
+        if connection in self._unopened:  # cancelled before it began
+            self._unopened.remove(connection)
+            connection.close()
+
     async def _shake(self, connection: socket.socket, address: str) -> None:
+        self._unopened.remove(connection)
         loop = asyncio.get_running_loop()
         gate = Gate(self._tls, self._factory)
         try:

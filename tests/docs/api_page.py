@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import json
+import socket
 import tempfile
 import typing
 from collections.abc import AsyncIterator
@@ -20,6 +21,7 @@ from test_money_in import AMOUNT_MSAT, PREIMAGE, pay
 from lnsim.chain.embedded import EmbeddedNode
 from node.backend.api.commands import CALLS, READS, TELLS, Commands
 from node.backend.api.spending import SPENDS
+from node.backend.backend import Backend
 from node.backend.books import once
 from node.backend.recovery import recovery
 from node.channel import events as ev
@@ -27,6 +29,11 @@ from node.crypto.hashes import sha256
 from node.link import frames
 from node.link.messages import DRAINS
 from node.payment import invoice as bolt11
+from node.runtime.cluster_config import ClusterConfig
+from node.runtime.config import BackendConfig
+from node.runtime.joining import join, parse_token
+from node.runtime.runtime import SystemRuntime
+from node.standalone import open_store
 
 HEAD = f"""
 The backend serves HTTP on a Unix socket (`api.sock` in its data directory), or on TCP with a password and optional
@@ -49,6 +56,7 @@ curl --unix-socket ~/.lnnode/api.sock -X POST http://node/invoice -d '{{"amount_
   passwords are named under the calls that they authorize.
 """
 TITLES = {
+    "MemberCalls": "Members and certificates",
     "ClusterCalls": "Node and cluster", "ChannelCalls": "Peers and channels", "PaymentCalls": "Invoices and payments",
     "RouteCalls": "Routes", "FeeCalls": "Routing policy", "BookCalls": "History and events",
     "WalletCalls": "Wallet and message signing", "CoinCalls": "UTXOs and transactions", "LookupCalls": "Lookups",
@@ -82,9 +90,27 @@ async def busy_backend() -> AsyncIterator[Road]:
     chain.close()
 
 
+async def member_responses(road: Road) -> dict[str, object]:
+    """From a second backend, which has a CA of its own."""
+    directory = road.bench.directory.with_name("cluster")
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        cluster = ClusterConfig(str(directory), f"127.0.0.1:{free.getsockname()[1]}", "127.0.0.1")
+    config = BackendConfig(data_dir=str(directory), link="127.0.0.1:0", cluster=cluster)
+    runtime = SystemRuntime(lambda *_: None)  # OpenSSL goes by the real clock
+    backend = Backend(runtime, config, road.bench.chain.client(""), open_store(config), "test")
+    await backend.start()
+    node = backend.commands
+    found = {"token": await node.token(role="frontend")}
+    await asyncio.to_thread(join, parse_token(found["token"]["token"]), directory / "f1", "f1")
+    found["remove"] = await node.remove(name="f1")
+    found |= {name: await getattr(node, name)() for name in ("balancers", "renew", "rotate_ca", "members")}
+    await backend.stop()
+    return found
+
+
 async def responses(road: Road) -> dict[str, object]:
     """One of every call. Those that need arguments, or a certain moment, are made here; the others at the end."""
-    found = {}
+    found = await member_responses(road)
 
     async def ask(name: str, **arguments):
         found[name] = await road.ask(name, **arguments)

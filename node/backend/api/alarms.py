@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from node.backend.api.members import troubles
 from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
@@ -26,6 +27,8 @@ def alarms(node: Node) -> Iterator[View]:
         )
     if not node.switchboard.links:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
+    for text, remedy, is_urgent in troubles(node):
+        yield _alarm(text, remedy, urgent=is_urgent)
     yield from _stale(node)
     if failure := node.recovery.backups.failure:
         yield _alarm(

@@ -10,6 +10,7 @@ from node.backend.api.calls.fee_calls import FeeCalls
 from node.backend.api.calls.forward_calls import ForwardCalls
 from node.backend.api.calls.ledger_calls import LedgerCalls
 from node.backend.api.calls.lookup_calls import LookupCalls
+from node.backend.api.calls.member_calls import MemberCalls
 from node.backend.api.calls.message_calls import MessageCalls
 from node.backend.api.calls.payment_calls import PaymentCalls
 from node.backend.api.calls.route_calls import RouteCalls
@@ -18,6 +19,7 @@ from node.backend.api.calls.wallet_calls import WalletCalls
 
 class Commands(
     ClusterCalls,
+    MemberCalls,
     ChannelCalls,
     PaymentCalls,
     RouteCalls,
@@ -41,6 +43,7 @@ READS = frozenset(
     {
         "getinfo",
         "cluster",
+        "members",
         "alarms",
         "channelbackup",
         "exportbackup",

@@ -12,6 +12,7 @@ from node.backend.channels.htlcs import Htlcs
 from node.backend.channels.openings import Openings
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_ages import GraphAges
+from node.backend.members.membership import Membership
 from node.backend.payments.intercepting import Intercepting
 from node.backend.payments.pathfinding import Pathfinding
 from node.backend.payments.receiving import Receiving
@@ -56,6 +57,7 @@ class Node(Protocol):
     pathfinding: Pathfinding
     announcer: Announcer
     recovery: Recovery
+    membership: Membership
 
     def sign_text(self, text: str) -> str: ...
 

@@ -76,6 +76,7 @@ class FrontendLink(asyncio.Protocol):
         self.frontend_id = ""
         self.capabilities: tuple[str, ...] = ()
         self.version = ""
+        self.address = ""  # on which it takes peers
         self.protocol = 0
         self.sessions: dict[int, Session] = {}
         self.dials: dict[int, Initiator] = {}
@@ -310,6 +311,7 @@ class FrontendLink(asyncio.Protocol):
             self.frontend_id, self.protocol = name, protocol
             self.capabilities = hello.capabilities[:MAX_FRONTEND_ID]
             self.version = hello.version[:MAX_FRONTEND_ID]
+            self.address = next(iter(hello.addresses), "")[:MAX_ADDRESS]
             elsewhere = self._handshakes.elsewhere
             self.write(frames.control(welcome(self._identity, protocol, frontend_handshakes=elsewhere)))
             self._handler.link_up(self)

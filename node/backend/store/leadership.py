@@ -1,6 +1,7 @@
 """How a backend on PostgreSQL comes to lead: at once, or once whoever leads stops or dies."""
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 
 import psycopg
@@ -17,6 +18,7 @@ from node.runtime import logs
 from node.runtime.config import BackendConfig
 from node.runtime.postgres import TurnedAway, text_of
 from node.runtime.runtime import Runtime
+from node.runtime.standby import Standby
 from node.wire.ids import NodeId
 
 LANE = "lease"
@@ -26,17 +28,26 @@ RETRY_S = 0.25
 TURNED_AWAY_S = 2.0  # once may be a server that came up between two questions
 REPEAT_S = 60.0  # a warning that still holds
 
+Trouble = Callable[[str], None]  # hears why the database cannot be used, and "" once it can
+
 log = logs.get("leadership")
 
 
 async def lead(config: BackendConfig, runtime: Runtime, *, standby: bool) -> PostgresStore:
     """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on."""
+    waiting = Standby(config, runtime)
+    return await waiting.until(_lead(config, runtime, waiting.database_trouble, standby=standby))
+
+
+async def _lead(config: BackendConfig, runtime: Runtime, trouble: Trouble, *, standby: bool) -> PostgresStore:
     lease = Lease(config.database, config.lease_s)
     patience_s = None if standby else PATIENCE_PERIODS * config.lease_s
     try:
-        known = await _prepared(config, runtime, lease, patience_s)
+        known = await _prepared(config, runtime, lease, _Retries(runtime, patience_s, trouble))
         node_id = _checked_node_id(config, known, standby=standby)
-        await _taken(lease, runtime, patience_s, _Witness(config, runtime, node_id))
+        await _taken(
+            lease, runtime, _Retries(runtime, patience_s, trouble), _Witness(config, runtime, node_id)
+        )
         store = await _opened(config, runtime, lease)
     except BaseException:
         lease.give_up()
@@ -49,7 +60,8 @@ async def lead(config: BackendConfig, runtime: Runtime, *, standby: bool) -> Pos
 class _Retries:
     """Failed calls of a backend that waits: each is reported, and retried unless an operator is needed."""
 
-    def __init__(self, runtime: Runtime, patience_s: float | None) -> None:
+    def __init__(self, runtime: Runtime, patience_s: float | None, trouble: Trouble) -> None:
+        self._trouble = trouble
         self._clock = runtime.monotonic
         self._end_s = None if patience_s is None else self._clock() + patience_s
         self._turned_away_s: float | None = None
@@ -61,10 +73,12 @@ class _Retries:
 
     def succeeded(self) -> None:
         self._turned_away_s, self._said = None, ("", 0.0)
+        self._trouble("")
 
     async def failed(self, error: psycopg.Error) -> None:
         """Returns when it is time to try again. Raises Refused."""
         now_s, text = self._clock(), text_of(error)
+        self._trouble(f"database: {text}")
         if not isinstance(error, TurnedAway):
             self._turned_away_s = None
         elif self._turned_away_s is None:
@@ -104,11 +118,8 @@ class _Witness:
         self._is_behind = is_behind
 
 
-async def _prepared(
-    config: BackendConfig, runtime: Runtime, lease: Lease, patience_s: float | None
-) -> bytes | None:
+async def _prepared(config: BackendConfig, runtime: Runtime, lease: Lease, retries: _Retries) -> bytes | None:
     """The id of the node in the database; a server that is just starting is waited for."""
-    retries = _Retries(runtime, patience_s)
     while True:
         try:
             return await runtime.run_blocking(LANE, partial(prepare, config.database, lease.servers))
@@ -133,8 +144,8 @@ async def _opened(config: BackendConfig, runtime: Runtime, lease: Lease) -> Post
         raise refusal(error) from error
 
 
-async def _taken(lease: Lease, runtime: Runtime, patience_s: float | None, witness: _Witness) -> None:
-    retries, said = _Retries(runtime, patience_s), False
+async def _taken(lease: Lease, runtime: Runtime, retries: _Retries, witness: _Witness) -> None:
+    said = False
     while True:
         try:
             try:

@@ -130,6 +130,18 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
     ),
     4: (  # 0.3.0.dev1
         "CREATE TABLE labels (txid BLOB PRIMARY KEY, label TEXT NOT NULL) WITHOUT ROWID",
+        (
+            "CREATE TABLE members (name TEXT PRIMARY KEY, role TEXT NOT NULL, managed INTEGER NOT NULL, "
+            "joined_s INTEGER NOT NULL, host TEXT NOT NULL, source TEXT NOT NULL, ports TEXT NOT NULL, "
+            "serial TEXT NOT NULL, issuer TEXT NOT NULL, issued_s INTEGER NOT NULL, expires_s INTEGER NOT NULL, "
+            "must_renew INTEGER NOT NULL, removed_s INTEGER NOT NULL, revoked_until_s INTEGER NOT NULL) WITHOUT ROWID"
+        ),
+        (
+            "CREATE TABLE join_tokens (secret_hash BLOB PRIMARY KEY, role TEXT NOT NULL, created_s INTEGER NOT NULL, "
+            "expires_s INTEGER NOT NULL, used_s INTEGER NOT NULL, used_by TEXT NOT NULL, used_from TEXT NOT NULL, "
+            "key_hash BLOB NOT NULL) WITHOUT ROWID"
+        ),
+        "CREATE TABLE revocations (serial TEXT PRIMARY KEY, revoked_s INTEGER NOT NULL) WITHOUT ROWID",
         "ALTER TABLE forwarded ADD COLUMN ended_us INTEGER NOT NULL DEFAULT 0",
         "ALTER TABLE not_forwarded ADD COLUMN ended_us INTEGER NOT NULL DEFAULT 0",
     ),

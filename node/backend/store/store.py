@@ -84,6 +84,17 @@ CREATE TABLE seen_onions (
     expiry_height INTEGER NOT NULL, number INTEGER NOT NULL, tag INTEGER NOT NULL, carrier INTEGER NOT NULL,
     PRIMARY KEY (expiry_height, number)
 ) WITHOUT ROWID;
+CREATE TABLE members (
+    name TEXT PRIMARY KEY, role TEXT NOT NULL, managed INTEGER NOT NULL, joined_s INTEGER NOT NULL,
+    host TEXT NOT NULL, source TEXT NOT NULL, ports TEXT NOT NULL, serial TEXT NOT NULL, issuer TEXT NOT NULL,
+    issued_s INTEGER NOT NULL, expires_s INTEGER NOT NULL, must_renew INTEGER NOT NULL, removed_s INTEGER NOT NULL,
+    revoked_until_s INTEGER NOT NULL
+) WITHOUT ROWID;
+CREATE TABLE join_tokens (
+    secret_hash BLOB PRIMARY KEY, role TEXT NOT NULL, created_s INTEGER NOT NULL, expires_s INTEGER NOT NULL,
+    used_s INTEGER NOT NULL, used_by TEXT NOT NULL, used_from TEXT NOT NULL, key_hash BLOB NOT NULL
+) WITHOUT ROWID;
+CREATE TABLE revocations (serial TEXT PRIMARY KEY, revoked_s INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE peer_storage (node_id BLOB PRIMARY KEY, gone_height INTEGER NOT NULL, blob BLOB NOT NULL)
 """
 

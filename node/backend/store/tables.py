@@ -201,6 +201,43 @@ class SeenOnionRow(NamedTuple):
     carrier: int
 
 
+class MemberRow(NamedTuple):
+    """A backend, frontend or Tor host, and the certificate that it uses."""
+
+    name: str
+    role: str
+    managed: int  # 1: it joined with a token; 0: its certificate is of an offline CA
+    joined_s: int
+    host: str = ""
+    source: str = ""  # the IP address that it calls from
+    ports: str = "{}"  # join_protocol.Ports
+    serial: str = ""  # hex
+    issuer: str = ""
+    issued_s: int = 0
+    expires_s: int = 0
+    must_renew: int = 0
+    removed_s: int = 0
+    revoked_until_s: int = 0  # certificates of an offline CA that were issued until then are refused
+
+
+class TokenRow(NamedTuple):
+    secret_hash: bytes
+    role: str
+    created_s: int
+    expires_s: int
+    used_s: int = 0
+    used_by: str = ""
+    used_from: str = ""
+    key_hash: bytes = b""  # of the key that used it
+
+
+class RevocationRow(NamedTuple):
+    """An entry of an offline CA's revocation list."""
+
+    serial: str  # hex
+    revoked_s: int
+
+
 Row = TypeVar("Row", bound=tuple[Any, ...])
 
 
@@ -293,10 +330,14 @@ FEES = Table("fees", FeesRow)
 OWN_TERMS = Table("own_terms", OwnTermsRow)
 PEER_STORAGE = Table("peer_storage", PeerStorageRow)
 SEEN_ONIONS = Table("seen_onions", SeenOnionRow, keys=2)
+MEMBERS = Table("members", MemberRow)
+TOKENS = Table("join_tokens", TokenRow)
+REVOCATIONS = Table("revocations", RevocationRow)
 
 TABLES: dict[str, Table[Any]] = {
     table.name: table
     for table in (
+        *(MEMBERS, TOKENS, REVOCATIONS),
         *(META, CHANNELS, REVOKED, GONE_HTLCS, FORWARDS, FORWARDED, NOT_FORWARDED, DAYS, ASKED),
         *(
             INVOICES,

@@ -10,7 +10,7 @@ from node.backend.api import cluster
 from node.backend.graph.graph_ages import GraphAges
 from node.errors import Refused
 from node.link import messages as m
-from node.operations.commands import seconds
+from node.operations.durations import seconds
 from node.operations.table import frontends
 
 

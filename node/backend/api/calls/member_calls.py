@@ -1,0 +1,70 @@
+"""Calls about who belongs to the cluster, and about their certificates."""
+
+from node.backend.api import members
+from node.backend.api.calls.calls import Calls
+from node.backend.api.views import View
+from node.backend.members.standby_settings import standby_warnings
+from node.backend.members.tokens import id_of
+from node.errors import Invalid, Misconfigured
+from node.runtime import logs
+from node.runtime.addresses import split_address
+from node.runtime.join_protocol import Token, TokenRole
+
+log = logs.get("members")
+
+
+class MemberCalls(Calls):
+    async def members(self) -> View:
+        """List the members with their addresses, state and certificate expiry, the tokens, and the CA."""
+        return members.members(self._node)
+
+    async def token(self, *, role: TokenRole, ttl_s: float | None = None, confirm_seed: bool = False) -> View:
+        """Create a single-use join token. A standby's token releases the seed, and needs `confirm_seed`."""
+        node, membership = self._node, self._node.membership
+        pins = membership.issuer.authority.fingerprints
+        if role != "tor" and split_address(node.config.link_address)[0] != "tcp":
+            raise Misconfigured(f"link: is a Unix socket, which a {role} cannot join; set it to HOST:PORT")
+        if role == "standby" and not node.config.database:
+            raise Misconfigured("database: a standby needs PostgreSQL; move there with `lnnode db migrate`")
+        if role == "standby" and not confirm_seed:
+            raise Invalid("confirm_seed: whoever uses a standby's token gets the seed; set it to true")
+        secret, row = membership.tokens.create(role, ttl_s)
+        backends = membership.roster(membership.registry.rows[membership.name]).backends
+        log.info("token_created", role=role, token=id_of(row), expires_s=row.expires_s)
+        await node.journal.stored()
+        return {
+            "token": Token(role, secret, pins, tuple(each.join for each in backends)).text,
+            "role": role,
+            "id": id_of(row),
+            "expires_s": row.expires_s,
+            "warnings": list(standby_warnings(node.config)) if role == "standby" else [],
+        }
+
+    async def remove(self, *, name: str) -> View:
+        """Remove a member: revoke its certificates and end its link, at once and for every later leader."""
+        row = self._node.membership.remove(name)
+        await self._node.journal.stored()
+        return {"name": row.name, "role": row.role}
+
+    async def balancers(self, *, add: tuple[str, ...] = (), remove: tuple[str, ...] = ()) -> View:
+        """Change or list the addresses and networks whose PROXY headers joined frontends trust."""
+        if add or remove:
+            self._node.membership.change_balancers(add, remove)
+            await self._node.journal.stored()
+        return {"balancers": list(self._node.membership.balancers)}
+
+    async def renew(self, *, name: str = "") -> View:
+        """Have one member, or all, replace key and certificate now. `members` shows the progress."""
+        membership = self._node.membership
+        _ = membership.issuer
+        rows = [membership.registry.named(name)] if name else membership.registry.active
+        for row in rows:
+            membership.registry.keep(row._replace(must_renew=1))
+        await self._node.journal.stored()
+        return {"members": [row.name for row in rows]}
+
+    async def rotate_ca(self) -> View:
+        """Begin to replace the CA and every certificate, unless that is under way. `members` shows the progress."""
+        self._node.membership.issuer.rotate()
+        await self._node.journal.stored()
+        return members.authority(self._node.membership)

@@ -1,0 +1,120 @@
+"""The membership as operators see it: its view, and its alarms."""
+
+from collections.abc import Iterator
+
+from node.backend.api.node import Node
+from node.backend.api.views import View
+from node.backend.members.membership import DOWN_AFTER_S, Membership
+from node.backend.members.registry import addresses, day
+from node.backend.members.tokens import id_of
+from node.backend.store.tables import MemberRow, TokenRow
+from node.runtime.tls import DAY_S, EXPIRES_SOON_DAYS
+
+URGENT_DAYS = 7
+
+
+def members(node: Node) -> View:
+    membership = node.membership
+    registry, tokens = membership.registry, membership.tokens
+    return {
+        "node_id": node.node_id.hex(),
+        "network": node.config.network,
+        "managed": membership.is_managed,
+        "balancers": list(membership.balancers),
+        "members": [_member(node, row) for row in registry.active],
+        "removed": [
+            {"name": row.name, "role": row.role, "removed_s": removed_s}
+            for row in registry.rows.values()
+            if (removed_s := registry.removed_s(row))
+        ],
+        "tokens": [_token(row) for row in tokens.rows.values() if row.used_s or tokens.is_open(row)],
+        "authority": authority(membership) if membership.is_managed else None,
+    }
+
+
+def authority(membership: Membership) -> View:
+    current = membership.issuer.authority
+    return {
+        "fingerprint": current.fingerprints[0],
+        "expires_s": current.expires_s,
+        "rotation": current.rotation,
+        "waiting_for": membership.issuer.waiting_for,
+    }
+
+
+def _member(node: Node, row: MemberRow) -> View:
+    membership = node.membership
+    report, state = membership.reports.get(row.name), membership.state(row)
+    is_here = state == "leader" or row.name in node.switchboard.links
+    return {
+        "name": row.name,
+        "role": row.role,
+        "host": row.host,
+        "source": row.source,
+        "state": state,
+        "trouble": report.trouble if report else "",
+        "joined_s": row.joined_s,
+        "seen_s": int(node.runtime.now()) if is_here else int(report.at_s) if report else None,
+        **addresses(row),
+        "serial": row.serial,
+        "expires_s": row.expires_s,
+        "renewing": membership.is_managed and membership.issuer.is_due(row),
+    }
+
+
+def _token(row: TokenRow) -> View:
+    return {
+        "id": id_of(row),
+        "role": row.role,
+        "created_s": row.created_s,
+        "expires_s": row.expires_s,
+        "used_s": row.used_s or None,
+        "used_by": row.used_by,
+        "used_from": row.used_from,
+    }
+
+
+def troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
+    """Text, remedy, and whether it is urgent."""
+    membership, tls = node.membership, node.membership.tls
+    if tls is None:
+        return
+    if tls.list_trouble:
+        yield f"no frontend is admitted: {tls.list_trouble}", "copy revoked.pem from the CA's directory", True
+    if trouble := membership.failure or tls.files_trouble:
+        yield (
+            f"this backend's new certificate is not in use: {trouble}",
+            "fix it before the next restart",
+            False,
+        )
+    yield from _expiring(node, tls.expires_s)
+    if not membership.is_managed or node.runtime.now() - membership.since_s < DOWN_AFTER_S:
+        return
+    for row in membership.registry.active:
+        if row.role == "backend" and membership.state(row) == "down":
+            report = membership.reports.get(row.name)
+            why = report.trouble if report and report.trouble else "it does not call the leader"
+            yield f'the standby "{row.name}" could not take over: {why}', _start_or_remove(row.name), False
+    for name in membership.issuer.waiting_for:
+        if membership.state(membership.registry.rows[name]) == "down":
+            yield f'the CA rotation waits for "{name}", which is down', _start_or_remove(name), False
+
+
+def _expiring(node: Node, own_s: float) -> Iterator[tuple[str, str, bool]]:
+    membership = node.membership
+    expiries = {row.name: float(row.expires_s) for row in membership.registry.active} | {
+        membership.name: own_s
+    }
+    for name, expires_s in expiries.items():
+        days = (expires_s - node.runtime.now()) / DAY_S
+        if days >= EXPIRES_SOON_DAYS:
+            continue
+        remedy = f"renew it with `lnnode certs issue {name}`, or `lnnode remove {name}` if it is gone"
+        if membership.is_managed:
+            remedy = f"it renews itself while it runs and reaches the join endpoint; {_start_or_remove(name)}"
+        verb = "expired" if days < 0 else "expires"
+        yield f'the certificate of "{name}" {verb} on {day(expires_s)}', remedy, days < URGENT_DAYS
+
+
+def _start_or_remove(name: str) -> str:
+    return f"start it and read its log, or run `lnnode remove {name}`"

@@ -1,0 +1,1 @@
+"""Who belongs to the cluster: members, join tokens, revocations and the CA."""

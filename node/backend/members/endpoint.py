@@ -1,0 +1,196 @@
+"""The join endpoint: a token buys a certificate, and a certificate opens the few calls of its role."""
+
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+import msgspec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from node.backend.members import tokens
+from node.backend.members.membership import Membership, Report
+from node.backend.members.registry import certified, with_ports
+from node.backend.members.standby_settings import standby_settings, standby_warnings
+from node.backend.store.journal import Journal
+from node.backend.store.tables import MemberRow, TokenRow
+from node.crypto.hashes import sha256
+from node.errors import ErrorCode, Invalid, Refused
+from node.runtime import logs
+from node.runtime.certificates import Role, member_of, read_certificate, requested_key
+from node.runtime.cluster_config import check_host, check_name
+from node.runtime.config import BackendConfig
+from node.runtime.https_port import Request, Response
+from node.runtime.join_protocol import (
+    DEFAULT_PORTS,
+    Joined,
+    JoinRequest,
+    OnionRequest,
+    Ports,
+    Renewed,
+    RenewRequest,
+    Roster,
+    SyncRequest,
+)
+from node.runtime.runtime import Runtime
+
+MAX_MEMBERS = 256
+MAX_TROUBLE = 300  # characters
+ROLES = {"frontend": Role.FRONTEND, "standby": Role.BACKEND, "tor": Role.TOR}
+NEEDED_PORTS = {"frontend": ("listen",), "backend": ("link", "join"), "tor": ()}
+STATUSES = {
+    ErrorCode.UNAUTHORIZED: 401,
+    ErrorCode.FORBIDDEN: 403,
+    ErrorCode.TOKEN_INVALID: 403,
+    ErrorCode.TOKEN_USED: 403,
+    ErrorCode.TOKEN_EXPIRED: 403,
+    ErrorCode.MEMBER_REMOVED: 403,
+    ErrorCode.UNKNOWN_CALL: 404,
+    ErrorCode.NAME_TAKEN: 409,
+    ErrorCode.RATE_LIMITED: 429,
+    ErrorCode.INTERNAL_ERROR: 500,
+    ErrorCode.DATABASE_UNAVAILABLE: 503,
+}
+
+T = TypeVar("T")
+log = logs.get("members")
+
+
+class JoinEndpoint:
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        config: BackendConfig,
+        membership: Membership,
+        seed: bytes,
+        may_speak: Callable[[], bool],
+        onion_address: Callable[..., Awaitable[object]],
+    ) -> None:
+        self._runtime = runtime
+        self._journal = journal
+        self._config = config
+        self._membership = membership
+        self._registry = membership.registry
+        self._seed = seed
+        self._may_speak = may_speak
+        self._onion_address = onion_address
+
+    async def answer(self, request: Request) -> Response:
+        """Nothing is said before it is durable."""
+        try:
+            answer = await self._call(request)
+            await self._journal.stored()
+        except Refused as error:
+            if request.path == "/join":
+                log.warning("join_refused", address=request.source, code=error.error_code.value)
+            return _failure(error)
+        except Exception:  # a stranger's request must not end the backend
+            log.exception("api_error", call=request.path[:MAX_TROUBLE])
+            return _failure(Refused("internal error, see the log", error_code=ErrorCode.INTERNAL_ERROR))
+        if isinstance(answer, bytes):
+            return Response(200, answer, "application/x-pem-file")
+        return Response(200, msgspec.json.encode(answer))
+
+    async def _call(self, request: Request) -> object:
+        if not self._may_speak():
+            raise Refused("this backend does not lead", error_code=ErrorCode.DATABASE_UNAVAILABLE)
+        match request.method, request.path:
+            case "GET", "/ca":
+                return self._membership.issuer.authority.bundle
+            case "POST", "/join":
+                return self._join(_body(request, JoinRequest), request.source)
+            case "POST", "/sync":
+                return self._sync(self._caller(request), _body(request, SyncRequest), request.source)
+            case "POST", "/renew":
+                return self._renew(self._caller(request), _body(request, RenewRequest))
+            case "POST", "/onion_address":
+                if self._caller(request).role != Role.TOR.value:
+                    raise Refused("only a tor member may announce an address", error_code=ErrorCode.FORBIDDEN)
+                onion = _body(request, OnionRequest)
+                return await self._onion_address(address=onion.address, announce=onion.announce)
+            case _:
+                raise Refused(
+                    "no such call; this is the join endpoint, not the API", error_code=ErrorCode.UNKNOWN_CALL
+                )
+
+    def _caller(self, request: Request) -> MemberRow:
+        if request.member is None:
+            raise Refused("this call needs a member's certificate", error_code=ErrorCode.UNAUTHORIZED)
+        self._registry.admit(request.member)
+        return self._registry.rows[request.member.name]
+
+    def _join(self, request: JoinRequest, source: str) -> Joined:
+        """Without a pause between check and use, so that of two callers with one token one fails."""
+        membership, key = self._membership, requested_key(request.csr)
+        key_hash = sha256(key.public_bytes(Encoding.X962, PublicFormat.CompressedPoint))
+        token = membership.tokens.check(request.secret, request.role, key_hash, source)
+        role, host = ROLES[token.role], request.host or source
+        ports = request.ports or DEFAULT_PORTS[token.role]
+        check_name(request.name)
+        check_host(host)
+        _check_ports(role.value, ports)
+        self._check_place(token, request.name)
+        certificate = membership.issuer.sign(key, request.name, role)
+        row = MemberRow(request.name, role.value, 1, int(self._runtime.now()), host, source)
+        row = certified(with_ports(row, ports), member_of(read_certificate(certificate, request.name)))
+        self._registry.keep(row)
+        membership.tokens.use(token, row.name, key_hash, source)
+        membership.issuer.trusts(row.name, ())
+        log.info("member_joined", member=row.name, role=token.role, address=source, token=tokens.id_of(token))
+        if role is not Role.BACKEND:
+            return Joined(certificate.decode(), membership.roster(row))
+        log.warning("seed_released", member=row.name, address=source, token=tokens.id_of(token))
+        return Joined(
+            *(certificate.decode(), membership.roster(row), standby_settings(self._config, host)),
+            *(self._seed.hex(), standby_warnings(self._config)),
+        )
+
+    def _check_place(self, token: TokenRow, name: str) -> None:
+        row = self._registry.rows.get(name)
+        if token.used_s:  # the same key again: its first answer may have been lost
+            is_same = row is not None and name == token.used_by and row.joined_s <= token.used_s
+            if row is None or not is_same or row.removed_s or name in self._membership.reports:
+                raise tokens.used(token)
+        elif row is not None and not row.removed_s:
+            raise Refused(
+                f'name: "{name}" is a member already; choose another, or run `lnnode remove {name}` on the backend',
+                error_code=ErrorCode.NAME_TAKEN,
+            )
+        elif len(self._registry.active) >= MAX_MEMBERS:
+            raise Refused(
+                f"the cluster has {MAX_MEMBERS} members; `lnnode remove` those that are gone",
+                error_code=ErrorCode.LIMIT_REACHED,
+            )
+
+    def _sync(self, row: MemberRow, request: SyncRequest, source: str) -> Roster:
+        if not request.probe:
+            if request.ports is not None:
+                row = with_ports(row, request.ports)
+            self._registry.keep(row._replace(source=source))
+            self._membership.reports[row.name] = Report(self._runtime.now(), request.trouble[:MAX_TROUBLE])
+            self._membership.issuer.trusts(row.name, request.trusts)
+        return self._membership.roster(row)
+
+    def _renew(self, row: MemberRow, request: RenewRequest) -> Renewed:
+        """Name and role are those of the row, whatever the request says."""
+        issuer = self._membership.issuer
+        if not issuer.is_due(row):
+            raise Refused("this certificate is not due for renewal; `lnnode certs renew` forces it")
+        return Renewed(issuer.sign(requested_key(request.csr), row.name, Role(row.role)).decode())
+
+
+def _check_ports(role: str, ports: Ports) -> None:
+    for name in NEEDED_PORTS[role]:
+        if not getattr(ports, name):
+            raise Invalid(f"ports.{name}: is missing; a {role} needs it")
+
+
+def _body(request: Request, kind: type[T]) -> T:
+    try:
+        return msgspec.json.decode(request.body or b"{}", type=kind)
+    except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
+        raise Invalid(f"the body is not a valid request: {error}") from error
+
+
+def _failure(error: Refused) -> Response:
+    body = msgspec.json.encode({"error": str(error), "code": error.error_code})
+    return Response(STATUSES.get(error.error_code, 400), body)

@@ -1,0 +1,85 @@
+"""The managed CA at work: who gets a certificate and when, and how far a rotation has come."""
+
+import datetime as dt
+
+from msgspec.structs import replace
+
+from node.backend.members.authority import ROTATE_BEFORE_S, Authority, new_signer, sealed, unsealed
+from node.backend.members.registry import Registry
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META, MemberRow
+from node.runtime import logs
+from node.runtime.certificates import PublicKey, Role, certify
+from node.runtime.runtime import Runtime
+
+CERTIFICATE_DAYS = 90
+RENEW_BEFORE_S = 60 * 86_400  # its expiry: a member may be off for that long
+STORED = "authority"
+RANDOM_BITS = 64  # of a serial number, below the microsecond of its issue
+
+log = logs.get("members")
+
+
+class Issuer:
+    def __init__(
+        self, runtime: Runtime, journal: Journal, store: Store, registry: Registry, seed: bytes
+    ) -> None:
+        """The first start creates the CA. Raises Refused."""
+        self._runtime = runtime
+        self._journal = journal
+        self._registry = registry
+        self._seed = seed
+        self._issued_us = 0
+        self._trusts: dict[str, tuple[str, ...]] = {}  # as each member last reported
+        if stored := store.meta(STORED):
+            self.authority = unsealed(stored, seed)
+        else:
+            self._keep(Authority(new_signer(runtime.now())))
+
+    def sign(self, key: PublicKey, name: str, role: Role) -> bytes:
+        """Its serial number is above all that this name has had, whatever the clock says."""
+        now_s, row = self._runtime.now(), self._registry.rows.get(name)
+        known_us = int(row.serial, 16) >> RANDOM_BITS if row else 0
+        self._issued_us = max(int(now_s * 1e6), known_us + 1, self._issued_us + 1)
+        serial = self._issued_us << RANDOM_BITS | int.from_bytes(self._runtime.entropy(RANDOM_BITS // 8))
+        now = dt.datetime.fromtimestamp(now_s, dt.UTC)
+        return certify(
+            self.authority.signing, key, name, role, now, CERTIFICATE_DAYS, serial, calls_leader=True
+        )
+
+    def is_due(self, row: MemberRow) -> bool:
+        """Whether this member is to get a new certificate."""
+        is_old = row.expires_s - self._runtime.now() < RENEW_BEFORE_S
+        return bool(row.must_renew) or is_old or row.issuer != self.authority.subject
+
+    def trusts(self, name: str, fingerprints: tuple[str, ...]) -> None:
+        self._trusts[name] = fingerprints
+
+    def rotate(self) -> None:
+        """Begin a rotation, unless one is under way."""
+        if not self.authority.rotation:
+            self._keep(replace(self.authority, incoming=new_signer(self._runtime.now())))
+
+    @property
+    def waiting_for(self) -> list[str]:
+        """The members that the next step of the rotation would lock out."""
+        authority, members = self.authority, self._registry.active
+        if authority.incoming is not None:
+            return [
+                row.name for row in members if authority.fingerprints[1] not in self._trusts.get(row.name, ())
+            ]
+        return [row.name for row in members if authority.outgoing and row.issuer != authority.subject]
+
+    def advance(self) -> None:
+        if self.authority.rotation and not self.waiting_for:
+            self._keep(self.authority.advanced())
+        elif self.authority.expires_s - self._runtime.now() < ROTATE_BEFORE_S:
+            self.rotate()
+
+    def _keep(self, authority: Authority) -> None:
+        self.authority = authority
+        self._journal.write(META.put, STORED, sealed(authority, self._seed))
+        log.info(
+            "authority_changed", fingerprint=authority.fingerprints[0], rotation=authority.rotation or None
+        )

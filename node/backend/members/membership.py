@@ -1,0 +1,271 @@
+"""The leader's side of membership: its own certificate, what members are told, and who is removed."""
+
+import asyncio
+import ipaddress
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from node.backend.link.links import FrontendLink
+from node.backend.members.issuer import Issuer
+from node.backend.members.registry import Registry, addresses, certified, with_ports
+from node.backend.members.tokens import Tokens
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META, MemberRow
+from node.errors import ErrorCode, Invalid, Misconfigured, Refused
+from node.runtime import logs, member_files
+from node.runtime.addresses import join_address, split_address
+from node.runtime.certificates import Member, Role, member_of, new_key, read_certificate
+from node.runtime.cluster_config import check_host
+from node.runtime.config import BackendConfig
+from node.runtime.join_protocol import BackendEntry, FrontendEntry, Roster
+from node.runtime.runtime import Runtime
+from node.runtime.tls import Tls, load
+
+UPKEEP_INTERVAL_S = 1.0
+DOWN_AFTER_S = 10.0  # without a call
+MAX_BALANCERS = 64
+BALANCERS = "balancers"
+
+log = logs.get("members")
+
+
+class Report(NamedTuple):
+    """A member's last call to this leader."""
+
+    at_s: float
+    trouble: str
+
+
+class Membership:
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        config: BackendConfig,
+        seed: bytes,
+        node_id: bytes,
+        links: Mapping[str, FrontendLink],
+    ) -> None:
+        """Raises Refused for files of an offline CA that cannot be used."""
+        self._runtime = runtime
+        self._journal = journal
+        self._config = config
+        self._seed = seed
+        self._node_id = node_id
+        self._links = links
+        self._issuer: Issuer | None = None
+        self.is_managed = config.cluster.is_managed
+        self.tls = None if self.is_managed else load(config.tls, Role.BACKEND, runtime.now)
+        self.registry = Registry(runtime, journal, is_managed=self.is_managed)
+        self.tokens = Tokens(runtime, journal)
+        self.reports: dict[str, Report] = {}
+        self.balancers: tuple[str, ...] = ()
+        self.name = ""  # this backend's, where it has a certificate
+        self.failure = ""  # why its own files cannot be written
+        self.since_s = runtime.now()
+
+    @property
+    def issuer(self) -> Issuer:
+        """Raises Refused."""
+        if self._issuer is None:
+            raise Misconfigured(
+                "cluster.directory: is not set, so this node has no CA of its own; set up `cluster` as in "
+                "docs/operate/multi-host.md, or issue certificates with `lnnode certs issue`"
+            )
+        return self._issuer
+
+    def load(self, store: Store) -> None:
+        """Raises Refused for a backend that was removed."""
+        self.registry.load(store)
+        self.tokens.load(store)
+        self.balancers = tuple((store.meta(BALANCERS) or b"").decode().split())
+        if self.is_managed:
+            self.name = self._own_name()
+            self._issuer = Issuer(self._runtime, self._journal, store, self.registry, self._seed)
+        elif self.tls is not None:
+            self.name = self.tls.member.name
+            self.registry.import_revocations(self.tls.revoked)
+            self.registry.admit(self.tls.member)
+
+    def _own_name(self) -> str:
+        cluster = self._config.cluster
+        held = member_files.read_member(cluster.path) or member_files.read_roster(cluster.path)
+        name = held.name if held else cluster.name or "backend"
+        if cluster.name not in ("", name):
+            raise Misconfigured(
+                f'cluster.name: is "{cluster.name}", but {cluster.path} is of "{name}"; remove it'
+            )
+        row = self.registry.rows.get(name)
+        if row is not None and row.removed_s:
+            raise Refused(
+                f'this backend, "{name}", was removed from the cluster; join again with a new token',
+                error_code=ErrorCode.MEMBER_REMOVED,
+            )
+        if row is not None and row.role != Role.BACKEND.value:
+            raise Misconfigured(
+                f'cluster: "{name}" is a {row.role}; give the backend its own name and directory'
+            )
+        return name
+
+    async def start(self) -> None:
+        """Once the journal runs, and before anybody may link. Raises Refused."""
+        self.since_s = self._runtime.now()
+        if self.is_managed:
+            member_files.make_directory(self._config.cluster.path)
+            await self._keep_own_files()
+            self.tls = Tls(self._config.tls, Role.BACKEND, self._runtime.now)
+        if self.tls is not None:
+            self.tls.check_member = self.registry.admit
+
+    async def run(self) -> None:
+        """For ever, where there is TLS."""
+        while self.tls is not None:
+            await asyncio.sleep(UPKEEP_INTERVAL_S)
+            if self.is_managed:
+                self.issuer.advance()
+                await self._keep_own_files()
+            self.tls.sweep()
+            if not self.is_managed:
+                self.registry.import_revocations(self.tls.revoked)
+                with suppress(Refused):  # revoked while it leads: frontends with the list drop it
+                    self.registry.admit(self.tls.member)
+
+    async def _keep_own_files(self) -> None:
+        """A leader has the CA, so it never depends on the certificate that it finds."""
+        directory, issuer = self._config.cluster.path, self.issuer
+        held, row = member_files.read_member(directory), self.registry.rows.get(self.name)
+        row = row or MemberRow(self.name, Role.BACKEND.value, managed=1, joined_s=int(self._runtime.now()))
+        is_usable = held is not None and f"{held.serial:x}" == row.serial and self._can_load()
+        renewal = None
+        if not is_usable or issuer.is_due(row):
+            key = new_key()
+            renewal = key, issuer.sign(key.public_key(), self.name, Role.BACKEND)
+        row = with_ports(row._replace(host=self._config.cluster.host), member_files.ports_of(self._config))
+        if renewal and not row.serial:
+            row = certified(row, _member(renewal[1]))
+        self.registry.keep(row)
+        roster, fingerprints = self.roster(row), issuer.authority.fingerprints
+        await self._journal.stored()  # nobody sees a CA that the next leader might lack
+        try:
+            await self._runtime.run_blocking("cluster", partial(member_files.keep_roster, directory, roster))
+            if renewal:
+                await self._runtime.run_blocking(
+                    "cluster", partial(member_files.keep_member, directory, *renewal)
+                )
+                self.registry.admit(_member(renewal[1]))
+        except Refused as error:
+            if str(error) != self.failure:
+                log.error("certificate_not_written", error=str(error))
+            self.failure = str(error)
+        else:
+            self.failure = ""
+            issuer.trusts(self.name, fingerprints)
+
+    def _can_load(self) -> bool:
+        """At the start a new certificate costs less than finding out."""
+        return self.tls is not None and not self.tls.files_trouble
+
+    def roster(self, row: MemberRow) -> Roster:
+        """What this member needs to know, and no more."""
+        backends = sorted(self.registry.of_role(Role.BACKEND), key=lambda each: each.name != self.name)
+        is_frontend = row.role == Role.FRONTEND.value
+        tors = tuple(dict.fromkeys(each.source for each in self.registry.of_role(Role.TOR)))
+        return Roster(
+            *(row.name, row.role, self._node_id.hex(), self._config.network),
+            authority=self.issuer.authority.bundle.decode(),
+            backends=tuple(
+                BackendEntry(each.name, addresses(each)["link"], addresses(each)["join"]) for each in backends
+            ),
+            renew=self.issuer.is_due(row),
+            frontends=self._frontends() if row.role == Role.TOR.value else (),
+            proxy_from=tuple(dict.fromkeys((*self.balancers, *tors))) if is_frontend else (),
+            limits_exempt=tors if is_frontend else (),
+        )
+
+    def _frontends(self) -> tuple[FrontendEntry, ...]:
+        found = {
+            row.name: FrontendEntry(row.name, addresses(row)["listen"], addresses(row)["proxy_listen"])
+            for row in self.registry.of_role(Role.FRONTEND)
+        }
+        for name, link in self._links.items():  # on the Unix socket, and so on this host
+            if name not in self.registry.rows and (listen := self._on_this_host(link.address)):
+                found.setdefault(listen, FrontendEntry(name, listen))
+        return tuple(found.values())
+
+    def _on_this_host(self, address: str) -> str:
+        try:
+            _, host, port = split_address(address)
+        except Refused:
+            return ""
+        try:
+            check_host(host)
+        except Refused:  # all interfaces
+            host = self._config.cluster.host
+        return join_address(host, port) if port else ""
+
+    def state(self, row: MemberRow) -> str:
+        if row.name == self.name:
+            return "leader"
+        if row.role == Role.FRONTEND.value:
+            link = self._links.get(row.name)
+            if link is None:
+                return "down"
+            return "draining" if link.draining else "serving" if link.status and link.status.ready else "up"
+        if not self.is_managed:
+            return "unknown"  # a standby with an offline CA does not call the leader
+        report = self.reports.get(row.name)
+        if report is None or report.trouble or self._runtime.now() - report.at_s > DOWN_AFTER_S:
+            return "down"
+        return "standby" if row.role == Role.BACKEND.value else "up"
+
+    def remove(self, name: str) -> MemberRow:
+        """Its certificates are refused and its link ends, from now on. Raises Refused."""
+        if name == self.name:
+            raise Refused(f'name: "{name}" is the leader; stop it, and remove it once the standby leads')
+        if self.tls is None or self.tls.member.role is Role.SHARED:
+            raise Refused(
+                "members have no certificates of their own here, so none can be removed; stop it instead"
+            )
+        row = self.registry.named(name)
+        self.registry.remove(row)
+        self.reports.pop(name, None)
+        if link := self._links.get(name):
+            link.died()  # its peers need not wait for it
+        self.tls.cut(lambda member: member.name == name)
+        log.warning("member_removed", member=name, role=row.role)
+        return row
+
+    def change_balancers(self, add: Iterable[str], remove: Iterable[str]) -> None:
+        """Raises Refused."""
+        _ = self.issuer
+        added, removed = (
+            [_network(each, "add") for each in add],
+            [_network(each, "remove") for each in remove],
+        )
+        if unknown := [each for each in removed if each not in self.balancers]:
+            raise Invalid(
+                f"remove: {unknown[0]} is not listed; the balancers are: {', '.join(self.balancers) or 'none'}"
+            )
+        changed = tuple(each for each in dict.fromkeys((*self.balancers, *added)) if each not in removed)
+        if len(changed) > MAX_BALANCERS:
+            raise Invalid(f"add: at most {MAX_BALANCERS} balancers can be listed; name their network instead")
+        if changed != self.balancers:
+            self.balancers = changed
+            self._journal.write(META.put, BALANCERS, " ".join(changed).encode())
+
+
+def _member(certificate: bytes) -> Member:
+    return member_of(read_certificate(certificate, "the new certificate"))
+
+
+def _network(text: str, field: str) -> str:
+    try:
+        network = ipaddress.ip_network(text.strip(), strict=False)
+    except ValueError:
+        network = None
+    if network is None or not network.prefixlen or "%" in text:
+        raise Invalid(f"{field}: {text!r:.80} is not a balancer's IP address; use 10.0.0.5 or 10.0.0.0/24")
+    return str(network.network_address if network.num_addresses == 1 else network)

@@ -1,0 +1,127 @@
+"""The members and revocations in the database, and which certificates they admit."""
+
+import datetime as dt
+from collections.abc import Mapping
+
+import msgspec
+
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import MEMBERS, REVOCATIONS, MemberRow, RevocationRow
+from node.errors import ErrorCode, Missing, Refused
+from node.runtime import logs
+from node.runtime.addresses import join_address
+from node.runtime.certificates import Member, Role
+from node.runtime.join_protocol import Ports
+from node.runtime.runtime import Runtime
+
+log = logs.get("members")
+
+
+class Registry:
+    """With the managed CA a member has joined, and its serial numbers only grow. With an offline CA it has been seen."""
+
+    def __init__(self, runtime: Runtime, journal: Journal, *, is_managed: bool) -> None:
+        self._runtime = runtime
+        self._journal = journal
+        self._is_managed = is_managed
+        self.rows: dict[str, MemberRow] = {}
+        self._revoked_s: dict[str, int] = {}  # by serial number
+
+    def load(self, store: Store) -> None:
+        self.rows = {row.name: row for row in MEMBERS.all.read(store) if row.managed == self._is_managed}
+        self._revoked_s = dict(REVOCATIONS.all.read(store))
+
+    @property
+    def active(self) -> list[MemberRow]:
+        return [row for _, row in sorted(self.rows.items()) if not self.removed_s(row)]
+
+    def of_role(self, role: Role) -> list[MemberRow]:
+        return [row for row in self.active if row.role == role.value]
+
+    def removed_s(self, row: MemberRow) -> int:
+        """0 for a member."""
+        return row.removed_s or self._revoked_s.get(row.serial, 0)
+
+    def named(self, name: str) -> MemberRow:
+        """Raises Missing."""
+        row = self.rows.get(name)
+        if row is None or self.removed_s(row):
+            known = ", ".join(each.name for each in self.active) or "none"
+            raise Missing(f"name: {name!r:.80} is not a member; the members are: {known}")
+        return row
+
+    def keep(self, row: MemberRow) -> None:
+        if self.rows.get(row.name) != row:
+            self.rows[row.name] = row
+            self._journal.write(MEMBERS.put, *row)
+
+    def remove(self, row: MemberRow) -> None:
+        now_s = int(self._runtime.now())
+        self.keep(row._replace(removed_s=now_s, revoked_until_s=max(now_s, row.issued_s)))
+
+    def import_revocations(self, listed: Mapping[int, dt.datetime]) -> None:
+        """From the offline CA's list, for the next leader, whose copy may be older or missing."""
+        for serial, since in listed.items():
+            row = RevocationRow(f"{serial:x}", int(since.timestamp()))
+            if row.serial not in self._revoked_s:
+                self._revoked_s[row.serial] = row.revoked_s
+                self._journal.write(REVOCATIONS.add, *row)
+
+    def admit(self, member: Member) -> None:
+        """Note the certificate that a member uses; with the managed CA that retires its older ones. Raises Refused."""
+        self.check(member)
+        row = self.rows.get(member.name)
+        if member.role is Role.SHARED or (row is not None and row.serial == f"{member.serial:x}"):
+            return
+        if row is None:
+            row = MemberRow(member.name, member.role.value, managed=0, joined_s=int(self._runtime.now()))
+        elif self._is_managed:
+            log.info("certificate_renewed", member=member.name, serial=f"{member.serial:x}")
+        self.keep(certified(row, member))
+
+    def check(self, member: Member) -> None:
+        """Raises Refused for the holder of this certificate."""
+        if objection := self._objection(member):
+            remedy = "join again with a new token" if self._is_managed else "issue it a new certificate"
+            raise Refused(f'"{member.name}" {objection}; {remedy}', error_code=ErrorCode.MEMBER_REMOVED)
+
+    def _objection(self, member: Member) -> str:
+        row = self.rows.get(member.name)
+        if since_s := self._revoked_s.get(f"{member.serial:x}"):
+            return f"is revoked since {day(since_s)}"
+        if not self._is_managed:
+            is_revoked = row is not None and member.issued_s <= row.revoked_until_s
+            return f"was removed on {day(row.revoked_until_s)}" if row and is_revoked else ""
+        if row is None or row.role != member.role.value:
+            return f"is not a {member.role.value} of this cluster"
+        if row.removed_s:
+            return f"was removed on {day(row.removed_s)}"
+        # A newer one than we know is admitted: it may have been issued after the backup that we run on.
+        return "has a newer certificate than this one" if member.serial < int(row.serial, 16) else ""
+
+
+def certified(row: MemberRow, member: Member) -> MemberRow:
+    return row._replace(
+        role=member.role.value,
+        serial=f"{member.serial:x}",
+        issuer=member.issuer,
+        issued_s=member.issued_s,
+        expires_s=member.expires_s,
+        must_renew=0,
+        removed_s=0,
+    )
+
+
+def with_ports(row: MemberRow, ports: Ports) -> MemberRow:
+    return row._replace(ports=msgspec.json.encode(ports).decode())
+
+
+def addresses(row: MemberRow) -> dict[str, str]:
+    """By the fields of `Ports`: HOST:PORT, or nothing."""
+    ports = msgspec.structs.asdict(msgspec.json.decode(row.ports, type=Ports))
+    return {name: join_address(row.host, port) if port else "" for name, port in ports.items()}
+
+
+def day(time_s: float) -> str:
+    return f"{dt.datetime.fromtimestamp(time_s, dt.UTC):%Y-%m-%d}"

@@ -1,0 +1,188 @@
+"""The commands for membership: `token`, `members`, `remove`, `balancers`, `certs renew` and `certs rotate`."""
+
+import datetime as dt
+import json
+import sys
+import time
+from collections.abc import Callable
+from typing import Annotated, Any
+
+import typer
+
+from node import certs
+from node.errors import Ended, Invalid
+from node.operations.asking import Node, asks
+from node.operations.daily import PIPED_WIDTH
+from node.operations.durations import seconds
+
+POLL_S = 0.25
+ROLES = ("frontend", "standby", "tor")
+SEED_WARNING = "Whoever uses this token gets the seed and the database's credentials, and so all funds."
+
+AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+Wait = Annotated[str, typer.Option(help="How long to wait for every member: 60s, 5m. With 0, do not wait.")]
+
+
+def register(app: typer.Typer) -> None:
+    for command in (token, members, remove, balancers):
+        app.command(rich_help_panel="Cluster")(asks(command))
+    for command in (renew, rotate):
+        certs.app.command()(asks(command))
+
+
+def token(
+    node: Node,
+    role: Annotated[str, typer.Option(help="What the new member is: frontend, standby or tor.")] = "frontend",
+    ttl: Annotated[
+        str | None, typer.Option(help="How long it is valid. By default 1h, and 10m for a standby.")
+    ] = None,
+    balancer: Annotated[
+        list[str] | None, typer.Option(help="Also trust PROXY headers from this address. Repeatable.")
+    ] = None,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Release the seed to a standby without asking.")
+    ] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Create a single-use token with which a host joins the cluster."""
+    if role not in ROLES:
+        raise Invalid(f"--role: {role!r:.80} is not a role; use one of {', '.join(ROLES)}")
+    ttl_s = None if ttl is None else seconds(ttl)
+    if role == "standby" and not yes:
+        if not sys.stdin.isatty():
+            raise Invalid(f"{SEED_WARNING} Confirm with --yes.")
+        typer.confirm(f"{SEED_WARNING} Create it?", abort=True, err=True)
+    if balancer:
+        node("balancers", add=balancer)
+    made = node("token", role=role, ttl_s=ttl_s, confirm_seed=role == "standby")
+    if as_json:
+        typer.echo(json.dumps(made))
+        return
+    for warning in made["warnings"]:
+        typer.echo(f"warning: {warning}", err=True)
+    command = "lntor init" if role == "tor" else "lnnode join"
+    typer.echo(
+        f"Valid once, until {_time(made['expires_s'])}. On the new host, run `{command}` with:", err=True
+    )
+    typer.echo(made["token"])
+
+
+def members(node: Node, as_json: AsJson = False) -> None:
+    """List the cluster's members, their state and their certificates."""
+    view = node("members")
+    if as_json:
+        typer.echo(json.dumps(view))
+        return
+    from rich.console import Console  # noqa: PLC0415 - a frontend never needs it
+    from rich.table import Table  # noqa: PLC0415 - as above
+
+    console = Console(width=None if sys.stdout.isatty() else PIPED_WIDTH, markup=False, highlight=False)
+    table = Table("name", "role", "state", "address", "certificate until", box=None, pad_edge=False)
+    for each in view["members"]:
+        until = _time(each["expires_s"])[:10] + (", renewing" if each["renewing"] else "")
+        table.add_row(
+            each["name"], each["role"], each["state"], each["listen"] or each["link"] or each["host"], until
+        )
+    console.print(
+        table if view["members"] else "No member has a certificate of its own; see `lnnode cluster`."
+    )
+    for line in _notes(view):
+        console.print(line)
+
+
+def _notes(view: dict[str, Any]) -> list[str]:
+    notes = [f"{each['name']}: {each['trouble']!r}" for each in view["members"] if each["trouble"]]
+    if view["balancers"]:
+        notes.append(f"balancers: {', '.join(view['balancers'])}")
+    if view["removed"]:
+        notes.append(f"removed: {', '.join(each['name'] for each in view['removed'])}")
+    for each in view["tokens"]:
+        if not each["used_s"]:
+            notes.append(f"unused {each['role']} token {each['id']}, valid until {_time(each['expires_s'])}")
+        elif each["role"] == "standby":
+            notes.append(
+                f"seed released to {each['used_by']} at {each['used_from']}, {_time(each['used_s'])}"
+            )
+    if (authority := view["authority"]) and authority["rotation"]:
+        notes.append(
+            f"CA rotation: {authority['rotation']}, waiting for {', '.join(authority['waiting_for']) or 'nobody'}"
+        )
+    return notes
+
+
+def remove(
+    node: Node, name: Annotated[str, typer.Argument(help="Its name, as in `lnnode members`.")]
+) -> None:
+    """Remove a member and revoke its certificates. Drain a frontend first to move its peers gradually."""
+    role = node("remove", name=name)["role"]
+    typer.echo(f"{name}: removed, and its certificates are revoked")
+    if role == "frontend":
+        typer.echo("take it out of the load balancer: `lnnode render haproxy`, then reload")
+    if role == "backend":
+        typer.echo(
+            "it still has the seed and the database's credentials: wipe the host, and change the password"
+        )
+
+
+def balancers(
+    node: Node,
+    add: Annotated[
+        list[str] | None, typer.Option(help="An IP address or network to trust. Repeatable.")
+    ] = None,
+    drop: Annotated[
+        list[str] | None, typer.Option("--remove", help="One to trust no longer. Repeatable.")
+    ] = None,
+) -> None:
+    """List or change the load balancers whose PROXY headers the frontends trust."""
+    listed = node("balancers", add=add or [], remove=drop or [])["balancers"]
+    typer.echo("\n".join(listed) or "no balancers; add one with --add ADDRESS")
+
+
+def renew(
+    node: Node,
+    name: Annotated[str, typer.Argument(help="The member. If omitted, all.")] = "",
+    wait: Wait = "60s",
+) -> None:
+    """Renew the keys and certificates of joined members now. They also renew by themselves."""
+    wait_s = seconds(wait)
+    names = node("renew", name=name)["members"]
+
+    def pending(view: dict[str, Any]) -> list[str]:
+        return [each["name"] for each in view["members"] if each["renewing"] and each["name"] in names]
+
+    typer.echo(f"{'renewed' if _await(node, pending, wait_s) else 'renewing'}: {', '.join(names)}")
+
+
+def rotate(node: Node, wait: Wait = "60s") -> None:
+    """Replace the cluster's CA and all certificates, without closing a link."""
+    wait_s = seconds(wait)
+    node("rotate_ca")
+
+    def pending(view: dict[str, Any]) -> list[str]:
+        authority = view["authority"]
+        return (authority["waiting_for"] or ["the leader"]) if authority["rotation"] else []
+
+    if _await(node, pending, wait_s):
+        typer.echo(f"CA rotated; its SHA-256 fingerprint is {node('members')['authority']['fingerprint']}")
+    else:
+        typer.echo("CA rotation begun; `lnnode members` shows its progress")
+
+
+def _await(node: Node, pending: Callable[[dict[str, Any]], list[str]], wait_s: float) -> bool:
+    """Whether it waited. Raises Ended if somebody is still missing then."""
+    if not wait_s:
+        return False
+    for _ in range(int(wait_s / POLL_S)):
+        if not pending(node("members")):
+            return True
+        time.sleep(POLL_S)
+    if missing := pending(node("members")):
+        raise Ended(
+            f"still waiting for {', '.join(missing)} after {wait_s:g} s; it goes on by itself once each is "
+            "running or removed"
+        )
+    return True
+
+
+def _time(time_s: float) -> str:
+    return f"{dt.datetime.fromtimestamp(time_s, dt.UTC):%Y-%m-%d %H:%M} UTC"

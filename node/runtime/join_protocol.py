@@ -1,0 +1,127 @@
+"""Join tokens, and the JSON that members exchange with the leader's join endpoint.
+
+Unknown fields are ignored and new ones have defaults, so that members of neighbouring releases work together.
+"""
+
+import base64
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import Meta, Struct
+
+from node.errors import Invalid
+
+TOKEN_PREFIX = "lnjoin1."  # noqa: S105 - names the format
+SYNC_INTERVAL_S = 2.0
+MAX_AUTHORITIES = 8
+
+TokenRole = Literal["frontend", "standby", "tor"]
+Port = Annotated[int, Meta(ge=0, le=65_535)]
+
+
+class Token(Struct, frozen=True):
+    """`ca`: SHA-256 of each CA certificate that is trusted. `backends`: their join endpoints."""
+
+    role: TokenRole
+    secret: str
+    ca: Annotated[tuple[str, ...], Meta(min_length=1)]
+    backends: Annotated[tuple[str, ...], Meta(min_length=1)]
+
+    @property
+    def text(self) -> str:
+        return TOKEN_PREFIX + base64.urlsafe_b64encode(msgspec.json.encode(self)).decode().rstrip("=")
+
+
+def parse_token(text: str) -> Token:
+    """Also one that a terminal or a mail program has wrapped or quoted. Raises Invalid, without showing it."""
+    packed = "".join(text.split()).strip("\"'`")
+    if not packed.startswith(TOKEN_PREFIX):
+        raise Invalid(f"token: does not begin with {TOKEN_PREFIX}; `lnnode token` on the backend makes one")
+    try:
+        raw = base64.urlsafe_b64decode(packed.removeprefix(TOKEN_PREFIX) + "==")
+        return msgspec.json.decode(raw, type=Token)
+    except (ValueError, msgspec.MsgspecError) as error:
+        raise Invalid("token: is incomplete or damaged; copy the whole line again") from error
+
+
+class Ports(Struct, frozen=True):
+    """Where other hosts reach a member; 0 for what it does not serve."""
+
+    listen: Port = 0
+    proxy_listen: Port = 0
+    link: Port = 0
+    join: Port = 0
+    admin: Port = 0
+
+
+DEFAULT_PORTS = {
+    "frontend": Ports(listen=9735, proxy_listen=9738, admin=9740),
+    "standby": Ports(link=9736, join=9737, admin=9740),
+    "tor": Ports(),
+}
+
+
+class BackendEntry(Struct, frozen=True):
+    name: str
+    link: str  # empty where it has a Unix socket
+    join: str
+
+
+class FrontendEntry(Struct, frozen=True):
+    name: str
+    listen: str
+    proxy_listen: str = ""
+
+
+class Roster(Struct, frozen=True):
+    """What one member is told of the cluster."""
+
+    name: str
+    role: str
+    node_id: str
+    network: str
+    authority: str  # PEM of every CA that is trusted
+    backends: tuple[BackendEntry, ...]
+    renew: bool = False
+    frontends: tuple[FrontendEntry, ...] = ()
+    proxy_from: tuple[str, ...] = ()
+    limits_exempt: tuple[str, ...] = ()
+
+
+class JoinRequest(Struct, frozen=True):
+    secret: str
+    role: TokenRole
+    name: str
+    csr: str
+    host: str = ""
+    ports: Ports | None = None
+
+
+class Joined(Struct, frozen=True):
+    certificate: str
+    roster: Roster
+    settings: dict[str, Any] = {}
+    seed: str = ""
+    warnings: tuple[str, ...] = ()
+
+
+class SyncRequest(Struct, frozen=True):
+    """`trusts`: fingerprints of the CAs in its file. `trouble`: why a standby could not take over now."""
+
+    trusts: Annotated[tuple[str, ...], Meta(max_length=MAX_AUTHORITIES)] = ()
+    ports: Ports | None = None
+    trouble: str = ""
+    probe: bool = False  # a question by `doctor`, which says nothing about the member's process
+
+
+class RenewRequest(Struct, frozen=True):
+    csr: str
+
+
+class Renewed(Struct, frozen=True):
+    certificate: str
+
+
+class OnionRequest(Struct, frozen=True):
+    address: str = ""
+    announce: bool = True

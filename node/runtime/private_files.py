@@ -1,0 +1,40 @@
+"""Files of keys and certificates, which are replaced while other processes read them."""
+
+import os
+from pathlib import Path
+
+from node.errors import Refused
+
+Stamp = tuple[int, int, int]
+
+
+def write_private(path: Path, data: bytes) -> None:
+    """Whole or not at all, durably, and for its owner alone. Raises Refused."""
+    draft = path.with_name(path.name + ".new")
+    try:
+        draft.unlink(missing_ok=True)
+        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        draft.rename(path)
+        folder = os.open(path.parent, os.O_RDONLY)
+        try:
+            os.fsync(folder)
+        finally:
+            os.close(folder)
+    except OSError as error:
+        raise Refused(f"{path}: {error.strerror}; make room, or let this user write there") from error
+
+
+def stamps(*names: str) -> tuple[Stamp, ...]:
+    """Tells apart two states of these files without reading them."""
+    return tuple(_stamp(name) for name in names if name)
+
+
+def _stamp(name: str) -> Stamp:
+    try:
+        status = Path(name).expanduser().stat()
+    except OSError:
+        return (0, 0, 0)
+    return (status.st_ctime_ns, status.st_size, status.st_ino)

@@ -1,0 +1,73 @@
+"""What a backend does while it waits for the lease: it makes sure that it could lead, and ends if it could not."""
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+from node.errors import ErrorCode, Refused
+from node.runtime import join_protocol, tls
+from node.runtime.certificates import Role
+from node.runtime.config import BackendConfig
+from node.runtime.member_files import read_roster
+from node.runtime.member_sync import MemberSync
+from node.runtime.runtime import Runtime
+
+UNUSABLE_GRACE_S = 10.0  # certificate and key are copied one after the other
+
+T = TypeVar("T")
+
+
+class Standby:
+    def __init__(self, config: BackendConfig, runtime: Runtime) -> None:
+        """Raises Refused for a certificate with which it could not lead."""
+        self._config = config
+        self._runtime = runtime
+        self.trouble = "it has not reached the database yet"
+        self.tls: tls.Tls | None = None
+        if config.tls.configured and not config.cluster.is_managed:  # otherwise a new leader issues its own
+            tls.check(config.tls, Role.BACKEND)
+            self.tls = tls.Tls(config.tls, Role.BACKEND, runtime.now)
+
+    def database_trouble(self, text: str) -> None:
+        """Empty: the database answers."""
+        self.trouble = text
+
+    async def until(self, leading: Coroutine[Any, Any, T]) -> T:
+        """What `leading` returns. Raises Refused as soon as it turns out that this backend could not lead."""
+        taking, checking = asyncio.ensure_future(leading), asyncio.ensure_future(self._check())
+        try:
+            await asyncio.wait((taking, checking), return_when=asyncio.FIRST_COMPLETED)
+            if not taking.done():
+                await checking
+            return await taking
+        finally:
+            checking.cancel()
+            if taking.cancel():
+                await asyncio.wait((taking,))
+
+    async def _check(self) -> None:
+        if self.tls is not None:
+            await self._watch_files(self.tls)
+        elif self._config.cluster.is_managed and read_roster(self._config.cluster.path):
+            await self._follow_leader()
+
+    async def _watch_files(self, loaded: tls.Tls) -> None:
+        usable_s = self._runtime.monotonic()
+        while True:
+            await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
+            loaded.sweep()
+            try:
+                tls.check(self._config.tls, Role.BACKEND)
+            except Refused as error:
+                if self._runtime.monotonic() - usable_s > UNUSABLE_GRACE_S:
+                    raise Refused(f"this standby could not take over: {error}") from error
+            else:
+                usable_s = self._runtime.monotonic()
+
+    async def _follow_leader(self) -> None:
+        sync = MemberSync(self._runtime, self._config)
+        while True:
+            await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
+            await sync.once(self.trouble)
+            if sync.removed:
+                raise Refused(sync.removed, error_code=ErrorCode.MEMBER_REMOVED)
