@@ -4,10 +4,10 @@ The client side of the backend's join endpoint; blocking. The files are those th
 """
 
 import base64
+import contextlib
 import hashlib
 import http.client
 import ssl
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, TypeVar
 
@@ -26,6 +26,7 @@ T = TypeVar("T")
 
 TOKEN_PREFIX = "lnjoin1."  # noqa: S105 - what every token begins with
 MEMBER_FILE, AUTHORITY_FILE, ROSTER_FILE = "member.pem", "authority.pem", "cluster.json"
+JOINING_FILE = "joining.key"
 FILES = (AUTHORITY_FILE, ROSTER_FILE, MEMBER_FILE)
 MAX_ANSWER = 1 << 20  # bytes
 LIMIT_S = STEPS * TIMEOUT_S * MAX_APIS  # of one call, tried at every backend
@@ -118,8 +119,8 @@ class Member:
 
     def join(self, token: Token, name: str, metrics_port: int = 0) -> Roster:
         """Uses the token up. Files of an earlier membership are replaced only once the backend has agreed."""
-        key, request = _new_key()
-        body = {"secret": token.secret, "role": "tor", "name": name, "csr": request}
+        key = self._joining_key()
+        body = {"secret": token.secret, "role": "tor", "name": name, "csr": _signing_request(key)}
         said = []
         for address in token.backends[:MAX_APIS]:
             try:
@@ -129,11 +130,22 @@ class Member:
                 said.append(str(error))
                 continue
             self._store(joined.roster)
-            self._write(MEMBER_FILE, key + joined.certificate.encode())
+            self._write(MEMBER_FILE, _pem(key) + joined.certificate.encode())
+            (self.directory / JOINING_FILE).unlink()
             return joined.roster
         raise Unavailable(
             f"{'; '.join(said)}; check that the backend runs, and that its firewall lets this host in"
         )
+
+    def _joining_key(self) -> ec.EllipticCurvePrivateKey:
+        """Kept before it is used: if the answer is lost, the backend repeats it for the same token and key."""
+        with contextlib.suppress(Refused, ValueError):
+            kept = serialization.load_pem_private_key(self._read(JOINING_FILE), None)
+            if isinstance(kept, ec.EllipticCurvePrivateKey):
+                return kept
+        key = ec.generate_private_key(ec.SECP256R1())
+        self._write(JOINING_FILE, _pem(key))
+        return key
 
     def ask(self) -> Roster:
         """The leader's roster. Nothing is written, and the leader takes it for no sign of life."""
@@ -144,10 +156,9 @@ class Member:
         roster = self._call("sync", {"trusts": self.trusts()}, Roster)
         self._store(roster)
         if roster.renew:
-            key, request = _new_key()
-            self._write(
-                MEMBER_FILE, key + self._call("renew", {"csr": request}, _Issued).certificate.encode()
-            )
+            key = ec.generate_private_key(ec.SECP256R1())
+            issued = self._call("renew", {"csr": _signing_request(key)}, _Issued)
+            self._write(MEMBER_FILE, _pem(key) + issued.certificate.encode())
         return roster
 
     def tell(self, address: str, *, announce: bool) -> Answer:
@@ -198,13 +209,16 @@ class Member:
             raise Refused(f"cluster.directory: {path}: {error.strerror}; {remedy}") from error
 
 
-def _new_key() -> tuple[bytes, str]:
-    """A key, and a certificate signing request for it. The backend chooses the subject."""
-    key = ec.generate_private_key(ec.SECP256R1())
+def _signing_request(key: ec.EllipticCurvePrivateKey) -> str:
+    """The backend chooses the subject."""
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
-    pem = serialization.Encoding.PEM
-    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    return private, request.public_bytes(pem).decode()
+    return request.public_bytes(serialization.Encoding.PEM).decode()
+
+
+def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
 
 
 def _by_fingerprint(bundle: bytes) -> dict[str, str]:
@@ -272,5 +286,5 @@ def _request(
         connection.close()
 
 
-def _printable(text: Sequence[str]) -> str:
+def _printable(text: str) -> str:
     return "".join(each if each.isprintable() else " " for each in text[:MAX_SAID])

@@ -152,7 +152,7 @@ class Metrics(Collector):
         if self._keeper.config.tells_backend:
             told = publishing.is_announced(self._keeper.publisher.state)
             figures["announced"] = ("1 if the backend accepted the last report of the address", told)
-        if self._keeper.config.cluster.directory and (follower := self._keeper.follower):
+        if follower := self._keeper.follower:
             figures["membership_current"] = ("1 if the leader answered the last call", not follower.problem)
         for name, (about, value) in figures.items():
             yield GaugeMetricFamily(f"lntor_{name}", about, float(value))

@@ -205,3 +205,17 @@ groups:
         annotations:
           summary: "File descriptors are running out"
           description: "Raise LimitNOFILE or add a frontend."
+      - alert: CertificateExpires
+        expr: '(lnnode_certificate_expiry_timestamp_seconds > 0 or lnnode_member_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400'
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A certificate expires within 14 days"
+          description: "See `lnnode members`. With an offline CA, issue a new one."
+      - alert: MemberDown
+        expr: lnnode_member_up == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.member }} is out of touch with the leader"
+          description: "Start it, or remove it with `lnnode remove`."

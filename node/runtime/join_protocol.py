@@ -71,6 +71,7 @@ class FrontendEntry(Struct, frozen=True):
     name: str
     listen: str
     proxy_listen: str = ""
+    admin: str = ""
 
 
 class Roster(Struct, frozen=True):

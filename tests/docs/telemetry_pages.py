@@ -16,6 +16,8 @@ from node.runtime import logs
 from node.runtime.config import FrontendConfig
 from tor import status
 from tor.config import Backend, Config
+from tor.following import Follower
+from tor.joining import Member
 from tor.server import Server
 
 SUFFIXES = {"counter": "_total", "info": "_info"}
@@ -32,6 +34,7 @@ a sentence for people and may change; in `peer_in_arrears` it names the overdue 
 def metrics(backend) -> str:
     frontend = Frontend(backend.runtime, FrontendConfig(), "f1", "0")
     keeper = Server(Config(backend=Backend(api="unix:/api.sock")), Path())
+    keeper.follower = Follower(Member(Path()), keeper.config.service)
     backend_rows = _declared(Path(backend_metrics.__file__)) | _rows(backend_metrics.gather(backend))
     head = ("Metric", "Type", "Labels", "Description")
     return page(

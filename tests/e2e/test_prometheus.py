@@ -31,6 +31,12 @@ SOMETIMES = {
     "lnnode_channels",
     "lnnode_claims_blocks_left",
 }
+# Only with certificates; tests/node/backend/test_membership.py reads them.
+OF_MEMBERS = {
+    "lnnode_certificate_expiry_timestamp_seconds",
+    "lnnode_member_certificate_expiry_timestamp_seconds",
+    "lnnode_member_up",
+}
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -135,7 +141,7 @@ async def test_every_name_that_rules_and_dashboards_ask_for_is_exported(scraped)
     asked = {name for query in (*dashboards(), *rules()) for name in NAME.findall(query)}
     typed = "".join(await asyncio.gather(*(asyncio.to_thread(fetch, f"http://{p}/metrics") for p in ports)))
 
-    assert not asked - exported - SOMETIMES
+    assert not asked - exported - SOMETIMES - OF_MEMBERS
     for name in SOMETIMES - {"lnnode_lease_left_seconds"}:  # without a sample yet, but declared
         assert f"# TYPE {name} " in typed
 

@@ -1,4 +1,4 @@
-"""Two lntor on two tors behind one address that onionbalance publishes: docs/operate/tor.md, "Several Tor daemons".
+"""Two lntor on two tors behind one address that onionbalance publishes: docs/reference/tor.md, "Several Tor daemons".
 
 onionbalance waits 45 s before it does anything, and a test network has it look every 20 s; hence a network of its own.
 """

@@ -187,7 +187,9 @@ class Membership:
 
     def _frontends(self) -> tuple[FrontendEntry, ...]:
         found = {
-            row.name: FrontendEntry(row.name, addresses(row)["listen"], addresses(row)["proxy_listen"])
+            row.name: FrontendEntry(
+                row.name, *(addresses(row)[each] for each in ("listen", "proxy_listen", "admin"))
+            )
             for row in self.registry.of_role(Role.FRONTEND)
         }
         for name, link in self._links.items():  # on the Unix socket, and so on this host
