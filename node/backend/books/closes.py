@@ -6,15 +6,16 @@ from functools import partial
 from msgspec import Struct
 
 from node.backend.books.entries import Entry, Kind
-from node.backend.chain.chain_client import Outpoint, WalletTransaction
 from node.bitcoin.fees import opener_cost_sat
 from node.bitcoin.scripts import anchor, p2wsh
 from node.bitcoin.transaction import Output, parse
+from node.bitcoin.wallet_transaction import WalletTransaction
 from node.channel import views
 from node.channel.balance import is_ours, owned_msat
 from node.channel.claims import Claim
 from node.channel.model import SAT, Channel, Fulfilled, Phase, Spent
 
+Outpoint = tuple[bytes, int]
 Spenders = Mapping[Outpoint, WalletTransaction]
 
 CLOSES = {

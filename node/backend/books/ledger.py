@@ -8,10 +8,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from node.backend.books.closes import Limbo, close
+from node.backend.books.closes import Limbo, Outpoint, close
 from node.backend.books.entries import Entry, Kind, distinct
-from node.backend.chain.chain_client import Outpoint, WalletTransaction
 from node.bitcoin.scripts import anchor
+from node.bitcoin.wallet_transaction import WalletTransaction
 from node.channel.claims import Claim
 from node.channel.model import OPENING, SAT, Channel, Phase
 

@@ -23,12 +23,12 @@ from node.backend.chain.chain_client import (
     WalletDetails,
     WalletEntry,
     WalletStatus,
-    WalletTransaction,
 )
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.scripts import is_witness_program
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output
+from node.bitcoin.wallet_transaction import WalletTransaction
 from node.errors import Refused
 from node.runtime.in_turns import in_turns
 

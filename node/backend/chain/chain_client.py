@@ -5,8 +5,8 @@ from typing import Literal, Protocol
 
 from msgspec import Struct
 
-from node.bitcoin.block import ChainTransaction
 from node.bitcoin.transaction import Output
+from node.bitcoin.wallet_transaction import WalletTransaction
 from node.errors import Refused
 
 Outpoint = tuple[bytes, int]
@@ -87,20 +87,6 @@ class WalletAccount(Struct, frozen=True, kw_only=True):
     path: str
     receive_keys: int = 0  # handed out so far
     change_keys: int = 0
-
-
-class WalletTransaction(Struct, frozen=True):
-    """One that a block or the mempool holds."""
-
-    tx: ChainTransaction
-    time_s: int  # when the wallet first saw it
-    height: int  # 0: in the mempool
-    ours: frozenset[int]  # output indexes
-
-    @property
-    def sat(self) -> int:
-        """What it pays to the wallet."""
-        return sum(self.tx.outputs[index].sat for index in self.ours)
 
 
 class WalletStatus(Struct, frozen=True):
