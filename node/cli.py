@@ -32,6 +32,7 @@ from node.runtime.config import (
     load,
     load_backend,
 )
+from node.runtime.default_config import config_of
 from node.runtime.documented import documented_defaults
 from node.runtime.extras import install_line
 from node.runtime.files import raise_file_limit, room_for, share_with_group
@@ -43,7 +44,7 @@ if TYPE_CHECKING:  # each command imports what its process runs, and nothing els
     from node.backend.backend import Backend
     from node.backend.store.store import Store
     from node.frontend.frontend import Frontend
-    from node.runtime.admin import Complaints
+    from node.runtime.admin import Check, Complaints
     from node.runtime.http_server import HttpServer
     from node.runtime.metrics import Gather
 
@@ -65,7 +66,11 @@ app = typer.Typer(
 )
 app.add_typer(certs.app, name="certs", rich_help_panel="Setup")
 ConfigFile = Annotated[
-    Path | None, typer.Argument(help="YAML configuration file. If omitted, the defaults apply.")
+    Path | None,
+    typer.Argument(
+        help="YAML configuration file. By default, the one in ~/.lnnode or /etc/lnnode, unless "
+        "LNNODE_ variables configure the process."
+    ),
 ]
 AcceptOlder = Annotated[
     bool,
@@ -95,6 +100,7 @@ def backend(
     accept_older: AcceptOlder = False,
 ) -> None:
     """Run the backend: channels, wallet, database and graph."""
+    config = config_of("backend", config)
     with _fields_of(config):
         run_backend(load(BackendConfig, config), standby=standby, accept_older=accept_older)
 
@@ -123,7 +129,7 @@ def run_backend(
 @app.command(rich_help_panel="Run a process")
 def frontend(config: ConfigFile = None) -> None:
     """Run a frontend: peer connections and gossip, without keys or state."""
-    settings = load(FrontendConfig, config)
+    settings = load(FrontendConfig, config_of("frontend", config))
     name = settings.id or _certified_name(settings) or f"f{os.getpid()}"
     logs.configure(settings.log, process="frontend", id=name)
     if (room := room_for(settings.max_connections)) < settings.max_connections:
@@ -151,6 +157,7 @@ def _certified_name(settings: FrontendConfig) -> str:
 @app.command(rich_help_panel="Run a process")
 def standalone(config: ConfigFile = None, accept_older: AcceptOlder = False) -> None:
     """Run a backend and one frontend in one process."""
+    config = config_of("standalone", config)
     settings = load(StandaloneConfig, config)
     logs.configure(settings.backend.log, process="standalone")
     with _fields_of(config):
@@ -171,8 +178,14 @@ def check_config(
     if defaults:
         typer.echo(documented_defaults(KINDS[kind]), nl=False)
         return
+    config = config_of(kind, config)
     settings = load(KINDS[kind], config)
-    if isinstance(settings, BackendConfig | FrontendConfig) and settings.tls.configured:
+    issues_its_own = isinstance(settings, BackendConfig) and settings.cluster.is_managed
+    if (
+        isinstance(settings, BackendConfig | FrontendConfig)
+        and settings.tls.configured
+        and not issues_its_own
+    ):
         from node.runtime import tls
         from node.runtime.certificates import Role
 
@@ -190,7 +203,7 @@ def node_key(
     from node.crypto.derivation import node_secret
     from node.crypto.keys import public_key
 
-    path = load_backend(config).directory / "seed"
+    path = load_backend(config_of("backend", config)).directory / "seed"
     try:
         secret = node_secret(
             bytes.fromhex(read_secret(path, "start the backend once, or name its configuration"))
@@ -272,7 +285,7 @@ async def _backend(
     if standby:
         _announce(ready="standby", link=settings.link_address)
     parts: list[Part] = []  # none yet: a standby is healthy and not ready
-    watched = await _watched(settings.admin, parts)
+    watched = await _watched(settings.admin, parts, lambda: _self_check(None if parts else settings, runtime))
     leading = lead(settings, runtime, store or open_store, standby=standby)
     try:
         database = await _unless(leading, stop)
@@ -312,7 +325,8 @@ async def _frontend(settings: FrontendConfig, name: str, runtime: SystemRuntime,
     from node.frontend.frontend import Frontend
 
     node = Frontend(runtime, settings, name, release())
-    async with await _watched(settings.admin, _of_frontend(node) if settings.admin else ()):
+    parts = _of_frontend(node) if settings.admin else ()
+    async with await _watched(settings.admin, parts, partial(_self_check, settings, runtime)):
         await node.start()
         await _either(stop, node.listening)
         if not stop.is_set():
@@ -375,7 +389,13 @@ def _of_frontend(node: "Frontend") -> "tuple[Part, ...]":
     return ((lambda: health.complaints(node), lambda: metrics.gather(node)),)
 
 
-async def _watched(address: str, parts: "Sequence[Part]") -> AsyncExitStack:
+async def _self_check(settings: BackendConfig | FrontendConfig | None, runtime: SystemRuntime) -> bytes:
+    from node.operations.self_check import answer
+
+    return await answer(settings, runtime.now())
+
+
+async def _watched(address: str, parts: "Sequence[Part]", check: "Check | None" = None) -> AsyncExitStack:
     """The admin listener, where one is wanted, until the stack is closed; `parts` may be added to."""
     stack = AsyncExitStack()
     if address:
@@ -386,7 +406,12 @@ async def _watched(address: str, parts: "Sequence[Part]") -> AsyncExitStack:
             return [reason for ask, _ in parts for reason in ask()] if parts else ["standing by, or starting"]
 
         place = await stack.enter_async_context(
-            admin(address, complaints, registry(lambda: chain.from_iterable(gather() for _, gather in parts)))
+            admin(
+                address,
+                complaints,
+                registry(lambda: chain.from_iterable(gather() for _, gather in parts)),
+                check,
+            )
         )
         logs.get("process").info("admin", address=place)
     return stack

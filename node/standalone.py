@@ -29,11 +29,11 @@ START_TIMEOUT_S = 30.0
 def chain_client(config: BitcoindConfig) -> tuple[ChainClient, HttpClient]:
     """Bitcoind as configured, and the connection to close in the end."""
     http = HttpClient(config.url)
-    rpc = BitcoindRpc(http, _credentials(config), wallet=config.wallet or None)
+    rpc = BitcoindRpc(http, credentials(config), wallet=config.wallet or None)
     return Bitcoind(rpc), http
 
 
-def _credentials(config: BitcoindConfig) -> Credentials:
+def credentials(config: BitcoindConfig) -> Credentials:
     if config.user:
         return lambda: (config.user, config.password)
     cookie = Path(config.cookie_file).expanduser()

@@ -8,6 +8,8 @@ from typing import Annotated, Any, Concatenate, ParamSpec
 
 import typer
 
+from node.runtime.default_config import node_config
+
 DEFAULT_API = "unix:~/.lnnode/api.sock"
 
 P = ParamSpec("P")
@@ -31,7 +33,8 @@ OPTIONS: dict[str, tuple[Any, Any]] = {
         Annotated[
             Path | None,
             typer.Option(
-                help="Find the node by this backend or standalone configuration, not by the environment."
+                help="Find the node by this backend or standalone configuration, not by the environment. "
+                "Without --api and this, the one in ~/.lnnode or /etc/lnnode is used."
             ),
         ],
         None,
@@ -49,7 +52,7 @@ class Node:
         filed = Api("") if config is None else api_in(config)
         self._place = Api(api or filed.address, password or filed.password, authority or filed.authority)
 
-    def __call__(self, name: str, *, answer_s: float = 60.0, **arguments: object) -> Any:
+    def __call__(self, name: str, /, *, answer_s: float = 60.0, **arguments: object) -> Any:
         """One call of the API. Raises Refused."""
         from node.runtime.api_client import call  # noqa: PLC0415 - as above
 
@@ -64,7 +67,12 @@ def asks(command: Callable[Concatenate[Node, P], None]) -> Callable[..., None]:
         context: Any = kwargs.pop("context")
         place: dict[str, Any] = {name: kwargs.pop(name) for name in OPTIONS}
         if place["config"] is not None:  # an option on the command line, so it beats the environment
-            place = {name: value if _is_typed(context, name) else "" for name, value in place.items()}
+            place = {
+                name: value if _source(context, name) == "COMMANDLINE" else ""
+                for name, value in place.items()
+            }
+        elif _source(context, "api") == "DEFAULT" and (found := node_config()):
+            place |= {"api": "", "config": found}
         command(Node(**place), *args, **kwargs)
 
     _, *own = inspect.signature(command, eval_str=True).parameters.values()
@@ -79,6 +87,6 @@ def asks(command: Callable[Concatenate[Node, P], None]) -> Callable[..., None]:
     return asking
 
 
-def _is_typed(context: typer.Context, option: str) -> bool:
+def _source(context: typer.Context, option: str) -> str:
     source = context.get_parameter_source(option)
-    return source is not None and source.name == "COMMANDLINE"
+    return "" if source is None else source.name

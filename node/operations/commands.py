@@ -1,6 +1,5 @@
 """The commands of `lnnode` for operators. Each imports what it needs when it runs."""
 
-import asyncio
 import json
 import sys
 from pathlib import Path
@@ -8,18 +7,22 @@ from typing import Annotated, Any
 
 import typer
 
+from node.errors import Refused
 from node.operations import care, daily, history, members, routing, wallet
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
+from node.operations.doctor_command import doctor
 from node.operations.durations import seconds
+from node.operations.launch import commands as launch
 from node.operations.render import commands as render
 from node.runtime.config import load_backend
-from node.runtime.runtime import SystemRuntime
+from node.runtime.default_config import find_node_configs
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
 def register(app: typer.Typer) -> None:
+    launch.register(app)
     daily.register(app)
     history.register(app)
     wallet.register(app)
@@ -75,7 +78,9 @@ def undrain(
 
 
 def recover(
-    config: Annotated[Path, typer.Argument(help="Configuration of the running backend or standalone node.")],
+    config: Annotated[
+        Path | None, typer.Argument(help="Configuration of the running node. By default, this host's.")
+    ] = None,
     backup: Annotated[Path | None, typer.Argument(help="A static channel backup to import.")] = None,
     peer: Annotated[
         list[str] | None,
@@ -85,6 +90,8 @@ def recover(
     ] = None,
 ) -> None:
     """Recover channel balances from a static channel backup, and show the progress."""
+    if (config := config or next(iter(find_node_configs()), None)) is None:
+        raise Refused("this host has no configuration in /etc/lnnode or ~/.lnnode; name the node's file")
     place, node = load_backend(config), Node("", config=config)
     for each in peer or ():
         node("connect", node_id=each)
@@ -93,25 +100,6 @@ def recover(
         typer.echo(f"{channel['channel_id']}  with {channel['node_id']}: {channel['state']}")
     done = sum(channel["state"] == "done" for channel in channels)
     typer.echo(f"{len(channels)} channels lost, {done} of them done; the wallet is {place.bitcoind.wallet!r}")
-
-
-def doctor(
-    config: Annotated[Path, typer.Argument(help="YAML configuration of a process.")],
-    kind: Annotated[
-        str | None, typer.Option(help="backend, frontend or standalone. Detected from the file by default.")
-    ] = None,
-) -> None:
-    """Check this host against a configuration and suggest fixes. Exits with 1 on a serious problem."""
-    from node.operations.doctor import examine, patient, worst  # noqa: PLC0415 - loads much
-    from node.operations.finding import Level  # noqa: PLC0415 - as above
-
-    now_s = SystemRuntime(lambda *_: None).now()
-    found = asyncio.run(examine(patient(config, kind), now_s))
-    signs = {Level.GOOD: "ok  ", Level.WARNING: "WARN", Level.BAD: "BAD "}
-    for each in found:
-        typer.echo(f"{signs[each.level]}  {each.text}" + (f"\n      {each.mend}" if each.mend else ""))
-    if worst(found) is Level.BAD:
-        raise typer.Exit(1)
 
 
 def _show(view: dict[str, Any], *, as_json: bool) -> None:

@@ -1,6 +1,8 @@
 """Looks at a host before and while a process of a node runs on it, and says what to mend. Changes nothing."""
 
 import asyncio
+import errno
+import os
 import socket
 import stat
 from collections.abc import AsyncIterator, Iterator
@@ -10,8 +12,9 @@ from typing import assert_never
 from msgspec import Struct
 
 from node.errors import Refused
-from node.operations import doctor_backend, doctor_tor
+from node.operations import doctor_backend, doctor_link, doctor_tor
 from node.operations.finding import Finding, Level, bad, good, warn
+from node.operations.probe import is_alive
 from node.runtime import tls
 from node.runtime.addresses import split_address
 from node.runtime.certificates import Role, member_of, read_certificate
@@ -30,7 +33,6 @@ from node.runtime.section import Section
 
 MIN_FILES = 4_096  # sockets are files
 MIN_DAYS = 30  # that a certificate is still good for
-REACH_TIMEOUT_S = 3.0
 
 
 class Patient(Struct, frozen=True):
@@ -58,7 +60,7 @@ async def examine(who: Patient, now_s: float) -> list[Finding]:
             found += [each async for each in _frontend(config, now_s)]
             found += [each async for each in doctor_tor.socks("socks", config.socks, elsewhere=False)]
         case StandaloneConfig():
-            found += _port("listen", config.listen)
+            found += port("listen", config.listen)
             found += [each async for each in _backend(config.backend, now_s)]
             proxy = config.backend.tor.socks
             found += [each async for each in doctor_tor.socks("tor.socks", proxy, elsewhere=False)]
@@ -72,15 +74,12 @@ def worst(found: list[Finding]) -> Level:
 
 
 async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
-    for name, address in (
-        ("link", config.link_address),
-        ("api", config.api_address),
-        ("admin", config.admin),
-    ):
-        for finding in _port(name, address):
+    is_running = await asyncio.to_thread(is_alive, config.admin)
+    for name, address in (*leaders_ports(config), ("admin", config.admin)):
+        for finding in port(name, address, is_running=is_running):
             yield finding
     for finding in (
-        *certificates(config.tls, Role.BACKEND, now_s),
+        *credentials(config, Role.BACKEND, now_s),
         *_secrets(config),
         *doctor_tor.address_file(config.tor),
         *doctor_backend.database(config, now_s),
@@ -92,32 +91,26 @@ async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding
         yield finding
 
 
+def leaders_ports(config: BackendConfig) -> list[tuple[str, str]]:
+    """Each setting with its address; a standby opens these when it takes over."""
+    return [
+        ("link", config.link_address),
+        ("api", config.api_address),
+        ("cluster.listen", config.cluster.listen),
+        ("web.listen", config.web.listen),
+    ]
+
+
 async def _frontend(config: FrontendConfig, now_s: float) -> AsyncIterator[Finding]:
-    for finding in (*certificates(config.tls, Role.FRONTEND, now_s), *_certified_name(config)):
+    found = [*credentials(config, Role.FRONTEND, now_s), *_certified_name(config)]
+    is_running = await asyncio.to_thread(is_alive, config.admin)
+    found += port("listen", config.listen, is_running=is_running or config.cluster.is_managed)  # it is shared
+    found += port("proxy_listen", config.proxy_listen, is_running=is_running)
+    found += port("admin", config.admin, is_running=is_running)
+    for finding in found:
         yield finding
-    for name, address in (
-        ("listen", config.listen),
-        ("proxy_listen", config.proxy_listen),
-        ("admin", config.admin),
-    ):
-        for finding in _port(name, address):
-            yield finding
-    reached = 0
-    for address in config.backends:
-        why = await _unreachable(address)
-        reached += why is None
-        yield (
-            good(f"a backend listens at {address}")
-            if why is None
-            else warn(
-                f"no backend answers at {address}: {why}",
-                "expected for a standby; otherwise start it, or open its port",
-            )
-        )
-    if not reached:
-        yield bad(
-            "no backend can be reached", "check `backend`, the firewall, and that `lnnode backend` runs"
-        )
+    async for finding in doctor_link.backends(config):
+        yield finding
 
 
 def _files() -> Iterator[Finding]:
@@ -131,11 +124,13 @@ def _files() -> Iterator[Finding]:
         yield good(f"{limit} open files are allowed")
 
 
-def _port(name: str, address: str) -> Iterator[Finding]:
-    """Whether it can be had, or somebody has it."""
+def port(
+    name: str, address: str, *, is_running: bool = False, must_be_free: bool = False
+) -> Iterator[Finding]:
+    """Whether it can be had, or somebody has it. `is_running`: the process that it is meant for."""
     if not address:
         return
-    kind, host, port = split_address(address)
+    kind, host, number = split_address(address)
     if kind == "unix":
         folder = Path(host).parent
         if folder.exists() and stat.S_IMODE(folder.stat().st_mode) & 0o002:
@@ -145,14 +140,30 @@ def _port(name: str, address: str) -> Iterator[Finding]:
     with socket.socket(family) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            probe.bind((host, port))
+            probe.bind((host, number))
         except OSError as error:
-            yield warn(
-                f"{name}: {address}: {error.strerror}",
-                "expected while this process runs; otherwise see `ss -ltnp`, or choose another address",
-            )
+            text, remedy = f"{name}: {address}: {error.strerror}", "see `ss -ltnp`, or choose another address"
+            if must_be_free:
+                yield bad(text, remedy)
+            elif is_running and error.errno == errno.EADDRINUSE:
+                yield good(f"{name}: {address} is in use")
+            else:
+                yield warn(text, f"expected while this process runs; otherwise {remedy}")
         else:
             yield good(f"{name}: {address} is free")
+
+
+def credentials(config: BackendConfig | FrontendConfig, role: Role, now_s: float) -> Iterator[Finding]:
+    if not config.cluster.is_managed:
+        yield from certificates(config.tls, role, now_s)
+    elif role is Role.BACKEND and not os.path.lexists(Path(config.tls.certificate).expanduser()):
+        yield good("certificates: the backend issues its own when it starts to lead")
+    else:
+        remedy = (
+            "a running member renews by itself; one that was removed or has expired joins with a new token"
+        )
+        found = certificates(config.tls, role, now_s)
+        yield from (Finding(each.level, each.text, each.mend and remedy) for each in found)
 
 
 def certificates(config: TlsConfig, role: Role, now_s: float) -> Iterator[Finding]:
@@ -162,7 +173,7 @@ def certificates(config: TlsConfig, role: Role, now_s: float) -> Iterator[Findin
     try:
         tls.check(config, role)
     except Refused as error:
-        yield bad(f"certificates: {error}", "see docs/operate/multi-host.md, Certificates")
+        yield bad(f"certificates: {error}", "see docs/operate/manual-setup.md")
         return
     path = Path(config.certificate).expanduser()
     held = read_certificate(path.read_bytes(), "tls.certificate")
@@ -207,17 +218,3 @@ def _secrets(config: BackendConfig) -> Iterator[Finding]:
         yield bad(f"{path} may be read by others ({mode:o})", f"chmod 600 {path}")
     else:
         yield good(f"{path} is its owner's alone")
-
-
-async def _unreachable(address: str) -> str | None:
-    kind, host, port = split_address(address)
-    try:
-        async with asyncio.timeout(REACH_TIMEOUT_S):
-            if kind == "unix":
-                _, writer = await asyncio.open_unix_connection(host)
-            else:
-                _, writer = await asyncio.open_connection(host, port)
-    except (OSError, TimeoutError) as error:
-        return getattr(error, "strerror", None) or str(error) or "no answer in time"
-    writer.close()
-    return None

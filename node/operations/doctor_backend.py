@@ -6,25 +6,29 @@ from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING
 
 from node.errors import Refused
-from node.operations.finding import Finding, bad, good, warn
+from node.operations.finding import Finding, Level, bad, good, warn
 from node.runtime.config import BackendConfig
 from node.runtime.release import release
 
 if TYPE_CHECKING:
     from node.backend.chain.chain_client import ChainClient
+    from node.operations.doctor_state import Contents
 
 MAX_CLOCK_AHEAD_S = 600  # of a block's time over ours: miners' clocks differ by less, on the whole
 MAX_TIP_AGE_S = 3 * 3_600  # without a block on a public chain: either it is not synced or our clock is ahead
 CHAIN_TIMEOUT_S = 5.0  # the client itself waits for as long as a bitcoind takes to load
+INSTALL_POSTGRES = "pip install 'lnsim[postgres]'"
 TIME_AT, TIME_SIZE = 68, 4  # of a block's header
 
 
 def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
     if config.database:
-        yield from _postgres(config.database, now_s)
+        yield from _postgres(config, now_s)
         return
     from node.backend.store.sqlite_store import DATABASE  # noqa: PLC0415 - only here
+    from node.operations import doctor_state  # noqa: PLC0415 - as above
 
+    yield from doctor_state.engine(config, is_empty=False)
     path = config.directory / DATABASE
     if not path.exists():
         yield warn(
@@ -53,13 +57,28 @@ def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
         )
 
 
-def _postgres(url: str, now_s: float) -> Iterator[Finding]:
+def _postgres(config: BackendConfig, now_s: float) -> Iterator[Finding]:
+    try:
+        from node.operations import doctor_postgres, doctor_state  # noqa: PLC0415 - needs an extra
+    except ImportError as error:
+        yield bad(f"database: {error}", INSTALL_POSTGRES)
+        return
+    found = list(doctor_postgres.examine(config.database, now_s))
+    yield from found
+    if all(each.level is not Level.BAD for each in found):
+        try:
+            yield from doctor_state.postgres(config, lambda: contents(config))
+        except Refused as error:
+            yield bad(str(error), "see docs/operate/database.md")
+
+
+def contents(config: BackendConfig) -> "Contents":
+    """Of its PostgreSQL database. Raises Refused."""
     try:
         from node.operations import doctor_postgres  # noqa: PLC0415 - needs an extra
     except ImportError as error:
-        yield bad(f"database: {error}", "pip install 'lnsim[postgres]'")
-        return
-    yield from doctor_postgres.examine(url, now_s)
+        raise Refused(f"database: {error}; {INSTALL_POSTGRES}") from error
+    return doctor_postgres.contents(config.database)
 
 
 async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:

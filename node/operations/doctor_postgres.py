@@ -1,12 +1,16 @@
 """The doctor's look at PostgreSQL: whether it answers, and whether a commit survives a crash and a failover."""
 
+import re
 from collections.abc import Iterator
 from contextlib import closing
 
 import psycopg
 
-from node.backend.store.lease import connect
+from node.backend.store.lease import READ, connect, refusal
+from node.backend.store.postgres_store import VERSION_KEY
+from node.backend.store.store import COPY, SCHEMA, Position
 from node.errors import Refused
+from node.operations.doctor_state import Contents
 from node.operations.finding import Finding, bad, good, warn
 from node.runtime.postgres import Connection, text_of
 from node.runtime.postgres_url import hosts_of, is_verified
@@ -26,6 +30,15 @@ REPLICAS = (
     "SELECT application_name, sync_state FROM pg_stat_replication "
     "WHERE state IS DISTINCT FROM 'backup' AND application_name <> 'pg_basebackup' ORDER BY 1"
 )
+TABLES = (
+    "SELECT to_regclass('lease'), to_regclass('channels'), has_schema_privilege(current_schema(), 'CREATE')"
+)
+UNWRITABLE = (
+    "SELECT relname FROM pg_class WHERE relkind = 'r' AND relname = ANY(%s) AND pg_table_is_visible(oid) AND NOT ("
+    "has_table_privilege(oid, 'INSERT') AND has_table_privilege(oid, 'UPDATE') AND has_table_privilege(oid, 'DELETE')"
+    ") ORDER BY 1"
+)
+FACTS = "SELECT key, value FROM meta WHERE key = ANY(%s)"
 LOSES_FUNDS = "a failover loses the last commits, and a revoked commitment may be broadcast"
 
 
@@ -56,6 +69,32 @@ def examine(url: str, now_s: float) -> Iterator[Finding]:
         yield warn(f"clock: {skew_s:.1f} s from the database's", "run an NTP client on both hosts")
     else:
         yield good("database: PostgreSQL answers, and its clock is ours")
+
+
+def contents(url: str) -> Contents:
+    """Raises Refused, also where a backend could not write to it."""
+    try:
+        with closing(connect(url, NAME)) as db:
+            ((ours, theirs, may_create),) = db.execute(TABLES).fetchall()
+            if ours is None and theirs is not None:
+                raise Refused("database: belongs to another program; name a database of its own")
+            if ours is None and not may_create:
+                raise Refused("database: this role may not create tables; make it the database's owner")
+            if ours is None:
+                return Contents()
+            tables = ["lease", *re.findall(r"CREATE TABLE (\w+)", SCHEMA)]
+            if closed := [name for (name,) in db.execute(UNWRITABLE, (tables,))]:
+                raise Refused(
+                    f"database: this role may not write to the table {closed[0]}; use the role that owns it"
+                )
+            facts = {key: bytes(value) for key, value in db.execute(FACTS, (["node_id", VERSION_KEY, COPY],))}
+            ((epoch, commits, holder, left_s),) = db.execute(READ).fetchall()
+    except psycopg.Error as error:
+        raise refusal(error) from error
+    schema = int.from_bytes(facts.get(VERSION_KEY, b""), "big")
+    return Contents(
+        facts.get("node_id"), Position(epoch, commits), schema, COPY in facts, holder if left_s > 0 else ""
+    )
 
 
 def _durability(db: Connection, settings: dict[str, str]) -> Iterator[Finding]:

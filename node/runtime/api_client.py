@@ -64,9 +64,9 @@ def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> Api:
     return api_of(load_backend(path, {name: text for name, text in environment.items() if is_left_out(name)}))
 
 
-def call(api: Api, name: str, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
+def call(api: Api, name: str, /, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
     """The answer. Raises NobodyAnswers, and Refused where the node says no."""
-    connection = _connection(api, answer_s)
+    connection = connection_to(api, answer_s)
     headers = {}
     if api.password:
         headers["Authorization"] = "Basic " + base64.b64encode(f":{api.password}".encode()).decode()
@@ -96,7 +96,7 @@ def call(api: Api, name: str, *, answer_s: float = ANSWER_S, **arguments: object
     return answer
 
 
-def _connection(api: Api, answer_s: float) -> http.client.HTTPConnection:
+def connection_to(api: Api, answer_s: float) -> http.client.HTTPConnection:
     kind, host, port = parse_address(api.address.strip(), "--api")
     if kind == "unix":
         return _OverUnixSocket(host, answer_s)

@@ -363,6 +363,11 @@ def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.e
         if keys[0] in kind.__struct_fields__:  # one environment may serve several processes
             override(raw, kind, keys, text, name)
             source += f" with {name}"
+    return checked(kind, raw, source)
+
+
+def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
+    """The configuration that these settings make. Raises Refused with one line that begins with `source`."""
     for part in (raw, raw.get("backend")):  # standalone has a backend's configuration within
         if isinstance(part, dict):
             for name in RETIRED:

@@ -1,0 +1,1 @@
+"""`lnnode init` and `lnnode join`: from a fresh host to a running member."""

@@ -1,0 +1,188 @@
+"""The `bitcoind` section of a new configuration: from flags, from a bitcoind of this host, or from the operator."""
+
+import asyncio
+import grp
+import hashlib
+import hmac
+import secrets
+import stat
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import typer
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind_rpc import BitcoindRpc
+from node.backend.chain.chain_client import CredentialsRefused, RpcError
+from node.errors import Refused
+from node.operations.launch.bitcoin_conf import CHAINS, Endpoint
+from node.operations.launch.host import Host, run
+from node.operations.launch.service import say
+from node.runtime.addresses import join_address
+from node.runtime.config import BitcoindConfig, LogConfig
+from node.runtime.http_client import HttpClient
+from node.runtime.logs import for_a_while
+from node.standalone import credentials
+
+WALLET = "lnnode"
+RPC_USER = "lnnode"
+PROBE_TIMEOUT_S, WALLET_TIMEOUT_S = 5.0, 120.0
+HIDDEN_BY_UNIT = (Path("/home"), Path("/root"), Path("/tmp"), Path("/var/tmp"))  # noqa: S108 - ProtectHome, PrivateTmp
+HOW_TO_NAME = "name it with --bitcoin-dir, or with --bitcoind-url, --bitcoind-user and --bitcoind-password"
+
+
+class Bitcoind(Struct, frozen=True):
+    """One that has answered."""
+
+    config: BitcoindConfig
+    network: str
+
+
+def choose(given: BitcoindConfig, local: Iterable[Endpoint], network: str) -> Bitcoind:
+    """`given`: the flags; its `url` is empty if there was none. Raises Refused."""
+    if given.url:
+        return _named(given, local, network)
+    found, failures = [], []
+    for each in (each for each in local if network in ("", each.network)):
+        try:
+            found.append(_probe(_completed(given, each), network))
+        except Refused as error:
+            failures.append(f"{each.url}: {error}")
+    if len(found) == 1:
+        return found[0]
+    if found:
+        networks = [each.network for each in found]
+        listed = ", ".join(f"{each.network} at {each.config.url}" for each in found)
+        if not sys.stdin.isatty() or len(set(networks)) < len(networks):
+            raise Refused(
+                f"several bitcoinds run here: {listed}; choose one with --network or --bitcoind-url"
+            )
+        while (chosen := typer.prompt(f"Network ({', '.join(networks)})")) not in networks:
+            say(f"bitcoind runs on {listed}")
+        return found[networks.index(chosen)]
+    missing = "; ".join([f"found no running bitcoind{f' on {network}' if network else ''}", *failures])
+    if not sys.stdin.isatty():
+        raise Refused(f"{missing}; start it, or {HOW_TO_NAME}")
+    say(missing)
+    return _named(replace(given, url=typer.prompt("URL of bitcoind's RPC, as http://HOST:PORT")), (), network)
+
+
+def _named(given: BitcoindConfig, local: Iterable[Endpoint], network: str) -> Bitcoind:
+    if "@" in given.url:  # not shown: it holds a password
+        raise Refused(
+            "--bitcoind-url: holds credentials; give them as --bitcoind-user and --bitcoind-password"
+        )
+    if not given.url.startswith(("http://", "https://")):
+        raise Refused(f"--bitcoind-url: {given.url!r:.80} is not a URL; use http://HOST:PORT")
+    url = given.url.rstrip("/").replace("//localhost:", "//127.0.0.1:")
+    config = next((_completed(given, each) for each in local if each.url == url), given)
+    if not config.cookie_file and not (config.user and config.password):
+        if not sys.stdin.isatty():
+            raise Refused(
+                f"bitcoind at {given.url}: no credentials; give --bitcoind-user and --bitcoind-password, or --bitcoind-cookie"
+            )
+        user = config.user or typer.prompt("bitcoind's RPC user")
+        password = config.password or typer.prompt(f"bitcoind's RPC password for {user}", hide_input=True)
+        config = replace(config, user=user, password=password)
+    try:
+        return _probe(config, network)
+    except Refused as error:
+        raise Refused(f"bitcoind at {config.url}: {error}") from error
+
+
+def _completed(given: BitcoindConfig, found: Endpoint) -> BitcoindConfig:
+    if given.user or given.cookie_file:
+        return replace(given, url=found.url)
+    return replace(
+        given, url=found.url, user=found.user, password=found.password, cookie_file=found.cookie_file
+    )
+
+
+def _probe(config: BitcoindConfig, wanted: str) -> Bitcoind:
+    name = _call(config, "getblockchaininfo")["chain"]
+    network = CHAINS[name].network if name in CHAINS else name
+    if wanted not in ("", network):
+        raise Refused(f"is on {network}, and --network says {wanted}")
+    return Bitcoind(replace(config, zmq=config.zmq or _zmq(config)), network)
+
+
+def _zmq(config: BitcoindConfig) -> str:
+    """The endpoint that publishes transactions, else blocks; `doctor` says what is missing."""
+    try:
+        published = {each["type"]: each["address"] for each in _call(config, "getzmqnotifications")}
+    except Refused:  # built without ZMQ, or an rpcwhitelist
+        return ""
+    endpoint: str = published.get("pubrawtx") or published.get("pubhashblock", "")
+    scheme, _, place = endpoint.partition("://")
+    host, _, port = place.rpartition(":")
+    if scheme == "tcp" and host in ("*", "0.0.0.0", "[::]"):  # noqa: S104 - read, not bound
+        return f"tcp://{join_address(urlsplit(config.url).hostname or '', int(port))}"
+    return endpoint.replace("unix:", "ipc://", 1)
+
+
+def create_wallet(config: BitcoindConfig) -> None:
+    """Unless it exists. Raises Refused."""
+    try:
+        _call(config, "getwalletinfo", wallet=config.wallet, timeout_s=WALLET_TIMEOUT_S)
+    except RpcError:
+        try:
+            _call(config, "createwallet", config.wallet, timeout_s=WALLET_TIMEOUT_S)
+        except Refused as error:
+            raise Refused(
+                f"--wallet: bitcoind can neither load nor create {config.wallet!r}: {error}"
+            ) from error
+        say(f"created the wallet {config.wallet!r} in bitcoind")
+    else:
+        say(f"using the wallet {config.wallet!r} that bitcoind has")
+
+
+def usable_by(config: BitcoindConfig, host: Host, user: str) -> BitcoindConfig:
+    """With credentials that the unit's user has: the cookie, through its group if need be, or else a new password."""
+    if not config.cookie_file or config.user or not host.is_system:
+        return config
+    cookie = Path(config.cookie_file).resolve()
+    if not any(cookie.is_relative_to(each) for each in HIDDEN_BY_UNIT):
+        status, readable = cookie.stat(), ["test", "-r", str(cookie)]
+        if status.st_mode & stat.S_IRGRP and status.st_gid and not host.succeeds(user, readable):
+            group = grp.getgrgid(status.st_gid).gr_name
+            run("usermod", "--append", "--groups", group, user)
+            say(f"added {user} to the group {group}, which may read {cookie}")
+        if host.succeeds(user, readable):
+            return config
+    say(f"the backend's unit cannot read {cookie}, so it gets an RPC password of its own")
+    return replace(config, cookie_file="", user=RPC_USER, password=secrets.token_urlsafe(32))
+
+
+def check_credentials(config: BitcoindConfig) -> None:
+    """Raises Refused with the line for bitcoin.conf, where bitcoind does not know our password."""
+    try:
+        _call(config, "getblockchaininfo")
+    except CredentialsRefused as error:
+        if not config.user:
+            raise
+        salt = secrets.token_hex(16)
+        digest = hmac.new(salt.encode(), config.password.encode(), hashlib.sha256).hexdigest()
+        raise Refused(
+            f"bitcoind does not know the RPC user {config.user} with our password; add this line to bitcoin.conf, "
+            f"restart bitcoind, and repeat this command:\nrpcauth={config.user}:{salt}${digest}"
+        ) from error
+
+
+def _call(
+    config: BitcoindConfig,
+    method: str,
+    *params: Any,
+    wallet: str | None = None,
+    timeout_s: float = PROBE_TIMEOUT_S,
+) -> Any:
+    async def ask() -> Any:
+        async with HttpClient(config.url) as http:
+            rpc = BitcoindRpc(http, credentials(config), wallet=wallet, patience_s=0, timeout_s=timeout_s)
+            return await rpc.call(method, *params)
+
+    with for_a_while(LogConfig(level="error")):
+        return asyncio.run(ask())

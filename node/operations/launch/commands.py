@@ -1,0 +1,189 @@
+"""The options of `lnnode init` and `lnnode join`. Each imports what it needs when it runs."""
+
+import ipaddress
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from node.errors import Refused
+from node.runtime.addresses import join_address
+from node.runtime.config import BitcoindConfig
+
+PEER_PORT = 9735
+MAX_PORT = 65_000  # the other listeners lie above it
+MAX_FRONTENDS = 32
+WAIT_S = 120.0
+
+Name = Annotated[str, typer.Option(help="This member's name. By default, from the host name.")]
+Address = Annotated[
+    str, typer.Option(help="IP address at which other members reach this host. Detected by default.")
+]
+Listen = Annotated[
+    str, typer.Option(help="The one IP address on which frontends accept peers. By default, all.")
+]
+Port = Annotated[
+    int, typer.Option(min=1, max=MAX_PORT, help="Port for peers. The other listeners use the ports above it.")
+]
+Database = Annotated[
+    str,
+    typer.Option(
+        envvar="LNNODE_DATABASE", help="PostgreSQL URL. A standby needs one; `init` uses SQLite without it."
+    ),
+]
+Url = Annotated[str, typer.Option(help="URL of bitcoind's RPC interface.")]
+User = Annotated[str, typer.Option(help="bitcoind's RPC user.")]
+Password = Annotated[str, typer.Option(envvar="LNNODE_BITCOIND__PASSWORD", help="bitcoind's RPC password.")]
+Zmq = Annotated[
+    str, typer.Option(help="bitcoind's ZMQ endpoint, if it is not the one that bitcoind reports.")
+]
+Directory = Annotated[
+    Path | None,
+    typer.Option(
+        "--dir",
+        help="Keep everything in this directory, and create no user or unit. Without root: ~/.lnnode.",
+    ),
+]
+Start = Annotated[bool, typer.Option(help="Start what was set up, and wait until it is ready.")]
+Wait = Annotated[float, typer.Option("--wait", min=0, help="Seconds to wait for each process.")]
+
+
+def register(app: typer.Typer) -> None:
+    for command in (init, join):
+        app.command(rich_help_panel="Setup")(command)
+
+
+def init(
+    *,
+    alias: Annotated[str, typer.Option(help="The node's alias.")] = "",
+    announce: Annotated[
+        list[str] | None, typer.Option(help="Public HOST or HOST:PORT to announce. Repeatable.")
+    ] = None,
+    network: Annotated[str, typer.Option(help="Bitcoin network. By default, bitcoind's.")] = "",
+    database: Database = "",
+    balancer: Annotated[
+        list[str] | None,
+        typer.Option(help="IP address of a load balancer that sends PROXY headers. Repeatable."),
+    ] = None,
+    frontends: Annotated[
+        int | None,
+        typer.Option(
+            min=0, max=MAX_FRONTENDS, help="Frontends on this host. Default: 1, or 0 with --balancer."
+        ),
+    ] = None,
+    bitcoin_dir: Annotated[
+        Path | None,
+        typer.Option(exists=True, file_okay=False, help="bitcoind's data directory, if it is not found."),
+    ] = None,
+    bitcoind_url: Url = "",
+    bitcoind_user: User = "",
+    bitcoind_password: Password = "",
+    bitcoind_cookie: Annotated[Path | None, typer.Option(help="bitcoind's .cookie file.")] = None,
+    bitcoind_zmq: Zmq = "",
+    wallet: Annotated[str, typer.Option(help="bitcoind wallet to use or create. Default: lnnode.")] = "",
+    seed: Annotated[Path | None, typer.Option(help="Seed file of a node that is being restored.")] = None,
+    name: Name = "",
+    address: Address = "",
+    listen: Listen = "",
+    port: Port = PEER_PORT,
+    directory: Directory = None,
+    start: Start = True,
+    wait_s: Wait = WAIT_S,
+) -> None:
+    """Set up and start a new node on this host. It is safe to repeat, and never overwrites a seed."""
+    from node.operations.launch import init as steps  # noqa: PLC0415 - loads much
+    from node.operations.launch.host import Host  # noqa: PLC0415 - as above
+
+    if bitcoind_password and not bitcoind_user:
+        raise Refused("--bitcoind-password: needs --bitcoind-user")
+    cookie = str(bitcoind_cookie.expanduser().absolute()) if bitcoind_cookie else ""
+    wishes = steps.Wishes(
+        name=name,
+        address=_ip("--address", address) if address else "",
+        announce=tuple(_with_port(each, port) for each in announce or ()),
+        alias=alias,
+        network=network,
+        database=database,
+        bitcoind=BitcoindConfig(bitcoind_url, bitcoind_user, bitcoind_password, cookie, wallet, bitcoind_zmq),
+        bitcoin_dir=bitcoin_dir,
+        seed_file=seed,
+        balancers=tuple(_ip("--balancer", each) for each in balancer or ()),
+        frontends=frontends,
+        listen=_ip("--listen", listen) if listen else "",
+        port=port,
+        start=start,
+        wait_s=wait_s,
+    )
+    with _file_errors():
+        steps.init(Host(directory), wishes)
+
+
+def join(
+    token: Annotated[
+        str, typer.Argument(envvar="LNNODE_TOKEN", help="From `lnnode init` or `lnnode token`.")
+    ],
+    *,
+    name: Name = "",
+    address: Address = "",
+    listen: Listen = "",
+    port: Port = PEER_PORT,
+    database: Database = "",
+    bitcoind_url: Url = "",
+    bitcoind_user: User = "",
+    bitcoind_password: Password = "",
+    bitcoind_zmq: Zmq = "",
+    directory: Directory = None,
+    start: Start = True,
+    wait_s: Wait = WAIT_S,
+) -> None:
+    """Set up and start a frontend or a standby on this host. A standby gets the leader's settings, unless flags replace them."""
+    from node.operations.launch import join as steps  # noqa: PLC0415 - loads much
+    from node.operations.launch.host import Host  # noqa: PLC0415 - as above
+
+    bitcoind = {
+        "url": bitcoind_url,
+        "user": bitcoind_user,
+        "password": bitcoind_password,
+        "zmq": bitcoind_zmq,
+    }
+    wishes = steps.Wishes(
+        name=name,
+        address=_ip("--address", address) if address else "",
+        listen=_ip("--listen", listen) if listen else "",
+        port=port,
+        database=database,
+        bitcoind={field: value for field, value in bitcoind.items() if value},
+        start=start,
+        wait_s=wait_s,
+    )
+    with _file_errors():
+        steps.join(Host(directory), token, wishes)
+
+
+def _ip(flag: str, text: str) -> str:
+    try:
+        address = ipaddress.ip_address(text.strip().strip("[]"))
+    except ValueError:
+        address = None
+    if address is None or address.is_unspecified:
+        raise Refused(
+            f"{flag}: {text!r:.80} is not the IP address of a host; give one such as 10.0.0.5, without a port"
+        )
+    return str(address)
+
+
+def _with_port(text: str, port: int) -> str:
+    has_port = "]:" in text or text.count(":") == 1
+    return text if has_port else join_address(text.strip("[]"), port)
+
+
+@contextmanager
+def _file_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise Refused(
+            f"{error.filename or 'this host'}: {error.strerror or error}; fix that, then repeat this command"
+        ) from error

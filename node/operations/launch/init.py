@@ -1,0 +1,209 @@
+"""`lnnode init`: the first backend of a node, with frontends beside it. Each step is skipped if it was done before."""
+
+import socket
+import sys
+from contextlib import ExitStack
+from functools import reduce
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import typer
+from msgspec import Struct
+
+from node.errors import Refused
+from node.operations import doctor_backend
+from node.operations.launch import bitcoin_conf, bitcoind, join, seed
+from node.operations.launch.host import Host, any_address, bindable, is_public, own_addresses
+from node.operations.launch.ports import ADMIN, JOIN, LINK, Allocation
+from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
+from node.runtime.addresses import join_address
+from node.runtime.api_client import NobodyAnswers, api_of, call
+from node.runtime.config import BackendConfig, BitcoindConfig, checked, load
+from node.runtime.join_protocol import parse_token
+
+
+class Wishes(Struct, frozen=True, kw_only=True):
+    """The flags; an empty one was not given."""
+
+    name: str
+    address: str
+    announce: tuple[str, ...]
+    alias: str
+    network: str
+    database: str
+    bitcoind: BitcoindConfig
+    bitcoin_dir: Path | None
+    seed_file: Path | None
+    balancers: tuple[str, ...]
+    frontends: int | None
+    listen: str
+    port: int
+    start: bool
+    wait_s: float
+
+
+def init(host: Host, wishes: Wishes) -> None:
+    service = Service.backend(host, standby=False)
+    if service.config.exists():
+        config = load(BackendConfig, service.config, {})
+        _check_unchanged(config, wishes, service.config)
+        say(f"keeping {service.config}")
+        if not config.cluster.is_managed:
+            raise Refused(
+                f"{service.config} was written by hand, without a `cluster` section; that keeps working, and "
+                "`lnnode doctor` checks it (docs/operate/manual-setup.md)"
+            )
+        service.prepare()
+        seed.keep(service, config, wishes.seed_file)
+    else:
+        config = _configure(service, wishes)
+    # On PostgreSQL whoever comes first leads: after a failover this backend has to wait its turn.
+    service = Service.backend(host, standby=bool(config.database))
+    service.install()
+    bitcoind.check_credentials(config.bitcoind)
+    examined(service, is_final=not wishes.start)
+    if wishes.start:
+        _start(service, config, wishes)
+    else:
+        say("nothing was started; repeat this command without --no-start")
+
+
+def _configure(service: Service, wishes: Wishes) -> BackendConfig:
+    """Nothing is created until the flags, bitcoind and the database have been checked."""
+    address = wishes.address or _address()
+    places = (
+        [{"datadir": str(wishes.bitcoin_dir.absolute())}]
+        if wishes.bitcoin_dir
+        else [*bitcoin_conf.running(), *bitcoin_conf.USUAL_PLACES]
+    )
+    chain = bitcoind.choose(wishes.bitcoind, bitcoin_conf.endpoints(places), wishes.network)
+    say(f"bitcoind answers at {chain.config.url}, on {chain.network}")
+    rpc = msgspec.structs.replace(chain.config, wallet=chain.config.wallet or bitcoind.WALLET)
+    settings = _settings(service, wishes, address) | {"network": chain.network, "bitcoind": _section(rpc)}
+    config = checked(BackendConfig, settings, "lnnode init")
+    wanted = seed.plan(config, wishes.seed_file)
+    if seed.has_run(config) and not wishes.bitcoind.wallet:
+        raise Refused(
+            f"{config.directory} holds the data of a node; name its wallet in bitcoind with --wallet"
+        )
+    service.prepare()
+    bitcoind.create_wallet(rpc)
+    seed.write(service, config.directory, wanted)
+    service.configure(settings | {"bitcoind": _section(bitcoind.usable_by(rpc, service.host, service.user))})
+    return load(BackendConfig, service.config, {})
+
+
+def _settings(service: Service, wishes: Wishes, address: str) -> dict[str, Any]:
+    bound, free = bindable(address), Allocation(service.host, wishes.port)
+    if wishes.frontends or (wishes.frontends is None and not wishes.balancers):
+        free.shared(wishes.listen or any_address(address))
+
+    def listener(host: str, usual: int) -> str:
+        return join_address(host, free.take(host, usual))
+
+    given = {"alias": wishes.alias, "announce_addresses": list(wishes.announce), "database": wishes.database}
+    return {
+        "data_dir": str(service.directory),
+        **{field: value for field, value in given.items() if value},
+        "link": listener(bound, LINK),
+        "cluster": {
+            "directory": str(service.directory / join.CLUSTER),
+            "listen": listener(bound, JOIN),
+            "host": address,
+            "name": wishes.name or join.host_name(),
+        },
+        # It has no authentication.
+        "admin": listener("127.0.0.1" if is_public(address) else bound, ADMIN),
+    }
+
+
+def _section(config: BitcoindConfig) -> dict[str, str]:
+    fields = ("url", "user", "password", "cookie_file", "wallet", "zmq")
+    return {field: getattr(config, field) for field in fields if getattr(config, field)}
+
+
+def _address() -> str:
+    found = own_addresses()
+    if len(found) <= 1:
+        return found[0] if found else "127.0.0.1"
+    if not sys.stdin.isatty():
+        raise Refused(
+            f"this host has the addresses {', '.join(found)}; say with --address which one other members use"
+        )
+    answer: str = typer.prompt(
+        f"Address at which other members reach this host ({', '.join(found)})", found[0]
+    )
+    return answer
+
+
+def _check_unchanged(config: BackendConfig, wishes: Wishes, path: Path) -> None:
+    """Values are not shown: some are passwords."""
+    wanted = {
+        "cluster.name": wishes.name,
+        "cluster.host": wishes.address,
+        "announce_addresses": wishes.announce,
+        "alias": wishes.alias,
+        "network": wishes.network,
+        "database": wishes.database,
+        **{f"bitcoind.{field}": value for field, value in _section(wishes.bitcoind).items()},
+    }
+    if config.bitcoind.user:  # the cookie only served to set it up
+        wanted.pop("bitcoind.cookie_file", None)
+    if others := [
+        field
+        for field, value in wanted.items()
+        if value and value != reduce(getattr, field.split("."), config)
+    ]:
+        move = "; `lnnode db migrate` moves a node to another database" if "database" in others else ""
+        raise Refused(
+            f"{path} exists with another {', '.join(others)}; edit it there, or leave the flag out{move}"
+        )
+
+
+def _start(service: Service, config: BackendConfig, wishes: Wishes) -> None:
+    api = api_of(config)
+    with ExitStack() as stack:
+        stack.enter_context(service.running(config.admin))
+        service.wait(lambda: _obstacle(config), wishes.wait_s)
+        if leader := _other_leader(config):
+            examined(service)
+            say(f"this backend stands by; run `lnnode token` on {leader}, which leads")
+            return
+        if wishes.balancers:
+            call(api, "balancers", add=list(wishes.balancers))
+        members = call(api, "members")
+        frontends = join.frontends_of(service.host)
+        usual = 0 if members["balancers"] or members["removed"] or len(members["members"]) > 1 else 1
+        for _ in range((usual if wishes.frontends is None else wishes.frontends) - len(frontends)):
+            token = parse_token(call(api, "token", role="frontend")["token"])
+            is_private = is_public(config.cluster.host) and not members["balancers"]
+            asked = join.Wishes(
+                address=config.cluster.host, listen=wishes.listen, port=wishes.port, is_admin_local=is_private
+            )
+            frontends.append(join.enrol_frontend(service.host, token, asked))
+        for each in frontends:
+            join.serve(each, stack, wishes.wait_s)
+        examined(service)
+        line = f"lnnode join {call(api, 'token', role='frontend')['token']}"
+    say(f"\nnode {members['node_id']} on {config.network}")
+    say(
+        f"Back up {config.directory / seed.FILE} and bitcoind's wallet before you send funds (docs/operate/backup-recovery.md)."
+    )
+    if not config.announce_addresses:
+        say(f"It announces no address; for inbound peers, set announce_addresses in {service.config}.")
+    tell_how_to_start([service, *frontends])
+    say(f"\nTo add a frontend, run this on its host within an hour:\n  {line}")
+
+
+def _obstacle(config: BackendConfig) -> str:
+    try:
+        call(api_of(config), "members")
+    except NobodyAnswers:
+        return "" if _other_leader(config) else not_ready(config.admin) or "its API does not answer"
+    return ""
+
+
+def _other_leader(config: BackendConfig) -> str:
+    leader = doctor_backend.contents(config).leader.rpartition(":")[0] if config.database else ""
+    return "" if leader == socket.gethostname() else leader

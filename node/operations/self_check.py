@@ -1,0 +1,92 @@
+"""GET /checkz: what only a running process can tell, with its own settings, user and place in the network.
+
+A standby proves that it could take over, and a frontend that it could follow. `lnnode doctor --cluster` asks.
+"""
+
+import asyncio
+
+import msgspec
+from msgspec import Struct
+
+from node.errors import Refused
+from node.operations import doctor, doctor_backend, doctor_link
+from node.operations.finding import Finding, Level, bad
+from node.operations.probe import Unanswered, get, printable
+from node.runtime import joining
+from node.runtime.certificates import Role
+from node.runtime.config import BackendConfig, FrontendConfig
+
+PATH = "/checkz"
+TIMEOUT_S = 30.0
+
+
+class Report(Struct, frozen=True):
+    """It is served without authentication, so it holds nothing but problems and public facts."""
+
+    problems: tuple[Finding, ...] = ()
+    node_id: str = ""  # a standby's, from its seed
+    epoch: int = 0  # in the database that a standby would lead on
+    backends: dict[str, str] = {}  # a frontend's link addresses, each with what blocks it
+
+
+async def answer(config: BackendConfig | FrontendConfig | None, now_s: float) -> bytes:
+    """`config` is None for a backend that leads: it has nothing to prove."""
+    if config is None:
+        return msgspec.json.encode(Report())
+    return msgspec.json.encode(
+        await (_of_standby(config, now_s) if isinstance(config, BackendConfig) else _of_frontend(config))
+    )
+
+
+async def _of_standby(config: BackendConfig, now_s: float) -> Report:
+    from node.operations import doctor_state  # noqa: PLC0415 - a frontend never needs it
+
+    def blocking() -> Report:
+        found = [*doctor.credentials(config, Role.BACKEND, now_s), *doctor_backend.database(config, now_s)]
+        for name, address in doctor.leaders_ports(config):
+            found += doctor.port(name, address, must_be_free=True)
+        if doctor.worst(found) is Level.BAD:
+            return Report(tuple(found))
+        node_id, epoch = doctor_state.node_id_of(config).hex(), doctor_backend.contents(config).position.epoch
+        return Report(tuple(found), node_id, epoch)
+
+    try:
+        report = await asyncio.to_thread(blocking)
+    except (Refused, OSError) as error:
+        report = Report((bad(str(error), "run `lnnode doctor` on its host"),))
+    found = [*report.problems, *[each async for each in doctor_backend.chain(config, now_s)]]
+    return msgspec.structs.replace(
+        report, problems=tuple(each for each in found if each.level is not Level.GOOD)
+    )
+
+
+async def _of_frontend(config: FrontendConfig) -> Report:
+    addresses = joining.frontend_backends(config)
+    errors = await asyncio.gather(*map(doctor_link.unreachable, addresses))
+    # A standby does not listen yet: its host's refusal shows that no firewall drops the packets.
+    blocked = (
+        "" if each is None or isinstance(each, ConnectionRefusedError) else doctor_link.why(each)
+        for each in errors
+    )
+    return Report(backends=dict(zip(addresses, blocked, strict=True)))
+
+
+def ask(admin: str) -> Report:
+    """Raises Unanswered."""
+    try:
+        report = msgspec.json.decode(get(admin, PATH, TIMEOUT_S), type=Report)
+    except msgspec.MsgspecError as error:
+        raise Unanswered(f"{admin}: is not the admin listener of an lnnode process") from error
+    problems = tuple(
+        Finding(each.level, printable(each.text), printable(each.mend)) for each in report.problems
+    )
+    backends = {address: printable(why) for address, why in report.backends.items()}
+    return Report(problems, printable(report.node_id), report.epoch, backends)
+
+
+def obstacle(admin: str) -> str:
+    """What keeps the standby there from taking over; empty if nothing does."""
+    try:
+        return "; ".join(each.text for each in ask(admin).problems if each.level is Level.BAD)
+    except Unanswered as error:
+        return str(error)

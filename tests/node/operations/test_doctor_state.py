@@ -1,0 +1,74 @@
+"""`lnnode doctor` fails a database on which the backend would refuse to start."""
+
+import time
+from contextlib import closing
+
+import pytest
+from databases import PostgresPlace
+from msgspec.structs import replace
+
+from node.backend.store import identity
+from node.backend.store.sqlite_store import DATABASE, SqliteStore
+from node.backend.store.store import Position
+from node.backend.store.watermark import Watermark
+from node.operations import doctor_backend
+from node.operations.doctor_state import node_id_of
+from node.operations.finding import Level
+from node.runtime.config import BackendConfig
+
+
+@pytest.fixture
+def config(tmp_path, postgres):
+    (tmp_path / "seed").write_text("11" * 32)
+    return BackendConfig(data_dir=str(tmp_path), database=postgres.database())
+
+
+def use(store, config) -> None:
+    with closing(store):
+        identity.remember(store, node_id_of(config))
+
+
+def failures(config) -> str:
+    return " ".join(
+        each.text for each in doctor_backend.database(config, time.time()) if each.level is Level.BAD
+    )
+
+
+def test_an_empty_database_and_its_own_pass(config):
+    assert failures(config) == ""
+    use(PostgresPlace(config.database).open(), config)
+    assert failures(config) == ""
+
+
+def test_an_empty_postgresql_beside_a_used_sqlite_file(config):
+    use(SqliteStore(config.directory / DATABASE), config)
+    assert "this node's channels are in the SQLite file" in failures(config)
+
+
+def test_sqlite_after_postgresql(config):
+    Watermark(config.directory, "postgres").note(node_id_of(config), Position(1, 1))
+    assert "last ran on PostgreSQL" in failures(replace(config, database=""))
+
+
+def test_a_database_behind_the_watermark(config):
+    use(PostgresPlace(config.database).open(), config)
+    Watermark(config.directory, "postgres").note(node_id_of(config), Position(1, 50))
+    assert "an older copy" in failures(config)
+
+
+def test_another_seed_and_none(config):
+    use(PostgresPlace(config.database).open(), config)
+    (config.directory / "seed").write_text("22" * 32)
+    assert "the database is that of node" in failures(config)
+    (config.directory / "seed").unlink()
+    assert "needs the seed" in failures(config)
+
+
+def test_a_role_that_does_not_exist_or_may_only_read(config, postgres):
+    reader = replace(config, database=config.database.replace("lnnode@", "doctors_reader@"))
+    assert "doctors_reader" in failures(reader)
+    postgres.execute("CREATE ROLE doctors_reader LOGIN IN ROLE pg_read_all_data")
+    postgres.execute("REVOKE CREATE ON SCHEMA public FROM PUBLIC", config.database)
+    assert "may not create tables" in failures(reader)
+    use(PostgresPlace(config.database).open(), config)
+    assert "may not write" in failures(reader)
