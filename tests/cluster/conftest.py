@@ -1,11 +1,14 @@
-"""One cluster on hosts of its own, for all tests here in their order."""
+"""Fresh machines for the guides; one cluster serves all tests of the multi-host guide, in their order."""
 
 import asyncio
 import shutil
+from contextlib import closing
 
+import pytest
 import pytest_asyncio
 from deployed import Deployed
-from hosts import Impossible, Lan, give_up
+from hosts import Lan, give_up, lacking
+from machine import Machines, install_wheel
 from processes import require
 from traffic import Traffic
 
@@ -16,30 +19,46 @@ TOOLS = {
     "nft": "nftables",
     "ip": "iproute2",
     "tc": "iproute2",
-    "setpriv": "util-linux",
+    "nsenter": "util-linux",
+    "useradd": "passwd",
+    "openssl": "openssl",
+    "tor": "tor",
 }
 
 
-@pytest_asyncio.fixture(scope="session", loop_scope="session")
-async def site(tmp_path_factory):
-    """The whole cluster of docs/operate/multi-host.md, with LDK connected to it."""
+@pytest.fixture(scope="session")
+def venv(tmp_path_factory):
+    """What every machine has in /opt/lnnode."""
+    if why := lacking():
+        give_up(why)
     missing = sorted({package for tool, package in TOOLS.items() if shutil.which(tool) is None})
     if missing:
         give_up(f"apt-get install {' '.join(missing)}, or `make peers` as root")
+    directory = tmp_path_factory.mktemp("wheel")
+    yield install_wheel(directory)
+    shutil.rmtree(directory)
+
+
+@pytest.fixture
+def machines(venv, tmp_path):
+    with Lan() as lan, closing(Machines(lan, tmp_path, venv)) as made:
+        yield made
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="session")
+async def site(venv, tmp_path_factory):
+    """The machines of docs/operate/multi-host.md, before its first command."""
     require("ldk")
-    try:
-        with Lan() as lan:
-            made = Deployed(lan, tmp_path_factory.mktemp("hosts"))
-            try:
-                await made.start()
-                yield made
-            finally:
-                await made.end()
-    except Impossible as why:
-        give_up(str(why))
+    with Lan() as lan:
+        made = Deployed(lan, tmp_path_factory.mktemp("hosts"), venv)
+        try:
+            await made.prepare()
+            yield made
+        finally:
+            await made.end()
 
 
-@pytest_asyncio.fixture(scope="session", loop_scope="session")
+@pytest_asyncio.fixture(scope="module", loop_scope="session")
 async def traffic(site):
     """LDK, which stays connected from here on."""
     made = Traffic(site, await site.start_ldk())

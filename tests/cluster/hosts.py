@@ -13,7 +13,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Self, TypeVar
@@ -79,25 +78,27 @@ class Host:
         self._lan.processes.append(started)
         return started
 
-    def here(self, work: Callable[[], T]) -> T:
-        """Do it with the sockets of this host, in a thread of its own: a namespace is a thread's."""
-        outcome: list[T] = []
-        failure: list[BaseException] = []
+    def started(self, *argv: object) -> subprocess.Popen:
+        """Returns once it has said its first line."""
+        return self._lan.started(self.command(*argv))
 
-        def enter() -> None:
+    @contextlib.contextmanager
+    def inside(self) -> Iterator[None]:
+        """Sockets made and processes started in this block, by this thread, are on this host. Never await in it."""
+        with (
+            Path("/proc/thread-self/ns/net").open() as before,
+            Path(f"/run/netns/{self.namespace}").open() as place,
+        ):
+            assert _libc.setns(place.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
             try:
-                with open(f"/run/netns/{self.namespace}") as place:  # noqa: PTH123 - its number is wanted
-                    assert _libc.setns(place.fileno(), CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
-                outcome.append(work())
-            except BaseException as error:  # noqa: BLE001 - raised again, by whoever asked
-                failure.append(error)
+                yield
+            finally:
+                _libc.setns(before.fileno(), CLONE_NEWNET)
 
-        thread = threading.Thread(target=enter, name=f"on {self.name}")
-        thread.start()
-        thread.join()
-        if failure:
-            raise failure[0]
-        return outcome[0]
+    def here(self, work: Callable[[], T]) -> T:
+        """Do it with the sockets of this host."""
+        with self.inside():
+            return work()
 
     # its cable
 
@@ -157,6 +158,7 @@ class Host:
             self._ip("address", "add", f"{address}/{NETMASK_BITS}", "dev", "eth0")
         self._ip("link", "set", "lo", "up")
         self._ip("link", "set", "eth0", "up")
+        self._ip("route", "add", "default", "dev", "eth0")  # public addresses are on the same switch
         self._lan.switch("ip", "link", "set", "dev", self.name, "master", BRIDGE, "up")
 
     def _ip(self, *argv: str) -> None:
@@ -195,11 +197,11 @@ class Lan:
         command(*self._on_switch(*argv))
 
     def started_on_switch(self, *argv: object) -> subprocess.Popen:
+        return self.started(self._on_switch("setpriv", "--pdeathsig", "KILL", "--", *argv))
+
+    def started(self, argv: list[str]) -> subprocess.Popen:
         """Returns once it has said its first line."""
-        argv = ("setpriv", "--pdeathsig", "KILL", "--", *argv)
-        started = subprocess.Popen(
-            self._on_switch(*argv), stdout=subprocess.PIPE, start_new_session=True, text=True
-        )
+        started = subprocess.Popen(argv, stdout=subprocess.PIPE, start_new_session=True, text=True)
         self.processes.append(started)
         assert started.stdout is not None, "asked for"
         assert started.stdout.readline(), f"{argv}: ended"

@@ -1,47 +1,56 @@
-"""The cluster of docs/operate/multi-host.md on eight hosts, told in order: it comes up, is paid through, and is broken."""
+"""The commands of docs/operate/multi-host.md, in order: the cluster comes up, is paid through, changed and broken."""
 
 import asyncio
 import contextlib
+import re
 import ssl
 
 import pytest
-from deployed import FRONTENDS, LEASE_S, talk_tls
+from deployed import DATABASE, LEASE_S, PEERS, talk_tls
 from hosts import netem_refused
 from processes import until
-from unit import LNNODE
 
-from lnsim.api_client import CallFailed, NodeApi
+from lnsim.api_client import CallFailed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 
+MAX_COMMANDS = 12
 IDLE = 200
 HELD_MSAT = 30_000_000
-ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion:9735"  # torproject.org's, of which lntor told
+ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion:9735"  # torproject.org's
 NOTICED_S = 10.0  # within 5 s, on a quiet machine
 RECONNECT_S = 5.0
 LATENCY_MS, LOSS_PERCENT = 40.0, 1.0
-SERVERS = {"b-1": "f1", "c-1": "f2"}  # a frontend's name in the balancer's configuration
+FRONTENDS = ("fe1-1", "fe2-1")
 TARGETS = ["10.0.0.5:8404", *(f"10.0.0.{number}:9740" for number in (11, 12, 21, 22))]
 
 
-async def test_it_comes_up_as_the_document_says(site):
-    await until(lambda: serving(site), 20, "both frontends serve")
-    shown = site.lnnode(site.leader, "cluster", "--config", site.config(site.leader))
-    print(shown)
-    assert set(FRONTENDS.values()) <= set(shown.split())
-
-    await until(lambda: taken_in(site), 20, "the balancer takes both")
-
-
-@pytest.mark.parametrize("host", ["b", "c", "d", "e"])
-async def test_the_doctor_is_content_on_each_host(site, host):
-    said = site.lnnode(host, "doctor", site.config(host))
-    print(said)
-    assert "BAD" not in said
+async def test_it_comes_up_as_the_guide_says(site):
+    assert len(site.guide.commands_of_ours("Start the cluster")) <= MAX_COMMANDS
+    printed = await site.follow("Start the cluster")
+    site.node_id = (await site.api.call("getinfo"))["node_id"]
+    for proof in (
+        "be2: could take over",
+        "fe1-1: BOLT 8",
+        "fe2-1: reaches every backend",
+        "balancer: BOLT 8",
+    ):
+        assert f"ok    {proof}" in printed
+    site.onion = re.search(r"\w{56}\.onion:\d+", printed)[0]
+    states = {name: each["state"] for name, each in (await site.members()).items()}
+    assert states == {"be1": "leader", "be2": "standby", "fe1-1": "serving", "fe2-1": "serving", "tor": "up"}
+    assert all(site.unit(host).is_enabled for host in ("be1", "be2", "fe1", "fe2"))
+    seed = site.machines["be1"].path("/var/lib/lnnode/seed").read_text().strip()
+    assert [each for each in (seed, site.database.password, site.chain.password) if each in printed] == []
+    for host in ("fe1", "tor"):
+        secrets = f"-e {seed} -e {site.database.password} -e {site.chain.password}"
+        assert (await site.run(host, f"grep -rls {secrets} /etc /var/lib", check=False)).stdout == ""
 
 
 async def test_ldk_comes_in_through_the_balancer_opens_a_channel_and_pays_both_ways(site, traffic):
     ldk = traffic.ldk
+    await site.chain.call("sendtoaddress", (await site.run("be1", "lnnode address")).stdout.strip(), 5)
+    await site.mine(1)
     await until(traffic.frontend, 20, "LDK has a session")
     await ldk.open_channel(site.node_id, 1_000_000, 400_000_000)
     await site.mine(6)
@@ -54,7 +63,7 @@ async def test_ldk_comes_in_through_the_balancer_opens_a_channel_and_pays_both_w
 
 async def test_the_node_knows_where_its_peers_are(site, traffic):
     (peer,) = [each for each in await site.api.call("peers") if each["node_id"] == traffic.ldk.node_id]
-    assert peer["address"].rpartition(":")[0] == "10.0.0.100", "the balancer told by PROXY v2"
+    assert peer["address"].rpartition(":")[0] == PEERS[0], "the balancer told by PROXY v2"
 
 
 async def test_idle_peers_spread_over_both_frontends(site, traffic):
@@ -65,24 +74,73 @@ async def test_idle_peers_spread_over_both_frontends(site, traffic):
     assert min(spread.values()) > IDLE // 4
 
 
+async def test_the_doctor_is_content_behind_the_firewalls_and_through_tor(site, traffic):
+    async with undisturbed(site, traffic):
+        await site.follow("Firewall and monitoring")
+        await asyncio.to_thread(site.hurry_prometheus)
+        said = (await site.run("be1", f"lnnode doctor --cluster --socks {site.tor.socks}")).stdout
+        print(said)
+        assert f"ok    announced: BOLT 8 handshake at {site.onion}" in said
+        assert "WARN" not in said
+
+
+async def test_the_doctor_fails_a_standby_that_could_not_take_over(site):
+    """Its connection to the database lives on, but a takeover needs a new one."""
+    site.database.set_password("changed")
+    said = await site.run("be1", "lnnode doctor --cluster", check=False)
+    site.database.set_password(site.database.password)
+    assert said.returncode == 1
+    assert re.search("BAD   be2: database: .*password authentication failed", said.stdout), said.stdout
+
+    site.machines["fe1"].host.lose("10.0.0.22")
+    said = await site.run("be1", "lnnode doctor --cluster", check=False)
+    site.machines["fe1"].host.find("10.0.0.22")
+    assert re.findall("BAD   (.*?) at", said.stdout) == ["fe1-1: could not follow be2"], said.stdout
+
+
+async def test_another_frontend_takes_two_commands_and_a_reload(site, traffic):
+    _token, _join, reload = site.guide.commands_of_ours("Add a frontend")
+    assert "reload haproxy" in reload
+    async with undisturbed(site, traffic):
+        await site.follow("Add a frontend")
+        await until(lambda: taken_in(site, "fe3-1"), 20, "the balancer takes all three")
+        assert await serving(site, "fe3-1")
+
+
+async def test_every_certificate_is_renewed_and_the_ca_rotated_with_no_session_lost(site, traffic):
+    before = await site.api.call("members")
+    async with undisturbed(site, traffic):
+        await site.follow("Certificates")
+    after = await site.api.call("members")
+    assert after["authority"]["fingerprint"] != before["authority"]["fingerprint"]
+    assert after["authority"]["rotation"] == ""
+    old, new = ({each["name"]: each["serial"] for each in view["members"]} for view in (before, after))
+    assert old.keys() == new.keys()
+    assert not set(old.values()) & set(new.values())
+
+
+async def test_a_removed_frontend_is_out_at_once(site, traffic):
+    async with undisturbed(site, traffic):
+        await site.follow("Remove a frontend")
+        await until(lambda: serving(site), 5, "only the first two serve")
+        await until(lambda: taken_in(site), 20, "the balancer has only the first two")
+
+
 async def test_a_drained_frontend_is_taken_out_and_its_peers_go_to_the_other(site, traffic):
     drained = await traffic.frontend()
-    (other,) = set(FRONTENDS.values()) - {drained}
-    server = SERVERS[drained]
+    (other,) = set(FRONTENDS) - {drained}
     async with traffic.running():
-        print(
-            site.lnnode(site.leader, "drain", drained, "--over", "2s", "--config", site.config(site.leader))
-        )
+        await site.run(site.leader, f"lnnode drain {drained} --over 2s")
 
         async def gone():
             return (await site.frontends())[drained] == "drained"
 
         await until(gone, 30, f"{drained} is drained")
-        assert (await site.balancer())[server] == "NOLB", "no new peers, and no connection cut"
+        assert (await site.balancer())[drained] == "NOLB", "no new peers, and no connection cut"
         await until(lambda: at(traffic, other), 20, f"LDK is at {other}")
         await until(lambda: everybody_in(site), 30, "everybody came in elsewhere")
     assert await site.sessions() == {drained: 0, other: IDLE + 1}
-    site.lnnode(site.leader, "undrain", drained, "--config", site.config(site.leader))
+    await site.run(site.leader, f"lnnode undrain {drained}")
     await until(lambda: taken_in(site), 20, "the balancer takes both")
 
 
@@ -91,19 +149,19 @@ async def test_a_frontend_is_killed_while_payments_run(site, traffic):
     host = host_of(killed)
     async with traffic.running():
         began_s = now_s()
-        site.units[host].kill()
+        site.unit(host).kill()
         await until(lambda: away(site, killed), 20, f"{killed} is away")
         await until(traffic.frontend, 20, "LDK has a session")
         print(f"LDK is back after {now_s() - began_s:.1f} s")
-        site.units[host].start()
+        await site.restart(host)
         await until(lambda: serving(site), 30, "both serve")
 
 
 async def test_a_frontend_cut_off_is_noticed_and_its_peers_come_in_elsewhere(site, traffic):
     """Its cable is pulled: nobody is told that a connection ended."""
     lost = await traffic.frontend()
-    (other,) = set(FRONTENDS.values()) - {lost}
-    host = site.hosts[host_of(lost)]
+    (other,) = set(FRONTENDS) - {lost}
+    host = site.machines[host_of(lost)].host
     async with traffic.running():
         began_s = now_s()
         host.cut()
@@ -118,9 +176,9 @@ async def test_a_frontend_cut_off_is_noticed_and_its_peers_come_in_elsewhere(sit
             after(lambda: all_at(site, other), f"everybody is at {other}"),
         )
         print(f"noticed {noticed_s:.1f} s, LDK elsewhere {ldk_s:.1f} s, everybody {everybody_s:.1f} s")
-        shown = site.lnnode(site.leader, "cluster", "--config", site.config(site.leader))
-        assert set(FRONTENDS.values()) & set(shown.split()) == {other}
-        assert (await site.balancer())[SERVERS[lost]] == "DOWN"
+        shown = (await site.run(site.leader, "lnnode cluster")).stdout
+        assert set(FRONTENDS) & set(shown.split()) == {other}
+        assert (await site.balancer())[lost] == "DOWN"
         await until(lambda: firing(site, "HostGone"), 20, "Prometheus says so")
     host.heal()
     await until(lambda: serving(site), 30, "both serve")
@@ -135,7 +193,7 @@ async def test_the_leader_is_killed_the_standby_leads_and_a_held_payment_comes_t
     paying = asyncio.create_task(called(site.api, "pay", bolt11=held["bolt11"], timeout_s=60))
     await ldk.event("payment_claimable", payment_hash=held["payment_hash"])
     began_s = now_s()
-    site.units[killed].kill()
+    site.unit(killed).kill()
     await site.taken_over(site.standby, 2 * LEASE_S)
     print(f"the standby leads after {now_s() - began_s:.1f} s, a lease is {LEASE_S:g} s")
     await paying
@@ -164,6 +222,29 @@ async def test_the_leader_is_killed_the_standby_leads_and_a_held_payment_comes_t
         pass
 
 
+async def test_the_removed_frontend_stays_out_after_the_failover(site):
+    await asyncio.to_thread(site.unit("fe3").kill)
+    await site.restart("fe3")
+    said = await site.run("fe3", "lnnode doctor", check=False)
+    assert said.returncode == 1
+    assert "a backend listens at 10.0.0.22:9736" in said.stdout
+    assert "its certificate is revoked" in said.stdout
+
+    async def refused():
+        return re.search(r"link_refused.*fe3-1|fe3-1.*link_refused", site.unit(site.leader).said())
+
+    await until(refused, 20, "the new leader has refused it")
+    assert await serving(site)
+    assert "fe3-1" not in await site.members()
+    site.unit("fe3").kill()
+
+
+async def test_the_onion_service_and_the_old_leader_follow_the_new_one(site):
+    said = (await site.run(site.leader, f"lnnode doctor --cluster --socks {site.tor.socks}")).stdout
+    assert f"ok    announced: BOLT 8 handshake at {site.onion}" in said
+    assert "ok    be1: could take over" in said
+
+
 async def announced(site):
     """Where the node's own announcement says that it is reached."""
     nodes = (await site.api.call("graph"))["nodes"]
@@ -171,38 +252,39 @@ async def announced(site):
 
 
 async def test_a_leader_cut_off_from_the_database_falls_silent_and_the_standby_leads(site, traffic):
-    lonely, database = site.leader, site.hosts["f"].address
+    lonely = site.leader
     async with traffic.running():
-        site.hosts[lonely].lose(database)
+        site.machines[lonely].host.lose(DATABASE)
         began_s = now_s()
         await site.taken_over(site.standby, 2 * LEASE_S + RECONNECT_S)
         print(f"the standby leads after {now_s() - began_s:.1f} s, a lease is {LEASE_S:g} s")
         await until(lambda: serving(site), 30, "both frontends are with the new one")
         await until(lambda: firing(site, "LeaseRunsOut"), 20, "Prometheus says so")
-        assert await NodeApi(f"unix:{site.etc(lonely) / 'var' / 'api.sock'}").call("peers") != []
-    assert "lease_ran_out" in site.units[lonely].said()
-    site.hosts[lonely].find(database)
+        assert await site.api_of(lonely).call("peers") != []
+    assert "lease_ran_out" in site.unit(lonely).said()
+    site.machines[lonely].host.find(DATABASE)
 
     async def ended():
-        return site.units[lonely].process.poll() is not None
+        return site.unit(lonely).process.poll() is not None
 
     await until(ended, 30, "the old one finds that another leads, and ends")
-    assert site.units[lonely].process.returncode == 1, "so that systemd starts it again"
+    assert site.unit(lonely).process.returncode == 1, "so that systemd starts it again"
     await site.stand_by(lonely)
 
 
 async def test_payments_go_on_over_a_slow_and_lossy_line(site, traffic):
-    for name in ("b", "c"):
-        site.hosts[name].delay(LATENCY_MS, LOSS_PERCENT)
-    shaped_by = {site.hosts[name].shaped_by for name in ("b", "c")}
+    hosts = [site.machines[host_of(each)].host for each in FRONTENDS]
+    for host in hosts:
+        host.delay(LATENCY_MS, LOSS_PERCENT)
+    shaped_by = {host.shaped_by for host in hosts}
     began_s, before = now_s(), traffic.settled
     try:
         async with traffic.running():
             await traffic.settle(10)
             links = (await site.api.call("cluster"))["frontends"]
     finally:
-        for name in ("b", "c"):
-            site.hosts[name].hasten()
+        for host in hosts:
+            host.hasten()
     delays = {each["id"]: each["delay_ms"] for each in links}
     print(
         f"by {shaped_by}: {traffic.settled - before} payments in {now_s() - began_s:.1f} s, link {delays} ms"
@@ -223,17 +305,18 @@ async def test_tc_shapes_the_line():
 async def test_a_stranger_on_the_link_port_gets_nowhere(site, holds):
     """From a frontend's host: the firewall lets nobody else come so far."""
     frontends = await site.frontends()
-    place = site.etc("world") / "certs"
+    place = site.machines["fe1"].path("/var/lib/other")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     if holds != "no certificate":
-        site.hosts["world"].run(LNNODE, "certs", "init", "--dir", place)
-        site.hosts["world"].run(LNNODE, "certs", "issue", "b-1", "--dir", place)
-        context.load_cert_chain(place / "b-1.pem", place / "b-1.key")
-    address = site.hosts[site.leader].address
-    assert await asyncio.to_thread(site.hosts["b"].here, lambda: talk_tls(address, 9736, context)) == b""
+        await site.run(
+            "fe1", "lnnode certs init --dir /var/lib/other; lnnode certs issue fe1-1 --dir /var/lib/other"
+        )
+        context.load_cert_chain(place / "fe1-1.pem", place / "fe1-1.key")
+    address, inside = site.machines[site.leader].host.address, site.machines["fe1"].host
+    assert await asyncio.to_thread(inside.here, lambda: talk_tls(address, 9736, context)) == b""
     with pytest.raises(TimeoutError):
-        await asyncio.to_thread(site.hosts["world"].here, lambda: talk_tls(address, 9736, context))
+        await asyncio.to_thread(site.world.here, lambda: talk_tls(address, 9736, context))
     assert await site.frontends() == frontends
 
 
@@ -242,12 +325,12 @@ async def test_a_whole_host_goes_and_comes_back(site, traffic):
     gone = await traffic.frontend()
     host = host_of(gone)
     async with traffic.running():
-        site.hosts[host].cut()
-        site.units[host].kill()
+        site.machines[host].host.cut()
+        site.unit(host).kill()
         await until(lambda: away(site, gone), NOTICED_S, f"{gone} is noticed to be away")
         await until(lambda: everybody_in(site), 30, "everybody came in elsewhere")
-    site.hosts[host].heal()
-    site.units[host].start()
+    site.machines[host].host.heal()
+    await site.restart(host)
     await until(lambda: serving(site), 30, "both serve")
     await until(lambda: taken_in(site), 20, "the balancer takes both")
 
@@ -279,12 +362,28 @@ async def test_every_millisatoshi_is_where_the_payments_say(site, traffic):
     print(f"{traffic.settled} settled, {traffic.failed} failed, {after}")
 
 
+@contextlib.asynccontextmanager
+async def undisturbed(site, traffic):
+    """Payments run meanwhile and none fails; afterwards every peer still has the same TCP connection."""
+
+    async def connections() -> set[tuple[str, str]]:
+        peers = await site.api.call("peers")
+        return {(each["node_id"], each["address"]) for each in peers if each["connected"]}
+
+    before, failed = await connections(), traffic.failed
+    assert len(before) >= IDLE + 1
+    async with traffic.running():
+        yield
+    assert traffic.failed == failed
+    assert before <= await connections()
+
+
 def now_s() -> float:
     return asyncio.get_running_loop().time()
 
 
 def host_of(frontend: str) -> str:
-    return next(host for host, name in FRONTENDS.items() if name == frontend)
+    return frontend.removesuffix("-1")
 
 
 async def called(api, name, **arguments) -> None:
@@ -312,12 +411,12 @@ async def away(site, frontend: str) -> bool:
     return frontend not in await site.frontends()
 
 
-async def serving(site) -> bool:
-    return await site.frontends() == dict.fromkeys(FRONTENDS.values(), "serving")
+async def serving(site, *more: str) -> bool:
+    return await site.frontends() == dict.fromkeys((*FRONTENDS, *more), "serving")
 
 
-async def taken_in(site) -> bool:
-    return await site.balancer() == dict.fromkeys(SERVERS.values(), "UP")
+async def taken_in(site, *more: str) -> bool:
+    return await site.balancer() == dict.fromkeys((*FRONTENDS, *more), "UP")
 
 
 async def firing(site, alert: str) -> bool:
