@@ -68,6 +68,7 @@ class ErrorCode(StrEnum):
     )
     PAYEE_REJECTED = "payee_rejected", "The payee failed the payment with another BOLT 4 failure."
     ROUTE_FAILED = "route_failed", "A channel or node of the route given to `sendtoroute` failed the HTLC."
+    CANCELLED = "cancelled", "`cancelpayment` stopped the payment, and every HTLC of it has failed."
     PAYMENT_ERROR = "payment_error", "The payment failed for another reason, such as too many attempts."
 
 

@@ -232,11 +232,11 @@ class Worker:
 
 
 def typed(command: Callable[..., Any], arguments: Arguments) -> Arguments:
-    """Lists of plain data as the types that the command declares, as the HTTP API does. Raises ValidationError."""
+    """Lists and maps of plain data as the types that the command declares, as the HTTP API does. Raises ValidationError."""
     declared = command.__annotations__
     return {
         name: msgspec.convert(value, declared[name])
-        if isinstance(value, list) and name in declared
+        if isinstance(value, list | dict) and name in declared
         else value
         for name, value in arguments.items()
     }

@@ -218,7 +218,8 @@ class Backend:
             *(self._secret, self.node_id, self.invoice_network),
         )
         sending = Sending(
-            *(runtime, journal, self.books, channels, htlcs, self.pathfinding), announcer.channel_of
+            *(runtime, journal, self.books, channels, htlcs, self.pathfinding),
+            *(announcer.channel_of, announcer.short_channel_id),
         )
         return htlcs, receiving, sending
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from itertools import pairwise
 
-from node.gossip.routes import Hop, LocalChannel, Route
+from node.gossip.routes import HintHop, Hop, LocalChannel, Route
 from node.gossip.topology import Topology
 
 
@@ -13,10 +13,19 @@ def route_along(
     nodes: Sequence[bytes],
     amount_msat: int,
     final_expiry_delta: int,
+    last: HintHop | None = None,
 ) -> Route | str:
-    """Between two nodes the cheapest public channel, and to the first of them one of ours; or where there is no way on."""
+    """Between two nodes the cheapest public channel, and to the first of them one of ours; or where there is no way on.
+
+    `last`: the channel to the last node, in place of a public one.
+    """
     hops: list[Hop] = []
     expiry_delta = final_expiry_delta
+    if last is not None:
+        hops.append(Hop(nodes[-1], last.short_channel_id, amount_msat, expiry_delta))
+        amount_msat += last.fee_base_msat + amount_msat * last.fee_proportional_millionths // 1_000_000
+        expiry_delta += last.cltv_expiry_delta
+        nodes = nodes[:-1]
     for source, target in reversed(list(pairwise(nodes))):
         edge = _cheapest(topology, source, target, amount_msat)
         if edge is None:
@@ -35,15 +44,30 @@ def route_along(
     return (Hop(nodes[0], first.short_channel_id, amount_msat, expiry_delta), *reversed(hops))
 
 
-def _cheapest(topology: Topology, source: bytes, target: bytes, amount_msat: int) -> int | None:
+def least_along(topology: Topology, channels: Sequence[LocalChannel], nodes: Sequence[bytes]) -> int:
+    """An amount that meets the HTLC minimum between each two of these nodes, whatever the fees."""
+    ours = [channel.htlc_minimum_msat for channel in channels if channel.node_id == nodes[0]]
+    theirs = (
+        min((int(topology.minimum_msat[edge]) for edge in enabled_edges(topology, *pair)), default=0)
+        for pair in pairwise(nodes)
+    )
+    return max(1, min(ours, default=0), *theirs)
+
+
+def enabled_edges(topology: Topology, source: bytes, target: bytes) -> list[int]:
     if source not in topology.index or target not in topology.index:
-        return None
+        return []
+    edges = topology.pair(topology.index[source], topology.index[target])
+    return [edge for edge in edges if topology.enabled[edge]]
+
+
+def _cheapest(topology: Topology, source: bytes, target: bytes, amount_msat: int) -> int | None:
     able = [
         edge
-        for edge in topology.pair(topology.index[source], topology.index[target])
-        if topology.enabled[edge]
-        and topology.minimum_msat[edge] <= amount_msat
-        and amount_msat <= min(topology.maximum_msat[edge], topology.capacity_msat[edge])
+        for edge in enabled_edges(topology, source, target)
+        if topology.minimum_msat[edge]
+        <= amount_msat
+        <= min(topology.maximum_msat[edge], topology.capacity_msat[edge])
     ]
     return min(able, key=lambda edge: _fee_msat(topology, edge, amount_msat), default=None)
 

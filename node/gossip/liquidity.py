@@ -38,6 +38,13 @@ class Liquidity:
             # what passed lies on the other side now
             self._bound(short_channel_id, 1 - direction, amount_msat, now_s, True)
 
+    def believe(
+        self, short_channel_id: int, direction: int, bounds_msat: tuple[float, float], at_s: float
+    ) -> None:
+        """Replace what is known with the bounds that somebody else saw at that time."""
+        entry = self._entry_of(short_channel_id, direction)
+        (self._lower_msat[entry], self._upper_msat[entry]), self._seen_s[entry] = bounds_msat, at_s
+
     def bounds(self, topology: Topology, now_s: float) -> tuple[Floats, Floats]:
         """(at least, at most) msat that each edge of the topology can forward, as believed now."""
         lower, upper = np.zeros(len(topology.source)), topology.capacity_msat.copy()

@@ -7,20 +7,21 @@ are expected to cost, by what is believed of its balance.
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from node.gossip.liquidity import Liquidity
-from node.gossip.search import MAX_HOPS, Fault, Search, Step, profiles
+from node.gossip.search import LOWEST_FEE, MAX_HOPS, SHORTEST_EXPIRY, Fault, Profile, Search, Step, profiles
 from node.gossip.topology import Topology
 
 MAX_EXPIRY_DELTA = 2016  # blocks: two weeks of locked money is what others accept too
 MAX_PARTS = 64
 MIN_PART_MSAT = 10_000  # below, a part's fees and slots cost more than it carries
 MAX_SEARCHES = 48  # for one request, all parts together: some 0.3 s
+MAX_WAYS_BACK = 8  # channels tried as the last one of a circular route: each takes its own searches
 LOCAL_RESERVE = 50  # one part in so many of a channel's balance is left for the fees of the next nodes
 
 
@@ -43,6 +44,7 @@ class LocalChannel(Struct, frozen=True):
     short_channel_id: int  # as the first hop of a route is to name it
     spendable_msat: int
     htlc_minimum_msat: int = 0
+    other_ids: tuple[int | None, ...] = ()  # by which a route hint may name it
 
 
 class HintHop(Protocol):
@@ -77,6 +79,10 @@ class Request(Struct, frozen=True, kw_only=True):
     limits_msat: Mapping[
         tuple[int, int], int
     ] = {}  # what such a channel may carry at most, as attempts showed
+    excluded_pairs: Collection[tuple[bytes, bytes]] = frozenset()  # (from, to)
+    last_hop: bytes | None = None  # the node before the payee
+    time_preference: float = 0.0
+    by_fee_alone: bool = False  # however unlikely the route is to succeed
 
 
 def find_routes(
@@ -99,8 +105,16 @@ def find_routes(
 def _find_circle(
     topology: Topology, liquidity: Liquidity, request: Request, now_s: float
 ) -> tuple[Route, ...]:
-    """A route to the peer that the last channel is with, and then that channel."""
-    for last in (hint[0] for hint in request.route_hints if len(hint) == 1):
+    """A route to the peer that a last channel is with, and then that channel; of several, the cheapest."""
+    ways_back = [
+        hint[0]
+        for hint in request.route_hints
+        if len(hint) == 1
+        and request.last_hop in (None, hint[0].node_id)
+        and (hint[0].node_id, request.source) not in request.excluded_pairs
+    ]
+    circles: list[Route] = []
+    for last in ways_back[:MAX_WAYS_BACK]:
         amount_msat = request.amount_msat
         channel = (last.short_channel_id, int(last.node_id > request.source))
         toll_msat = last.fee_base_msat + amount_msat * last.fee_proportional_millionths // 1_000_000
@@ -119,11 +133,14 @@ def _find_circle(
             final_expiry_delta=request.final_expiry_delta + last.cltv_expiry_delta,
             max_parts=1,  # each would pay the last peer's base fee
             route_hints=(),
+            last_hop=None,
+            # out and back by one channel would move nothing
+            channels=tuple(each for each in request.channels if last.short_channel_id not in each.other_ids),
         )
         back = Hop(request.source, last.short_channel_id, amount_msat, request.final_expiry_delta)
         if found := find_routes(topology, liquidity, there, now_s):
-            return ((*found[0], back),)
-    return ()
+            circles.append((*found[0], back))
+    return tuple(sorted(circles, key=fee_msat)[:1])
 
 
 def fee_msat(route: Route) -> int:
@@ -141,12 +158,13 @@ class _Finder:
         tails = _tails(topology, request)
         self._search = Search(topology, liquidity.bounds(topology, now_s), request.destination, tails)
         self._search.exclude(request.source, request.excluded_nodes, request.excluded_channels)
+        self._search.exclude_pairs(request.excluded_pairs, request.last_hop)
         self._search.limit(request.limits_msat)
         self._searches = 0
 
     def find(self, amount_msat: int, max_fee_msat: int) -> Route | None:
         """One route for this amount, by the first profile whose best route keeps the limits."""
-        for profile in profiles(amount_msat, max_fee_msat, self._request.max_expiry_delta):
+        for profile in self._profiles(amount_msat, max_fee_msat):
             banned: set[int] = set()
             while self._searches < MAX_SEARCHES:
                 self._searches += 1
@@ -164,6 +182,13 @@ class _Finder:
                     break
                 banned.add(fault.edge)
         return None
+
+    def _profiles(self, amount_msat: int, max_fee_msat: int) -> tuple[Profile, ...]:
+        request = self._request
+        usual = profiles(amount_msat, max_fee_msat, request.max_expiry_delta, request.time_preference)
+        first = (LOWEST_FEE,) if request.by_fee_alone else ()
+        last = (SHORTEST_EXPIRY,) if request.max_expiry_delta < MAX_EXPIRY_DELTA else ()
+        return (*first, *usual, *last)
 
     def split(self) -> tuple[Route, ...]:
         """Part by part: halve what does not fit, go on with what is left."""
@@ -235,7 +260,14 @@ def _usable_channels(request: Request) -> list[LocalChannel]:
         for channel in request.channels
         if (channel.short_channel_id, int(request.source > channel.node_id)) not in request.excluded_channels
         and (channel.node_id not in request.excluded_nodes or channel.node_id == request.destination)
+        and request.source not in request.excluded_nodes
+        and _is_allowed(request, request.source, channel.node_id)
     ]
+
+
+def _is_allowed(request: Request, source: bytes, target: bytes) -> bool:
+    is_wrong_last = target == request.destination and request.last_hop not in (None, source)
+    return not is_wrong_last and (source, target) not in request.excluded_pairs
 
 
 def _tails(topology: Topology, request: Request) -> tuple[tuple[bytes, tuple[Step, ...]], ...]:
@@ -244,7 +276,9 @@ def _tails(topology: Topology, request: Request) -> tuple[tuple[bytes, tuple[Ste
     A hint begins where the public graph ends: of a channel in it the graph knows newer terms, its size and its failures.
     """
     tails = []
-    for whole in request.route_hints:
+    for given in request.route_hints:
+        ours = [at for at, hop in enumerate(given) if hop.node_id == request.source]
+        whole = given[ours[-1] + 1 :] if ours else given  # our own channel needs no hint
         targets = [hop.node_id for hop in whole[1:]] + [request.destination]
         known = zip(whole, targets, strict=False)
         hint = whole[sum(1 for _ in takewhile(lambda hop: _is_public(topology, *hop), known)) :]
@@ -256,6 +290,7 @@ def _tails(topology: Topology, request: Request) -> tuple[tuple[bytes, tuple[Ste
             not hint
             or barred.intersection(nodes[:-1])
             or any(channel in request.excluded_channels for channel in channels)
+            or not all(_is_allowed(request, *pair) for pair in pairwise(nodes))
         ):
             continue
         steps = tuple(

@@ -25,18 +25,26 @@ class Profile(Struct, frozen=True):
     hop_msat: float
 
 
-def profiles(amount_msat: int, max_fee_msat: int, max_expiry_delta: int) -> tuple[Profile, ...]:
+def profiles(
+    amount_msat: int, max_fee_msat: int, max_expiry_delta: int, time_preference: float = 0.0
+) -> tuple[Profile, ...]:
     """In the order to be tried: well balanced; cheap, where the fee was too high; and within all limits at once.
 
     The last one scales blocks and hops so that a path which uses up one limit costs as much as one that uses up the
-    fee: what it finds has the best chance to keep them all.
+    fee: what it finds has the best chance to keep them all. `time_preference`, from -1 to 1, makes a failed
+    attempt cost up to 19 times less or more in the first one.
     """
     risk_msat = amount_msat * RISK_PER_BLOCK
+    impatience = (1 + 0.9 * time_preference) / (1 - 0.9 * time_preference)
     return (
-        Profile(5_000 + amount_msat * 0.0005, risk_msat, 500),
+        Profile((5_000 + amount_msat * 0.0005) * impatience, risk_msat, 500),
         Profile(10 + amount_msat * 0.000001, risk_msat / 100, 1),
         Profile(10, max_fee_msat / max(max_expiry_delta, 1), max_fee_msat / MAX_HOPS + 1),
     )
+
+
+SHORTEST_EXPIRY = Profile(0, 1e15, 1)  # blocks outweigh any fee
+LOWEST_FEE = Profile(0, 1e-6, 1e-3)  # balances are no concern; blocks and hops only break ties
 
 
 class Step(Struct, frozen=True):
@@ -93,6 +101,16 @@ class Search:
             if edges := topology.edges_of(short_channel_id):
                 usable[edges[direction]] = False
         self._usable = usable
+
+    def exclude_pairs(self, pairs: Collection[tuple[bytes, bytes]], last_hop: bytes | None) -> None:
+        """After `exclude`: leave out the channels from one node to another, and those to the payee but `last_hop`'s."""
+        topology, index = self._topology, self._topology.index
+        for source, target in pairs:
+            if source in index and target in index:
+                self._usable[list(topology.pair(index[source], index[target]))] = False
+        if last_hop is not None and self._destination in index:
+            is_last = topology.target == index[self._destination]
+            self._usable &= ~is_last | (topology.source == index.get(last_hop, -1))
 
     def limit(self, limits_msat: Mapping[tuple[int, int], int]) -> None:
         """Ask no more of these channels: a payment that was refused is not tried again, a smaller part of it is."""

@@ -64,6 +64,7 @@ class Verdict(Struct, frozen=True, kw_only=True):
     claimed_by: bytes = b""  # that node
     failure_code: ErrorCode = ErrorCode.ROUTE_FAILED
     onion_failure: OnionFailure | None = None
+    message: bytes = b""  # the failure as its sender wrote it
 
 
 def channels_of(route: Route, source: bytes) -> tuple[ChannelDirection, ...]:
@@ -115,6 +116,7 @@ def _judge_payee(route: Route, channels: tuple[ChannelDirection, ...], code: int
         observations=_passed(route, channels, len(route)),
         failure_code=ErrorCode.INCORRECT_PAYMENT_DETAILS if is_unknown else ErrorCode.PAYEE_REJECTED,
         onion_failure=_onion_failure(code, len(route)),
+        message=message,
     )
 
 
@@ -135,6 +137,7 @@ def _judge_hop(route: Route, channels: tuple[ChannelDirection, ...], index: int,
         channel_update=_channel_update(message),
         claimed_by=route[index].node_id,
         onion_failure=_onion_failure(code, index + 1),
+        message=message,
     )
 
 

@@ -7,7 +7,7 @@ from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Invalid, Refused
 from node.payment.invoice import HintHop, Invoice
 from node.payment.route import Route
-from node.payment.send import Payment
+from node.payment.send import MAX_SENT_PARTS, Payment
 from node.wire.features import Feature
 from node.wire.ids import ChannelId
 
@@ -38,10 +38,12 @@ def pay_invoice(
     deadline_s: float,
     first_channels: tuple[int, ...] = (),
     last: WayIn | None = None,
+    may_be_ours: bool = False,
 ) -> Payment:
     """The payment of an invoice; `extra_expiry_delta` hides the payee. Raises Refused where it must not be paid.
 
     `first_channels`: of ours, the ones to be used; `last`: for an invoice of our own, the one to come back by.
+    With `may_be_ours`, the caller adds the ways back itself.
     """
     if invoice.network != network:  # bolt11.amount.other_network
         raise Invalid(
@@ -52,7 +54,7 @@ def pay_invoice(
             f"bolt11: the invoice expired {now_s - invoice.expires_at_s:.0f} s ago; ask the payee for a new one",
             error_code=ErrorCode.INVOICE_EXPIRED,
         )
-    if invoice.node_id == source and last is None:
+    if invoice.node_id == source and last is None and not may_be_ours:
         raise Invalid(
             "bolt11: this is the node's own invoice; set in_channel to pay it over a circular route"
         )
@@ -76,6 +78,7 @@ def pay_invoice(
         route_hints=((last.hop,),) if last else invoice.route_hints,
         last_channel=last.channel_id if last else b"",
         first_channels=first_channels,
+        description=invoice.description or "",
     )
 
 
@@ -106,6 +109,46 @@ def pay_keysend(
         keysend_preimage=preimage,
         begun_s=now_s,
     )
+
+
+def pay_hash(
+    destination: bytes,
+    *,
+    source: bytes,
+    payment_hash: bytes,
+    amount_msat: int,
+    max_fee_msat: int,
+    final_expiry_delta: int,
+    now_s: float,
+    deadline_s: float,
+) -> Payment:
+    """A payment in one part whose terms the caller knows; to a hash that nobody knows, a probe. Raises Refused."""
+    _check_positive(amount_msat)
+    if final_expiry_delta > FINAL_BLOCKS[-1]:
+        raise Invalid(
+            f"final_expiry_delta: {final_expiry_delta} is too large; use at most {FINAL_BLOCKS[-1]}"
+        )
+    return Payment(
+        payment_hash=payment_hash,
+        source=source,
+        destination=destination,
+        amount_msat=amount_msat,
+        max_fee_msat=max_fee_msat,
+        max_parts=1,
+        deadline_s=deadline_s,
+        final_expiry_delta=_expiry_delta(final_expiry_delta, 0),
+        begun_s=now_s,
+    )
+
+
+def check_part_size(payment: Payment) -> None:
+    """Raises Invalid where the parts that are allowed cannot add up to the amount."""
+    part_msat, parts = payment.constraints.max_part_msat, min(payment.max_parts, MAX_SENT_PARTS)
+    if part_msat is not None and part_msat * parts < payment.amount_msat:
+        raise Invalid(
+            f"max_part_msat: {parts} parts of {part_msat} msat are less than the {payment.amount_msat} msat to pay; "
+            f"raise it, or max_parts (at most {MAX_SENT_PARTS}, and only for a payee that accepts MPP)"
+        )
 
 
 def rebalance(

@@ -7,6 +7,7 @@ from msgspec import Struct
 from node.crypto import sphinx
 from node.crypto.hashes import hmac_sha256
 from node.gossip.routes import Hop, Route
+from node.payment.custom_records import CustomRecords, encode_final
 from node.wire.bolt4 import HopPayload, PaymentData
 from node.wire.codec import encode_tlvs
 
@@ -30,6 +31,7 @@ class FinalPayload(Struct, frozen=True, kw_only=True):
     payment_secret: bytes | None
     payment_metadata: bytes | None
     keysend_preimage: bytes | None
+    custom_records: CustomRecords = ()
 
 
 class Onion(Struct, frozen=True):
@@ -60,8 +62,9 @@ def build_onion(
     route: Route, height: int, payment_hash: bytes, final: FinalPayload, session_key: bytes
 ) -> Onion:
     """Raises Refused where the payloads do not fit into an onion."""
-    payloads = [*_forwarding(route, height), _final(route[-1], height, final)]
-    hops = [(hop.node_id, encode_tlvs(payload)) for hop, payload in zip(route, payloads, strict=True)]
+    last = encode_final(_final(route[-1], height, final), final.custom_records)
+    payloads = [*map(encode_tlvs, _forwarding(route, height)), last]
+    hops = [(hop.node_id, payload) for hop, payload in zip(route, payloads, strict=True)]
     return Onion(*sphinx.build(session_key, hops, payment_hash))
 
 

@@ -4,6 +4,7 @@ A payment fails only once no part of it is pending: until then any part may stil
 stored in the transaction that adds its parts' HTLCs, so after a restart it knows every part that may be out there.
 """
 
+from collections.abc import Mapping
 from enum import Enum
 from typing import assert_never
 
@@ -12,12 +13,15 @@ from msgspec.structs import replace
 
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.hashes import sha256
-from node.errors import ErrorCode, Refused
+from node.errors import Already, ErrorCode, Refused
 from node.payment import blame, route
+from node.payment.attempts import MAX_FAILURE_BYTES, UNREADABLE, Attempt, AttemptFailure, with_attempt
 from node.payment.blame import ChannelDirection, Observation, OnionFailure, Verdict
+from node.payment.custom_records import CustomRecords
 from node.payment.htlc import HtlcKey
 from node.payment.invoice import HintHop
 from node.payment.route import FinalPayload, Route
+from node.wire.bolt4 import FAILURES, TemporaryChannelFailure
 
 MAX_SHORTFALLS = 4  # of one channel, each for less than the one before; then it is avoided
 MAX_SENT_PARTS = 60  # over a payment's life: bounds retries whatever failures say
@@ -29,12 +33,31 @@ class Phase(Enum):
     FAILED = "failed"
 
 
+class Constraints(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What the payer asks of every route, besides the fee limit."""
+
+    max_expiry_delta: int = MAX_EXPIRY_BLOCKS  # of the first HTLC
+    max_part_msat: int | None = None
+    last_hop: bytes | None = None  # the node before the payee
+    excluded_pairs: tuple[tuple[bytes, bytes], ...] = ()  # from, to
+    time_preference: float = 0.0  # -1: cheap, 1: likely to succeed at once
+
+
 class Part(Struct, frozen=True):
     """A pending HTLC, with what its failure will need."""
 
     part_id: int
     route: Route
     shared_secrets: tuple[bytes, ...]
+    height: int = 0  # that its expiries count from
+    begun_s: float = 0.0
+    first_channel: int = (
+        0  # its short_channel_id: the alias in the route means nothing once the channel is closed
+    )
+
+    def attempt(self, ended_s: float, failure: AttemptFailure | None = None) -> Attempt:
+        first = replace(self.route[0], short_channel_id=self.first_channel or self.route[0].short_channel_id)
+        return Attempt(self.part_id, (first, *self.route[1:]), self.height, self.begun_s, ended_s, failure)
 
     @property
     def amount_msat(self) -> int:
@@ -51,6 +74,7 @@ class ClosedPart(Struct, frozen=True):
     key: HtlcKey
     amount_msat: int
     fee_msat: int
+    attempt: Attempt | None = None
 
 
 class Payment(Struct, frozen=True, kw_only=True):
@@ -70,7 +94,7 @@ class Payment(Struct, frozen=True, kw_only=True):
     route_hints: tuple[tuple[HintHop, ...], ...] = ()  # to ourselves: the channel to come back by
     last_channel: bytes = b""  # to ourselves: that one's channel_id
     first_channels: tuple[int, ...] = ()  # of ours, by alias, that may be used; none: all
-    route: Route = ()  # the only one to be tried
+    route: Route = ()  # the only one to be tried, unless the caller adds parts
     whole_msat: int = 0  # what the payee waits for, where others pay the rest of it
 
     phase: Phase = Phase.RUNNING
@@ -95,6 +119,26 @@ class Payment(Struct, frozen=True, kw_only=True):
         False  # an older database lacks parts that may have been sent: only a preimage ends it
     )
     is_restored: bool = False  # it was running in an older database, which lacks any later retry
+
+    constraints: Constraints = Constraints()
+    custom_records: CustomRecords = ()  # for the payee
+    bolt11: str = ""
+    description: str = ""
+    index: int = 0  # the number that the books gave it when it began
+    attempts: tuple[Attempt, ...] = ()  # resolved parts
+    takes_replacements: bool = (
+        False  # with `route`: after a part has failed, the caller may still add another
+    )
+    is_deleted: bool = False  # from the lists; what remains is for the accounts, and against paying twice
+
+    @property
+    def ended_s(self) -> float | None:
+        """When its last HTLC was resolved; None while it runs, and where no HTLC is recorded."""
+        return None if self.is_running else max((each.ended_s for each in self.attempts), default=None)
+
+    def attempt_number(self, part_id: int) -> int:
+        """Unique among the parts of all payments."""
+        return self.index * MAX_SENT_PARTS + part_id
 
     @property
     def missing_msat(self) -> int:
@@ -125,6 +169,21 @@ class RoutesFound(Struct, frozen=True, kw_only=True):
     height: int
     entropy: bytes
     now_s: float
+    short_channel_ids: Mapping[int, int] = {}  # of the first hops, by their aliases
+
+
+class AddPart(Struct, frozen=True, kw_only=True):
+    """The caller sends one more part of a payment along given routes; `other` is that part as a payment of its own."""
+
+    other: Payment
+    height: int
+    entropy: bytes
+    now_s: float
+    short_channel_ids: Mapping[int, int] = {}
+
+
+class Cancel(Struct, frozen=True):
+    """Add no more parts. Pending ones may still settle."""
 
 
 class NoRoute(Struct, frozen=True):
@@ -137,6 +196,7 @@ class NoRoute(Struct, frozen=True):
 class PartFulfilled(Struct, frozen=True):
     part_id: int
     preimage: bytes
+    now_s: float = 0.0
 
 
 class ClosedPartFulfilled(Struct, frozen=True):
@@ -144,6 +204,7 @@ class ClosedPartFulfilled(Struct, frozen=True):
 
     key: HtlcKey
     preimage: bytes
+    now_s: float = 0.0
 
 
 class ReturnPacket(Struct, frozen=True):
@@ -174,7 +235,7 @@ class PartFailed(Struct, frozen=True):
 
 
 class Timeout(Struct, frozen=True):
-    """The deadline may have passed; also how a user gives up (with an infinite `now_s`)."""
+    """The deadline may have passed."""
 
     now_s: float
 
@@ -193,6 +254,7 @@ class FindRoutes(Struct, frozen=True, kw_only=True):
     shortfalls: tuple[Observation, ...] = ()
     first_channels: tuple[int, ...] = ()
     route: Route = ()
+    constraints: Constraints = Constraints()
 
 
 class SendPart(Struct, frozen=True, kw_only=True):
@@ -234,14 +296,26 @@ class Report(Struct, frozen=True):
     result: Settled | Failed
 
 
-Event = Start | RoutesFound | NoRoute | PartFulfilled | ClosedPartFulfilled | PartFailed | Timeout
+Event = (
+    Start
+    | RoutesFound
+    | AddPart
+    | Cancel
+    | NoRoute
+    | PartFulfilled
+    | ClosedPartFulfilled
+    | PartFailed
+    | Timeout
+)
 Effect = FindRoutes | SendPart | Learn | UpdateChannel | Report
 Effects = tuple[Effect, ...]
 Step = tuple[Payment, Effects]
 
 
 def step(payment: Payment, event: Event) -> Step:
-    """Advance by one event."""
+    """Advance by one event. Raises Refused for an AddPart that does not fit."""
+    if isinstance(event, AddPart):
+        return _add_given_part(payment, event)
     if payment.is_in_doubt and not isinstance(event, PartFulfilled | ClosedPartFulfilled):
         return payment, ()
     match event:
@@ -251,8 +325,10 @@ def step(payment: Payment, event: Event) -> Step:
             return _send(replace(payment, searching=False), event)
         case NoRoute(reason=reason, failure_code=code):
             return _end(_give_up(replace(payment, searching=False), reason, code))
-        case PartFulfilled(part_id=part_id, preimage=preimage):
-            return _fulfilled(payment, part_id, preimage)
+        case Cancel():
+            return _end(_give_up(payment, "cancelled", ErrorCode.CANCELLED))
+        case PartFulfilled():
+            return _fulfilled(payment, event)
         case ClosedPartFulfilled():
             return _closed_part_fulfilled(payment, event)
         case PartFailed():
@@ -263,12 +339,31 @@ def step(payment: Payment, event: Event) -> Step:
             assert_never(event)
 
 
+def erased(payment: Payment) -> Payment:
+    """A deleted payment. Its amount, fee, payee and description are still needed for the accounts."""
+    return replace(
+        payment,
+        attempts=(),
+        route=(),
+        route_hints=(),
+        bolt11="",
+        custom_records=(),
+        excluded_channels=(),
+        excluded_nodes=(),
+        suspects=(),
+        shortfalls=(),
+        is_deleted=True,
+    )
+
+
 def _go_on(payment: Payment, now_s: float) -> Step:
     """Look for routes for what is missing, unless the payment is at its end."""
     if payment.phase is not Phase.RUNNING or payment.searching or payment.missing_msat <= 0:
         return payment, ()
     if now_s >= payment.deadline_s:
         payment = _time_out(payment)
+    if payment.takes_replacements and payment.parts:
+        return payment, ()
     free_parts = min(payment.max_parts - len(payment.parts), MAX_SENT_PARTS - payment.sent_parts)
     if free_parts <= 0:
         payment = _give_up(payment, "too many parts")
@@ -280,11 +375,14 @@ def _go_on(payment: Payment, now_s: float) -> Step:
 
 
 def _find_routes(payment: Payment, max_parts: int) -> FindRoutes:
+    """With a limit on the size of parts, for one such part at a time; the others keep their places."""
+    amount_msat = min(payment.missing_msat, payment.constraints.max_part_msat or payment.missing_msat)
+    later_parts = (payment.missing_msat - 1) // amount_msat
     return FindRoutes(
         destination=payment.destination,
-        amount_msat=payment.missing_msat,  # bolt4.parts.enough
+        amount_msat=amount_msat,  # bolt4.parts.enough
         max_fee_msat=payment.max_fee_msat - payment.fee_msat,
-        max_parts=max_parts,
+        max_parts=max(1, max_parts - later_parts),
         final_expiry_delta=payment.final_expiry_delta,
         route_hints=payment.route_hints,
         excluded_channels=payment.excluded_channels,
@@ -292,6 +390,7 @@ def _find_routes(payment: Payment, max_parts: int) -> FindRoutes:
         shortfalls=payment.shortfalls,
         first_channels=payment.first_channels,
         route=payment.route,
+        constraints=payment.constraints,
     )
 
 
@@ -327,22 +426,74 @@ def _unfit(payment: Payment, routes: tuple[Route, ...]) -> str | None:
         return "more routes than parts"
     if len(payment.parts) + len(routes) == payment.max_parts and amount_msat < payment.missing_msat:
         return "routes for less than is missing"
-    if any(found[0].expiry_delta > MAX_EXPIRY_BLOCKS for found in routes):
+    return next(filter(None, (_violation(payment, found) for found in routes)), None)
+
+
+def _violation(payment: Payment, found: Route) -> str | None:
+    wanted = payment.constraints
+    if found[0].expiry_delta > min(wanted.max_expiry_delta, MAX_EXPIRY_BLOCKS):
         return "routes above the expiry limit"  # bolt11.payment.limits
+    if wanted.max_part_msat is not None and route.amount_msat(found) > wanted.max_part_msat:
+        return "routes above the part size limit"
+    if wanted.last_hop not in (None, found[-2].node_id if len(found) > 1 else payment.source):
+        return "routes by another last hop"
     return None
 
 
-def _add_part(payment: Payment, found: Route, event: RoutesFound) -> tuple[Payment, SendPart]:
-    part_id = payment.sent_parts
-    final = FinalPayload(
+def _add_given_part(payment: Payment, event: AddPart) -> Step:
+    """Settled and pending parts never add up to more than the total."""
+    other = event.other
+    sent_msat = payment.amount_msat - payment.missing_msat
+    refusals = {
+        "takes no more parts": (
+            payment.phase is not Phase.RUNNING
+            or payment.giving_up
+            or payment.is_restored
+            or not (payment.whole_msat and 0 < payment.sent_parts < MAX_SENT_PARTS)
+        ),
+        "has another payee, total, secret or records": (
+            payment.destination != other.destination or _final_payload(payment) != _final_payload(other)
+        ),
+        f"has {sent_msat} of its {payment.whole_msat} msat in flight": (
+            sent_msat + other.amount_msat > payment.whole_msat
+        ),
+        "cannot use a route above the expiry limit": _violation(payment, other.route) is not None,
+    }
+    for refusal, holds in refusals.items():
+        if holds:
+            raise Already(
+                f"payment {payment.payment_hash.hex()} is in flight and {refusal}; follow it with `payment`",
+                error_code=ErrorCode.PAYMENT_IN_FLIGHT,
+            )
+    grown = replace(
+        payment,
+        amount_msat=sent_msat + other.amount_msat,
+        max_fee_msat=payment.fee_msat + other.max_fee_msat,
+        max_parts=MAX_SENT_PARTS,
+        deadline_s=max(payment.deadline_s, other.deadline_s),
+        takes_replacements=other.takes_replacements,
+    )
+    after, part = _add_part(grown, other.route, event)
+    return after, (part,)
+
+
+def _final_payload(payment: Payment) -> FinalPayload:
+    return FinalPayload(
         total_msat=payment.whole_msat or payment.amount_msat,
         payment_secret=payment.payment_secret,
         payment_metadata=payment.payment_metadata,
         keysend_preimage=payment.keysend_preimage,
+        custom_records=payment.custom_records,
     )
+
+
+def _add_part(payment: Payment, found: Route, event: RoutesFound | AddPart) -> tuple[Payment, SendPart]:
+    part_id = payment.sent_parts
+    final = _final_payload(payment)
     session_key = route.session_key(event.entropy, part_id)
     onion = route.build_onion(found, event.height, payment.payment_hash, final, session_key)
-    part = Part(part_id, found, onion.shared_secrets)
+    first_channel = event.short_channel_ids.get(found[0].short_channel_id, 0)
+    part = Part(part_id, found, onion.shared_secrets, event.height, event.now_s, first_channel)
     send = SendPart(
         part_id=part_id,
         short_channel_id=found[0].short_channel_id,
@@ -354,20 +505,26 @@ def _add_part(payment: Payment, found: Route, event: RoutesFound) -> tuple[Payme
     return replace(payment, parts=(*payment.parts, part), sent_parts=part_id + 1), send
 
 
-def _fulfilled(payment: Payment, part_id: int, preimage: bytes) -> Step:
-    assert sha256(preimage) == payment.payment_hash, "the channel lets no other through"
-    payment, part = _take(payment, part_id)
+def _fulfilled(payment: Payment, event: PartFulfilled) -> Step:
+    assert sha256(event.preimage) == payment.payment_hash, "the channel lets no other through"
+    payment, part = _take(payment, event.part_id)
     if part is None:
         return payment, ()
+    payment = _record(payment, part.attempt(event.now_s))
     learn = Learn(blame.judge_success(part.route, payment.source))
-    settled, reports = _settle(payment, part, preimage)
+    settled, reports = _settle(payment, part, event.preimage)
     return settled, (learn, *reports)
 
 
 def _closed_part_fulfilled(payment: Payment, event: ClosedPartFulfilled) -> Step:
     part = next((part for part in payment.closed_parts if part.key == event.key), None)
-    if part is None or (payment.preimage is not None and part.amount_msat > payment.missing_msat):
+    unpaid_msat = payment.missing_msat + max(0, payment.whole_msat - payment.amount_msat)
+    if part is None or (payment.preimage is not None and part.amount_msat > unpaid_msat):
         return payment, ()  # a retry has paid its share
+    if part.attempt is not None:
+        kept = tuple(each for each in payment.attempts if each != part.attempt)
+        settled = replace(part.attempt, ended_s=event.now_s, failure=None)
+        payment = _record(replace(payment, attempts=kept), settled)
     others = tuple(each for each in payment.closed_parts if each is not part)
     return _settle(replace(payment, closed_parts=others), part, event.preimage)
 
@@ -378,7 +535,10 @@ def _settle(payment: Payment, part: Part | ClosedPart, preimage: bytes) -> Step:
         preimage=preimage,
         settled_msat=payment.settled_msat + part.amount_msat,
         settled_fee_msat=payment.settled_fee_msat + part.fee_msat,
+        is_deleted=False,
     )
+    if payment.whole_msat:  # its amount is what its parts carry, and a failed one may not have been replaced
+        settled = replace(settled, amount_msat=settled.amount_msat - settled.missing_msat)
     if payment.preimage is not None:
         return settled, ()
     # The first preimage proves the payment; the other parts are the payee's to claim.
@@ -389,10 +549,12 @@ def _failed(payment: Payment, event: PartFailed) -> Step:
     payment, part = _take(payment, event.part_id)
     if part is None:
         return payment, ()
-    if isinstance(event.failure, LocalRefusal) and event.failure.closed_htlc is not None:
-        closed = ClosedPart(event.failure.closed_htlc, part.amount_msat, part.fee_msat)
-        payment = replace(payment, closed_parts=(*payment.closed_parts, closed)[-MAX_SENT_PARTS:])
     verdict = _judge(payment, part, event)
+    attempt = part.attempt(event.now_s, _attempt_failure(event, verdict))
+    payment = _record(payment, attempt)
+    if isinstance(event.failure, LocalRefusal) and event.failure.closed_htlc is not None:
+        closed = ClosedPart(event.failure.closed_htlc, part.amount_msat, part.fee_msat, attempt)
+        payment = replace(payment, closed_parts=(*payment.closed_parts, closed)[-MAX_SENT_PARTS:])
     learnt: list[Effect] = []
     if verdict.observations:
         learnt.append(Learn(verdict.observations))
@@ -402,6 +564,20 @@ def _failed(payment: Payment, event: PartFailed) -> Step:
     # bolt4.parts.retry, bolt4.blame.retry
     after, effects = _end(payment) if payment.giving_up else _go_on(payment, event.now_s)
     return after, (*learnt, *effects)
+
+
+def _attempt_failure(event: PartFailed, verdict: Verdict) -> AttemptFailure:
+    if (read := verdict.onion_failure) is not None:
+        return AttemptFailure(read.name, read.hop, verdict.message[:MAX_FAILURE_BYTES])
+    if isinstance(event.failure, MalformedOnion):
+        known = FAILURES.get(event.failure.failure_code)
+        return AttemptFailure("unknown" if known is None else known.name, 0)
+    is_local = isinstance(event.failure, LocalRefusal)
+    return AttemptFailure(TemporaryChannelFailure.name if is_local else UNREADABLE, 0)
+
+
+def _record(payment: Payment, attempt: Attempt) -> Payment:
+    return replace(payment, attempts=with_attempt(payment.attempts, attempt))
 
 
 def _judge(payment: Payment, part: Part, event: PartFailed) -> Verdict:

@@ -19,6 +19,7 @@ from test_early_announcements import Strangers
 from test_money_in import AMOUNT_MSAT, PREIMAGE, pay
 
 from lnsim.chain.embedded import EmbeddedNode
+from node.backend.api.calls.route_calls import GivenHop
 from node.backend.api.commands import CALLS, READS, TELLS, Commands
 from node.backend.api.spending import SPENDS
 from node.backend.backend import Backend
@@ -58,6 +59,7 @@ curl --unix-socket ~/.lnnode/api.sock -X POST http://node/invoice -d '{{"amount_
 TITLES = {
     "MemberCalls": "Members and certificates",
     "ClusterCalls": "Node and cluster", "ChannelCalls": "Peers and channels", "PaymentCalls": "Invoices and payments",
+    "AttemptCalls": "Payment attempts", "PairCalls": "Mission control",
     "RouteCalls": "Routes", "FeeCalls": "Routing policy", "BookCalls": "History and events",
     "WalletCalls": "Wallet and message signing", "CoinCalls": "UTXOs and transactions", "LookupCalls": "Lookups",
     "DetailCalls": "Details for dashboards", "BackupCalls": "Channel backups", "MessageCalls": "Custom messages",
@@ -127,8 +129,7 @@ async def responses(road: Road) -> dict[str, object]:
     await ask("payment", payment_hash=sent["payment_hash"])
     found["messages"] = await _wallet_and_peers(road, ask)
     await ask("verifymessage", text="hello", **await ask("signmessage", text="hello"))
-    await ask("routes", node_id=bob, amount_msat=5_000)
-    await ask("buildroute", node_ids=[bob], amount_msat=5_000)
+    await _payment_attempts(ask, road, made["payment_hash"])
     (public,) = (await ask("graph"))["channels"]
     await ask("graphchannel", short_channel_id=public["short_channel_id"])
     await ask("graphnode", node_id=public["node_1"])
@@ -193,6 +194,21 @@ async def _wallet_and_peers(road: Road, ask) -> object:
         return await anext(messages)
 
 
+async def _payment_attempts(ask, road: Road, invoice_hash: str) -> None:
+    us, bob = road.bench.backend.node_id.hex(), road.bob.node_id.hex()
+    await ask("preimages", payment_hashes=[invoice_hash])
+    await ask("deletepayments", failed=True)
+    await ask("routes", node_id=bob, amount_msat=5_000)
+    route = await ask("buildroute", node_ids=[bob], amount_msat=5_000)
+    hops = [GivenHop(**hop) for hop in route["hops"]]
+    await ask("startpart", payment_hash=sha256(b"a" * 32).hex(), hops=hops)
+    await ask("startpayment", node_id=bob, amount_msat=5_000, payment_hash="0d" * 32)
+    await ask("cancelpayment", payment_hash="0d" * 32)
+    await ask("importpairs", pairs=[])
+    await ask("probability", source=us, target=bob, amount_msat=5_000)
+    await ask("pairs")
+
+
 def api(found: dict[str, object]) -> str:
     parts = []
     for kind in Commands.__bases__:
@@ -220,6 +236,12 @@ def _arguments(method) -> list[tuple[str, str, str]]:
         kind = mi.type_info(hints[each.name])
         given = "required" if each.default is each.empty else f"`{json.dumps(each.default)}`"
         rows.append((f"`{each.name}`", type_name(kind), given))
+        for option in getattr(kind, "types", ()):
+            if isinstance(option, mi.StructType):
+                rows += [
+                    (f"`{path}`", type_name(f.type), default(f))
+                    for path, f in leaves(option, f"{each.name}.")
+                ]
         if isinstance(item := getattr(kind, "item_type", None), mi.StructType):
             rows += [
                 (f"`{path}`", type_name(f.type), default(f)) for path, f in leaves(item, f"{each.name}[].")

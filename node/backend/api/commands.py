@@ -1,5 +1,6 @@
 """What a user can ask of the node. The HTTP API, the simulator and the tests all come through here."""
 
+from node.backend.api.calls.attempt_calls import AttemptCalls
 from node.backend.api.calls.backup_calls import BackupCalls
 from node.backend.api.calls.book_calls import BookCalls
 from node.backend.api.calls.channel_calls import ChannelCalls
@@ -12,6 +13,7 @@ from node.backend.api.calls.ledger_calls import LedgerCalls
 from node.backend.api.calls.lookup_calls import LookupCalls
 from node.backend.api.calls.member_calls import MemberCalls
 from node.backend.api.calls.message_calls import MessageCalls
+from node.backend.api.calls.pair_calls import PairCalls
 from node.backend.api.calls.payment_calls import PaymentCalls
 from node.backend.api.calls.route_calls import RouteCalls
 from node.backend.api.calls.wallet_calls import WalletCalls
@@ -22,7 +24,9 @@ class Commands(
     MemberCalls,
     ChannelCalls,
     PaymentCalls,
+    AttemptCalls,
     RouteCalls,
+    PairCalls,
     FeeCalls,
     BookCalls,
     LedgerCalls,
@@ -60,6 +64,10 @@ READS = frozenset(
         "invoices",
         "payments",
         "payment",
+        "paymentdetails",
+        "countpayments",
+        "pairs",
+        "probability",
         "graphnode",
         "graphchannel",
         "forwards",

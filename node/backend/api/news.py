@@ -2,11 +2,13 @@
 
 from collections.abc import AsyncIterator
 
-from node.backend.api import views
+from node.backend.api import htlc_views, views
 from node.backend.api.views import View
 from node.backend.books.events import Event, Missed, Reader
+from node.backend.books.htlc_events import HtlcEvent
 from node.backend.channels.channels import Channels, Record
 from node.backend.payments.receiving import Received
+from node.backend.payments.sending import Progress
 from node.backend.peers.peer import Peer
 from node.backend.store.tables import EndedForwardRow
 from node.payment.send import Payment
@@ -28,6 +30,10 @@ def _view(what: object, number: int, channels: Channels) -> View:
             return views.ended_forward(what)
         case Payment():
             return views.payment(what, number)
+        case Progress(payment):
+            return htlc_views.payment_details(payment, number)
+        case HtlcEvent():
+            return htlc_views.htlc_event(what, channels)
         case Received():
             return views.received(what)
         case Record():

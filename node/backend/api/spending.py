@@ -1,5 +1,7 @@
 """The calls of somebody who may spend a little."""
 
+from collections.abc import Callable
+
 from node.backend.api.commands import READS, Commands
 from node.backend.api.node import Node
 from node.backend.api.views import View
@@ -7,7 +9,7 @@ from node.backend.books.allowance import Allowance
 from node.errors import Refused
 from node.payment.send import Payment
 
-SPENDS = READS | {"invoice", "pay", "keysend"}
+SPENDS = READS | {"invoice", "pay", "keysend", "startpayment"}
 
 
 class LimitedCommands(Commands):
@@ -17,11 +19,13 @@ class LimitedCommands(Commands):
         super().__init__(node)
         self._allowance = allowance
 
-    async def _run(self, payment: Payment, *, hash_is_given: bool = False) -> View:
+    async def _run(
+        self, payment: Payment, *, hash_is_given: bool = False, begun: Callable[[Payment], None] | None = None
+    ) -> View:
         most_msat = payment.amount_msat + payment.max_fee_msat
         day = self._allowance.take(most_msat)
         try:
-            result = await super()._run(payment, hash_is_given=hash_is_given)
+            result = await super()._run(payment, hash_is_given=hash_is_given, begun=begun)
         except Refused:  # it did not begin
             self._allowance.give_back(day, most_msat)
             raise

@@ -23,7 +23,9 @@ from node.errors import ErrorCode
 from node.gossip.graph import KnownChannel, KnownNode
 from node.gossip.raw import node_addresses
 from node.payment import send
+from node.payment.custom_records import CustomRecords
 from node.payment.htlc import HtlcKey
+from node.payment.invoice_htlcs import InvoiceHtlc
 from node.payment.receive import Phase
 from node.runtime.addresses import join_address
 from node.wire.addresses import decode_addresses
@@ -173,8 +175,29 @@ def received(row: Received, now_s: float = 0.0) -> View:
         "expires_at_s": promise.expires_at_s if promise else None,
         "expired": promise is not None and state.status == Phase.OPEN.value and promise.expires_at_s < now_s,
         "lost_msat": state.lost_msat,
-        "custom_records": {str(number): value.hex() for number, value in row.custom_records},
+        "custom_records": _records(row.custom_records),
+        "htlcs": [_invoice_htlc(each, row) for each in row.htlcs],
     }
+
+
+def _invoice_htlc(htlc: InvoiceHtlc, row: Received) -> View:
+    state = "failed" if htlc.failed_s is not None else "settled" if row.is_paid else "accepted"
+    return {
+        "short_channel_id": short_channel_id(htlc.short_channel_id),
+        "id": htlc.key.htlc_id,
+        "amount_msat": htlc.amount_msat,
+        "total_msat": htlc.total_msat,
+        "cltv_expiry": htlc.cltv_expiry,
+        "accepted_height": htlc.accepted_height,
+        "accepted_s": htlc.accepted_s,
+        "resolved_s": row.received_s if state == "settled" else htlc.failed_s,
+        "state": state,
+        "custom_records": _records(htlc.custom_records or row.custom_records),
+    }
+
+
+def _records(records: CustomRecords) -> dict[str, str]:
+    return {str(number): value.hex() for number, value in records}
 
 
 def held_forward(held: Held) -> View:
@@ -206,6 +229,8 @@ def ended_forward(row: EndedForwardRow) -> View:
         "took_ms": row.took_ms,
         "status": "failed" if row.failure else "settled",
         "reason": row.failure,
+        "in_htlc_id": None if row.in_htlc_id < 0 else row.in_htlc_id,
+        "out_htlc_id": None if row.out_htlc_id < 0 else row.out_htlc_id,
     }
 
 
@@ -255,6 +280,11 @@ def payment(value: send.Payment, number: int) -> View:
         "reason": value.last_reason if value.phase is send.Phase.FAILED else "",
         **payment_failure(value),
         "attempt_id": value.attempt_id,
+        "index": value.index,
+        "ended_s": value.ended_s,
+        "bolt11": value.bolt11,
+        "description": value.description,
+        "custom_records": _records(value.custom_records),
     }
 
 

@@ -26,6 +26,9 @@ from node.payment.send import Payment, Phase
 MAX_NOT_FORWARDED = 1_000_000  # kept of those that failed, the newest: some 100 MB
 NEWEST = Page(None, LAST, 1)
 
+HtlcIds = tuple[int, int]  # of a forward: in and out
+NO_HTLCS = (-1, -1)
+
 
 class Books:
     def __init__(self, now: Callable[[], float], journal: Journal) -> None:
@@ -49,29 +52,57 @@ class Books:
             self.numbers.seen(max(invoice.made, invoice.paid))
 
     def forwarded(
-        self, in_channel: int, out_channel: int, in_msat: int, out_msat: int, begun_s: float
+        self,
+        in_channel: int,
+        out_channel: int,
+        in_msat: int,
+        out_msat: int,
+        begun_s: float,
+        htlc_ids: HtlcIds = NO_HTLCS,
     ) -> None:
-        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, "")
+        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, "", htlc_ids)
         self._journal.write(FORWARDED.put, *row)
         self.totals.add(forwarded=1, forwarded_msat=out_msat, forward_fees_msat=in_msat - out_msat)
         self.events.tell("forward", row)
 
     def not_forwarded(
-        self, in_channel: int, out_channel: int, in_msat: int, out_msat: int, begun_s: float, failure: str
+        self,
+        in_channel: int,
+        out_channel: int,
+        in_msat: int,
+        out_msat: int,
+        begun_s: float,
+        failure: str,
+        htlc_ids: HtlcIds = NO_HTLCS,
     ) -> None:
-        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, failure)
+        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, failure, htlc_ids)
         self._journal.write(NOT_FORWARDED.put, *NotForwardedRow(self._slot, *row))
         self._slot = (self._slot + 1) % MAX_NOT_FORWARDED
         self.totals.add(not_forwarded=1)
         self.events.tell("forward", row)
 
     def _ended(
-        self, in_channel: int, out_channel: int, in_msat: int, out_msat: int, begun_s: float, failure: str
+        self,
+        in_channel: int,
+        out_channel: int,
+        in_msat: int,
+        out_msat: int,
+        begun_s: float,
+        failure: str,
+        htlc_ids: HtlcIds,
     ) -> EndedForwardRow:
         number, now_s = self.numbers.draw(), self.now()
         took_ms = int(1_000 * max(0.0, now_s - begun_s)) if begun_s else 0
         return EndedForwardRow(
-            number, in_channel, out_channel, in_msat, out_msat, took_ms, failure, int(now_s * PER_S)
+            number,
+            in_channel,
+            out_channel,
+            in_msat,
+            out_msat,
+            took_ms,
+            failure,
+            int(now_s * PER_S),
+            *htlc_ids,
         )
 
     def sent(self, payment: Payment) -> None:

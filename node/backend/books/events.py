@@ -11,6 +11,8 @@ from node.backend.store.journal import Journal
 from node.errors import ErrorCode, Invalid, Refused
 
 KINDS = ("forward", "payment", "invoice", "channel", "peer", "block", "note")
+# Several for each payment or forward, so only for those who ask for them by name
+DETAILED_KINDS = ("attempt", "htlc")
 MAX_READERS = 32  # of them the operator's tools are a handful; each costs every event a copy
 MAX_UNREAD = 10_000  # events of one reader: some seconds of a busy node, a few megabytes
 BEAT_S = 15.0  # without news: a reader sees that we are there, and we that it is
@@ -33,15 +35,15 @@ class Missed(NamedTuple):
 class Reader:
     """One listener, for as long as it iterates."""
 
-    def __init__(self, readers: "dict[Reader, None]", kinds: Collection[str]) -> None:
-        self._readers = readers
-        self._kinds = kinds
+    def __init__(self, events: "Events", kinds: Collection[str]) -> None:
+        self._events = events
+        self.kinds = kinds
         self._unread: deque[Event] = deque()
         self._missed = 0
         self._wake = asyncio.Event()
 
     def tell(self, event: Event) -> None:
-        if event.kind not in self._kinds:
+        if event.kind not in self.kinds:
             return
         if len(self._unread) >= MAX_UNREAD:
             self._missed += 1
@@ -51,7 +53,7 @@ class Reader:
 
     async def news(self) -> AsyncIterator[Event | Missed]:
         """In their order, from now on, which a first Missed says; what was missed is told where it is missing."""
-        self._readers[self] = None
+        self._events.add(self)
         try:
             yield Missed(0)
             while True:
@@ -67,7 +69,7 @@ class Reader:
                     missed, self._missed = self._missed, 0
                     yield Missed(missed)
         finally:
-            del self._readers[self]
+            self._events.remove(self)
 
 
 class Events:
@@ -75,10 +77,26 @@ class Events:
         self._journal = journal
         self._numbers = numbers
         self._readers: dict[Reader, None] = {}
+        self._wanted: frozenset[str] = frozenset()
+        self.has_htlc_readers = (
+            False  # asked before such an event is even built: forwards pay for nothing else
+        )
+
+    def add(self, reader: Reader) -> None:
+        self._readers[reader] = None
+        self._count()
+
+    def remove(self, reader: Reader) -> None:
+        del self._readers[reader]
+        self._count()
+
+    def _count(self) -> None:
+        self._wanted = frozenset(kind for reader in self._readers for kind in reader.kinds)
+        self.has_htlc_readers = "htlc" in self._wanted
 
     def tell(self, kind: str, what: object) -> None:
         """After the transaction that is being filled."""
-        if self._readers:
+        if kind in self._wanted or (self._readers and kind in KINDS):
             self._journal.reply(partial(self._deliver, Event(self._numbers.draw(), kind, what)))
 
     def _deliver(self, event: Event) -> None:
@@ -87,11 +105,12 @@ class Events:
 
     def read(self, kinds: Collection[str]) -> Reader:
         """Hear of these, or of all. Raises Refused."""
-        if unknown := set(kinds) - set(KINDS):
-            raise Invalid(f"kinds: no {', '.join(sorted(unknown))}; there are {', '.join(KINDS)}")
+        known = (*KINDS, *DETAILED_KINDS)
+        if unknown := set(kinds) - set(known):
+            raise Invalid(f"kinds: no {', '.join(sorted(unknown))}; there are {', '.join(known)}")
         if len(self._readers) >= MAX_READERS:
             raise Refused(
                 f"{MAX_READERS} event streams are open, which is the limit; close one",
                 error_code=ErrorCode.LIMIT_REACHED,
             )
-        return Reader(self._readers, frozenset(kinds or KINDS))
+        return Reader(self, frozenset(kinds or KINDS))

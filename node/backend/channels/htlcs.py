@@ -10,6 +10,7 @@ from typing import Protocol, assert_never
 
 import msgspec
 
+from node.backend.books import htlc_events
 from node.backend.books.books import Books
 from node.backend.channels.channels import Channels, Record
 from node.backend.channels.replay_log import ReplayLog
@@ -109,6 +110,7 @@ class Htlcs:
         self._channels = channels
         self._journal = journal
         self._books = books
+        self._events = books.events
         self._node_secret = node_secret
         self._lookup = lookup
         self._ties = Ties(journal)
@@ -324,6 +326,10 @@ class Htlcs:
         """Upstream is irrevocably done: the tie has served."""
         key = HtlcKey(record.channel.channel_id, False, effect.htlc_id)
         self._ties.end(key)
+        if self._events.has_htlc_readers:
+            self._events.tell(
+                "htlc", htlc_events.of_removed(key, effect.fulfilled, record.channel.phase in ENDED)
+            )
         self.payee.part_removed(record, key)
 
     def is_claimable(self, key: HtlcKey) -> bool:
@@ -389,8 +395,13 @@ class Htlcs:
         if tie.failed:
             self._end_abuse(record, effect)
         elif tie.preimage is None:
-            self._books.forwarded(*self._ends(tie), tie.amount_in_msat, tie.amount_out_msat, tie.begun_s)
+            self._books.forwarded(
+                *self._ends(tie), tie.amount_in_msat, tie.amount_out_msat, tie.begun_s, _ids(tie)
+            )
             self._earn(tie)
+            if self._events.has_htlc_readers:
+                settled = msgspec.structs.replace(tie, preimage=effect.preimage)
+                self._events.tell("htlc", htlc_events.of_forward("settled", settled))
         try:
             self._advance(key, tie, forward.Fulfilled(effect.preimage))
         finally:
@@ -475,6 +486,8 @@ class Htlcs:
             return
         tie, _ = forward.step(tie, forward.Offered(downstream))
         self._ties.tie(downstream, tie)
+        if self._events.has_htlc_readers:
+            self._events.tell("htlc", htlc_events.of_forward("offered", tie))
         log.debug("forwarded", payment_hash=htlc.payment_hash, channel=decision.channel_id)
         upstream = self._channels.by_id[htlc.key.channel_id]
         self._journal.store(upstream)  # now: `Checkpoints` looks before its onions go
@@ -517,11 +530,18 @@ class Htlcs:
         out_channel = self._named(named[0].channel_id) if named else 0
         ends = self._named(htlc.key.channel_id), out_channel
         amounts = htlc.amount_msat, min(payload.amt_to_forward or 0, htlc.amount_msat)
-        self._books.not_forwarded(*ends, *amounts, self._books.now(), failure.name)
+        self._books.not_forwarded(*ends, *amounts, self._books.now(), failure.name, (htlc.key.htlc_id, -1))
+        if self._events.has_htlc_readers:
+            self._events.tell("htlc", htlc_events.of_refused_forward(htlc, payload, failure, named))
 
     def _ended(self, tie: forward.Forward, failure: str, channel_id: ChannelId | None = None) -> None:
         ends = self._ends(tie, channel_id)
-        self._books.not_forwarded(*ends, tie.amount_in_msat, tie.amount_out_msat, tie.begun_s, failure)
+        self._books.not_forwarded(
+            *ends, tie.amount_in_msat, tie.amount_out_msat, tie.begun_s, failure, _ids(tie)
+        )
+        if self._events.has_htlc_readers:
+            change: htlc_events.Change = "failed" if failure == FAILED_BEYOND else "refused"
+            self._events.tell("htlc", htlc_events.of_forward(change, tie, channel_id))
 
     def _ends(self, tie: forward.Forward, channel_id: ChannelId | None = None) -> tuple[int, int]:
         if tie.downstream is not None:
@@ -531,6 +551,10 @@ class Htlcs:
     def _named(self, channel_id: ChannelId | None) -> int:
         record = None if channel_id is None else self._channels.by_id.get(channel_id)
         return 0 if record is None else record.channel.short_channel_id or 0
+
+
+def _ids(tie: forward.Forward) -> tuple[int, int]:
+    return tie.upstream.htlc_id, -1 if tie.downstream is None else tie.downstream.htlc_id
 
 
 def _incoming(record: Record, htlc: Htlc) -> relay.IncomingHtlc:

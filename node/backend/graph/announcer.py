@@ -127,6 +127,11 @@ class Announcer:
         record = self._by_scid.get(short_channel_id)
         return None if record is None else record.channel.channel_id
 
+    def short_channel_id(self, alias: int) -> int:
+        """Of the channel with this alias; the alias itself while there is none."""
+        record = self._by_scid.get(alias)
+        return alias if record is None else record.channel.short_channel_id or alias
+
     def lookup(self, short_channel_id: int, came_by: ChannelId) -> tuple[OutgoingChannel, ...]:
         """The channels with the peer that a forward names, the named one first (`relay.Lookup`)."""
         named = self._by_scid.get(short_channel_id)

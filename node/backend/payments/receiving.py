@@ -1,31 +1,34 @@
 """Payments to us: invoices, the HTLCs that pay them, and keysend."""
 
+from collections.abc import Sequence
 from itertools import islice
 from typing import Protocol, assert_never
 
 import msgspec
 
 from node.backend.books.books import Books
+from node.backend.books.htlc_events import HtlcEvent, why_not_received
 from node.backend.channels.channels import Record
 from node.backend.channels.htlcs import Htlcs
 from node.backend.payments.invoice_rows import InvoiceRows
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import OPEN_INVOICES, InvoiceRow
+from node.backend.store.tables import OPEN_INVOICES, InvoiceRow, secret_tag
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.channel.model import ENDED, Channel
 from node.channel.received_on_chain import outcomes
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.payment import invoice as bolt11
-from node.payment import receive, relay
+from node.payment import invoice_htlcs, receive, relay
 from node.payment.custom_records import CustomRecords
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
-from node.payment.invoice_fields import HintHop
+from node.payment.invoice_fields import Fallback, HintHop
+from node.payment.invoice_htlcs import InvoiceHtlc
 from node.payment.order import FINAL_BLOCKS
 from node.runtime import logs
 from node.runtime.runtime import Runtime
-from node.wire.bolt4 import IncorrectOrUnknownPaymentDetails, TemporaryNodeFailure
+from node.wire.bolt4 import IncorrectOrUnknownPaymentDetails, MppTimeout, TemporaryNodeFailure
 from node.wire.features import Feature, Features
 from node.wire.ids import NodeId
 
@@ -35,6 +38,7 @@ HELD_UNTIL_S = 1 << 62  # as an expiry: a held set outlives its invoice's
 MAX_OPEN_INVOICES = 1_000_000  # kept in memory while they can be paid
 KEPT_FORWARD = "a forward that was settled here"
 OPEN_STATES = (receive.Phase.OPEN.value, receive.Phase.HELD.value)
+MAX_DESCRIPTION_BYTES = 16_384  # beside a description hash; in the invoice itself, far less fits
 MAX_EXPIRY_S = 10 * 365 * 86_400
 INVOICE_FEATURES = Features.of(  # bolt11.fields.features
     compulsory=(Feature.VAR_ONION_OPTIN, Feature.PAYMENT_SECRET), optional=(Feature.BASIC_MPP,)
@@ -58,6 +62,7 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     paid: int = 0
     custom_records: CustomRecords = ()  # of a keysend
     is_in_doubt: bool = False  # held in stale channels only: it may have been settled or cancelled since
+    htlcs: tuple[InvoiceHtlc, ...] = ()
 
     @property
     def is_paid(self) -> bool:
@@ -128,13 +133,20 @@ class Receiving:
         expiry_s: int,
         sale: Sale,
         final_blocks: int | None = None,
+        *,
+        description: str = "",
+        route_hints: tuple[tuple[HintHop, ...], ...] = (),
+        fallbacks: tuple[Fallback, ...] = (),
     ) -> Received:
         """A new invoice, durable; `about`: its description, or the hash of one that is elsewhere.
 
-        `final_blocks`: its min_final_cltv_expiry_delta. Raises Refused for what an invoice can't say.
+        `final_blocks`: its min_final_cltv_expiry_delta. `description`: kept for us, where `about` is a hash. Without
+        `route_hints`, it has those that payers need to find us. Raises Refused for what an invoice can't say.
         """
         if not 0 < expiry_s <= MAX_EXPIRY_S:
             raise Invalid(f"expiry_s: {expiry_s} is out of range; use 1 to {MAX_EXPIRY_S}")
+        if len(description.encode()) > MAX_DESCRIPTION_BYTES:
+            raise Invalid(f"description: is longer than {MAX_DESCRIPTION_BYTES} bytes; shorten it")
         if final_blocks is None:
             final_blocks = HELD_FINAL_BLOCKS if sale.hold else MIN_FINAL_BLOCKS
         if final_blocks not in FINAL_BLOCKS:
@@ -158,11 +170,12 @@ class Receiving:
             )
         assert sale.payment_hash is not None
         made = self._made(amount_msat, about, expiry_s, sale.payment_hash, final_blocks)
+        made = msgspec.structs.replace(made, route_hints=route_hints or made.route_hints, fallbacks=fallbacks)
         text = bolt11.encode(made, self._node_secret)
         promise = receive.promise(made, sale.preimage, hold=sale.hold)
         state = receive.PaymentIn(payment_hash=made.payment_hash, promise=promise)
         row = Received(
-            *(made.payment_hash, state, self._runtime.now(), text, made.description or ""),
+            *(made.payment_hash, state, self._runtime.now(), text, made.description or description),
             made=self._books.numbers.draw(),
         )
         self._open[made.payment_hash] = row
@@ -240,6 +253,14 @@ class Receiving:
             return row
         return msgspec.msgpack.decode(stored[payment_hash].data, type=Received) if stored else None
 
+    async def preimages(self, hashes: Sequence[bytes]) -> list[bytes | None]:
+        """Of invoices that are settled as soon as they are paid; that of a hold invoice is its owner's to release."""
+        known = {each: self._open[each] for each in hashes if each in self._open}
+        for payment_hash, stored in (await self._rows.read(set(hashes) - set(known))).items():
+            known[payment_hash] = msgspec.msgpack.decode(stored.data, type=Received)
+        promises = (known[each].state.promise if each in known else None for each in hashes)
+        return [None if promise is None or promise.hold else promise.preimage for promise in promises]
+
     # HTLCs
 
     def holds(self, htlc: relay.IncomingHtlc) -> bool:
@@ -285,6 +306,37 @@ class Receiving:
     def _reject(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None:
         failure = IncorrectOrUnknownPaymentDetails(htlc.amount_msat, self._htlcs.height)
         self._htlcs.fail(fail_htlc(htlc.key, final.shared_secret, failure))
+        self._tell_refused(htlc, "invoice_not_open")
+
+    def _tell_refused(self, htlc: relay.IncomingHtlc | InvoiceHtlc, detail: str) -> None:
+        if self._books.events.has_htlc_readers:
+            event = HtlcEvent(
+                change="refused",
+                role="receive",
+                incoming=htlc.key,
+                in_msat=htlc.amount_msat,
+                in_expiry=htlc.cltv_expiry,
+                failure=(MppTimeout if detail == "mpp_timeout" else IncorrectOrUnknownPaymentDetails).name,
+                detail=detail,
+            )
+            self._books.events.tell("htlc", event)
+
+    def _tell_htlcs(
+        self, before: Received, event: receive.Event, effects: receive.Effects, arrived: InvoiceHtlc | None
+    ) -> None:
+        known = {each.key: each for each in (*before.htlcs, arrived) if each is not None}
+        for effect in effects:
+            if isinstance(effect, FailHtlc) and effect.key in known:
+                self._tell_refused(known[effect.key], why_not_received(before.state, event))
+            elif isinstance(effect, SettleHtlc):
+                settled = HtlcEvent(
+                    change="settled",
+                    role="receive",
+                    incoming=effect.key,
+                    preimage=effect.preimage,
+                    is_settled=True,
+                )
+                self._books.events.tell("htlc", settled)
 
     def _receive(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Received:
         row = self._open.get(htlc.payment_hash)
@@ -298,7 +350,20 @@ class Receiving:
             height=self._htlcs.late_height,
             now_s=self._runtime.now(),
         )
-        return self._advance(self._stranded(row), event)
+        channel, data = self._htlcs.channel_of(htlc.key), final.payload.payment_data
+        arrived = InvoiceHtlc(
+            key=htlc.key,
+            short_channel_id=0 if channel is None else channel.short_channel_id or channel.alias,
+            amount_msat=htlc.amount_msat,
+            cltv_expiry=htlc.cltv_expiry,
+            total_msat=0 if data is None else data.total_msat,
+            accepted_height=self._htlcs.height,
+            accepted_s=event.now_s,
+            custom_records=()
+            if row.state.promise is None
+            else final.custom_records,  # a keysend's are in its row
+        )
+        return self._advance(self._stranded(row), event, arrived)
 
     def part_removed(self, record: Record, key: HtlcKey) -> None:
         """A received HTLC is gone for good: with its channel, or off-chain because the close that was seen never confirmed."""
@@ -353,9 +418,12 @@ class Receiving:
     def _channels_of(self, row: Received) -> list[Channel | None]:
         return [self._htlcs.channel_of(part.key) for part in row.state.parts]
 
-    def _advance(self, row: Received, event: receive.Event) -> Received:
+    def _advance(self, row: Received, event: receive.Event, arrived: InvoiceHtlc | None = None) -> Received:
         state, effects = receive.step(row.state, event)
-        row = msgspec.structs.replace(row, state=state)
+        if self._books.events.has_htlc_readers:
+            self._tell_htlcs(row, event, effects, arrived)
+        htlcs = invoice_htlcs.updated(row.htlcs, state, arrived, self._runtime.now())
+        row = msgspec.structs.replace(row, state=state, htlcs=htlcs)
         if state.awaits_chain:
             row = msgspec.structs.replace(row, received_msat=state.amount_msat)
         self._keep(row)
@@ -425,7 +493,8 @@ class Receiving:
         elif promise is not None and row.state.status == receive.Phase.OPEN.value:
             open_until_s = promise.expires_at_s
         data = msgspec.msgpack.encode(row)
-        self._rows.write(InvoiceRow(row.payment_hash, open_until_s, data, row.made, row.paid))
+        tag = 0 if promise is None else secret_tag(promise.payment_secret)
+        self._rows.write(InvoiceRow(row.payment_hash, open_until_s, data, row.made, row.paid, tag))
         self._books.events.tell("invoice", row)
 
 

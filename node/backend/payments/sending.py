@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol, assert_never
 import msgspec
 
 from node.backend.books.books import Books
+from node.backend.books.htlc_events import Change, HtlcEvent
 from node.backend.channels.channels import Channels
 from node.backend.channels.htlcs import INTERNAL, Htlcs
 from node.backend.store.journal import Journal
@@ -17,6 +18,7 @@ from node.backend.store.tables import (
     PARTS,
     PAYMENT_OF_HASH,
     PAYMENTS,
+    PAYMENTS_AS_MADE,
     PAYMENTS_IN_TURN,
     RUNNING_PAYMENTS,
     Page,
@@ -28,12 +30,15 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Refused
+from node.gossip.pair_history import PairHistory
 from node.payment import send
+from node.payment.attempts import remember
 from node.payment.blame import Observation
 from node.payment.htlc import HtlcKey
 from node.payment.route import Route
 from node.runtime import logs
 from node.runtime.runtime import Runtime
+from node.wire.bolt4 import TemporaryChannelFailure
 from node.wire.ids import ChannelId
 
 MAX_RUNNING = 10_000  # payments under way at once
@@ -48,6 +53,12 @@ class Result(NamedTuple):
     preimage: bytes | None
     fee_msat: int
     reason: str
+
+
+class Progress(NamedTuple):
+    """The event for a payment that has begun or ended, or of which an HTLC has."""
+
+    payment: send.Payment
 
 
 class Pathfinder(Protocol):
@@ -81,7 +92,13 @@ class Outgoing:
 
 def _put(payment: send.Payment, turn: int) -> tuple[str, PaymentRow]:
     data = msgspec.msgpack.encode(payment)
-    return PAYMENTS.put, PaymentRow(payment.payment_hash, int(payment.is_running), data, turn)
+    made = 0 if payment.is_deleted else payment.index
+    return PAYMENTS.put, PaymentRow(payment.payment_hash, int(payment.is_running), data, turn, made)
+
+
+def _decode(row: PaymentRow) -> send.Payment:
+    payment = msgspec.msgpack.decode(row.data, type=send.Payment)
+    return payment if payment.index else msgspec.structs.replace(payment, index=row.made)  # before schema 5
 
 
 class Sending:
@@ -96,8 +113,9 @@ class Sending:
         htlcs: Htlcs,
         pathfinder: Pathfinder,
         channel_of: Callable[[int], ChannelId | None],
+        short_channel_id: Callable[[int], int] = lambda alias: alias,
     ) -> None:
-        """`channel_of`: the channel behind a short_channel_id or an alias."""
+        """`channel_of`: the channel behind a short_channel_id or an alias. `short_channel_id`: that of an alias."""
         self._runtime = runtime
         self._journal = journal
         self._books = books
@@ -105,6 +123,7 @@ class Sending:
         self._htlcs = htlcs
         self._pathfinder = pathfinder
         self._channel_of = channel_of
+        self._short_channel_id = short_channel_id
         self._running: dict[bytes, Outgoing] = {}
         self._ended: dict[bytes, send.Payment] = {}
         self._asked: dict[bytes, asyncio.Event] = {}  # hashes about to begin; set once that is decided
@@ -112,6 +131,7 @@ class Sending:
         self._store: Store
         # searches that found nothing while a channel of ours had no slot: tried again once one is free
         self._waiting: deque[tuple[Outgoing, send.FindRoutes]] = deque()
+        self.history = PairHistory()
         self.resting = False  # the backend stops: payments that run go on in its next life
         journal.after_commit(self._find_again)
 
@@ -119,7 +139,7 @@ class Sending:
         """Take up what was under way; `resume` goes on with it."""
         self._store = store
         for row in RUNNING_PAYMENTS.read(store):
-            payment = msgspec.msgpack.decode(row.data, type=send.Payment)
+            payment = _decode(row)
             self._running[payment.payment_hash] = Outgoing(
                 payment, self._runtime.now(), self._books.numbers.draw
             )
@@ -146,10 +166,16 @@ class Sending:
                     self._advance(outgoing, lost)
             self._advance(outgoing, send.Start(self._runtime.now()))
 
-    async def pay(self, payment: send.Payment, *, hash_is_given: bool = False) -> tuple[send.Payment, Result]:
+    async def pay(
+        self,
+        payment: send.Payment,
+        *,
+        hash_is_given: bool = False,
+        begun: Callable[[send.Payment], None] | None = None,
+    ) -> tuple[send.Payment, Result]:
         """Run a payment to its end. Raises Refused where it must not even begin.
 
-        A keysend's hash is new, unless it was given to us.
+        A keysend's hash is new, unless it was given to us. `begun` is called once nothing can be refused any more.
         """
         payment_hash = payment.payment_hash
         self._check_not_running(payment_hash)
@@ -169,12 +195,68 @@ class Sending:
             )
         if failed is not None:
             payment = msgspec.structs.replace(payment, closed_parts=failed.closed_parts)
+        payment = msgspec.structs.replace(payment, index=self._books.numbers.draw())
         outgoing = Outgoing(payment, self._runtime.now(), self._books.numbers.draw)
         self._running[payment_hash] = outgoing
         self._books.events.tell("payment", payment)
+        self._books.events.tell("attempt", Progress(payment))
         self._advance(outgoing, send.Start(self._runtime.now()))
+        if begun is not None:
+            begun(outgoing.payment)
         result = await outgoing.done
         return outgoing.payment, result
+
+    async def add_part(self, other: send.Payment) -> tuple[send.Payment, int] | None:
+        """Send this as a part of the payment in flight with its hash: that payment, and the part's id. Raises Refused.
+
+        None if there is no such payment; then `pay` can begin one before anybody else does.
+        """
+        while (asked := self._asked.get(other.payment_hash)) is not None:
+            await asked.wait()
+        outgoing = self._running.get(other.payment_hash)
+        if outgoing is None or self.resting or outgoing.payment.phase is not send.Phase.RUNNING:
+            return None
+        part_id = outgoing.payment.sent_parts
+        added = send.AddPart(
+            other=other,
+            height=self._htlcs.late_height,
+            entropy=self._runtime.entropy(32),
+            now_s=self._runtime.now(),
+            short_channel_ids=self._first_hops((other.route,)),
+        )
+        self._advance(outgoing, added)
+        return outgoing.payment, part_id
+
+    def cancel(self, payment_hash: bytes, index: int | None) -> None:
+        """No more parts for the payment in flight with this hash, if it is the one with this index."""
+        outgoing = self._running.get(payment_hash)
+        if outgoing is not None and index in (None, outgoing.payment.index):
+            self._advance(outgoing, send.Cancel())
+
+    def delete(self, number: int, payment: send.Payment, *, failed_attempts_only: bool) -> bool:
+        """Delete what `find` or `payments` has just returned; False if it is in flight or has changed since.
+
+        Of a payment that has settled, or still may, the row stays without its routes, invoice and records.
+        """
+        payment_hash = payment.payment_hash
+        is_busy = payment_hash in self._running or payment_hash in self._asked
+        if is_busy or payment.is_running or self._ended.get(payment_hash, payment) != payment:
+            return False
+        if failed_attempts_only:
+            settled = tuple(each for each in payment.attempts if each.failure is None)
+            left = msgspec.structs.replace(payment, attempts=settled)
+        elif payment.phase is send.Phase.FAILED and not payment.closed_parts:
+            self._ended.pop(payment_hash, None)
+            self._journal.write(PAYMENTS.delete, payment_hash)
+            return True
+        else:
+            left = send.erased(payment)
+        if payment_hash in self._ended:
+            self._ended[payment_hash] = left
+        if left != payment:
+            sql, row = _put(left, number)
+            self._journal.write(sql, *row)
+        return True
 
     async def check_unpaid(self, payment_hash: bytes) -> None:
         """Raises Already unless the hash is certain to be neither paid nor in flight."""
@@ -221,17 +303,24 @@ class Sending:
     async def _read(self, payment_hash: bytes) -> tuple[int, send.Payment] | None:
         query = partial(PAYMENT_OF_HASH.read, self._store, payment_hash)
         row = only(await self._runtime.run_blocking("store", query))
-        return None if row is None else (row.turn, msgspec.msgpack.decode(row.data, type=send.Payment))
+        return None if row is None else (row.turn, _decode(row))
 
     @property
     def pending(self) -> int:
         return len(self._running)
 
-    async def payments(self, page: Page) -> list[tuple[int, send.Payment]]:
-        """By the numbers of their last changes, however often we were restarted since."""
+    async def payments(self, page: Page, *, by_index: bool = False) -> list[tuple[int, send.Payment]]:
+        """Each with the number of its last change, and paged by that; or by its index, without the deleted ones."""
         await self._journal.stored()
-        rows = await self._runtime.run_blocking("store", partial(PAYMENTS_IN_TURN.read, self._store, page))
-        return [(row.turn, msgspec.msgpack.decode(row.data, type=send.Payment)) for row in rows]
+        pages = PAYMENTS_AS_MADE if by_index else PAYMENTS_IN_TURN
+        rows = await self._runtime.run_blocking("store", partial(pages.read, self._store, page))
+        return [(row.turn, _decode(row)) for row in rows]
+
+    async def running(self) -> list[tuple[int, send.Payment]]:
+        """As `payments` returns them, the oldest first."""
+        found = [(self._books.numbers.draw(), each.payment) for each in self._running.values()]
+        await self._journal.stored()
+        return found
 
     def sweep(self) -> None:
         """Once a second: deadlines."""
@@ -253,7 +342,8 @@ class Sending:
     def part_fulfilled(self, key: HtlcKey, preimage: bytes) -> bool:
         found = self._take(key)
         if found is not None:
-            self._advance(found[0], send.PartFulfilled(found[1], preimage))
+            self._tell_htlc("settled", *found, key.channel_id, key.htlc_id, preimage)
+            self._advance(found[0], send.PartFulfilled(found[1], preimage, self._runtime.now()))
         return found is not None
 
     def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None:
@@ -261,7 +351,8 @@ class Sending:
 
         `lost` is called if no payment counts the HTLC as sent.
         """
-        self._runtime.spawn(self._correct(send.ClosedPartFulfilled(key, preimage), lost), "late preimage")
+        event = send.ClosedPartFulfilled(key, preimage, self._runtime.now())
+        self._runtime.spawn(self._correct(event, lost), "late preimage")
 
     async def _correct(self, event: send.ClosedPartFulfilled, lost: Callable[[], None]) -> None:
         payment_hash = sha256(event.preimage)
@@ -295,6 +386,7 @@ class Sending:
             case _:
                 assert_never(effect)
         outgoing, part_id = found
+        self._tell_htlc("failed", outgoing, part_id, key.channel_id, key.htlc_id)
         if isinstance(effect, fx.HtlcDropped) and self._may_have_been_retried(outgoing.payment):
             outgoing.payment = msgspec.structs.replace(outgoing.payment, is_in_doubt=True)
         self._advance(outgoing, send.PartFailed(part_id, failure, self._runtime.now()))
@@ -313,8 +405,10 @@ class Sending:
     # steps
 
     def _advance(self, outgoing: Outgoing, event: send.Event) -> None:
-        outgoing.payment, effects = send.step(outgoing.payment, event)
+        before = outgoing.payment
+        outgoing.payment, effects = send.step(before, event)
         self._journal.store(outgoing)
+        self._note_progress(before, outgoing.payment)
         for effect in effects:
             self._run(outgoing, effect)
         payment = outgoing.payment
@@ -324,6 +418,41 @@ class Sending:
             self._ended[payment.payment_hash] = payment
             if len(self._ended) > MAX_ENDED_KEPT:
                 self._journal.reply(self._forget_oldest)  # not before the database has it
+
+    def _note_progress(self, before: send.Payment, after: send.Payment) -> None:
+        is_resolved = after.attempts is not before.attempts
+        if is_resolved:
+            remember(self.history, after.source, after.attempts[-1])
+        if is_resolved or after.sent_parts != before.sent_parts or after.phase is not before.phase:
+            self._books.events.tell("attempt", Progress(after))
+
+    def _tell_htlc(
+        self,
+        change: Change,
+        outgoing: Outgoing,
+        part_id: int,
+        channel_id: ChannelId | None,
+        htlc_id: int | None = None,
+        preimage: bytes | None = None,
+    ) -> None:
+        if not self._books.events.has_htlc_readers:
+            return
+        for part in outgoing.payment.parts:
+            if part.part_id == part_id:
+                event = HtlcEvent(
+                    change=change,
+                    role="send",
+                    out_channel=channel_id,
+                    out_htlc_id=htlc_id,
+                    attempt_number=outgoing.payment.attempt_number(part_id),
+                    out_msat=part.route[0].amount_msat,
+                    out_expiry=part.height + part.route[0].expiry_delta,
+                    preimage=preimage,
+                    failure=TemporaryChannelFailure.name if change == "refused" else "",
+                    detail="not_added" if change == "refused" else "",
+                    is_settled=change == "settled",
+                )
+                self._books.events.tell("htlc", event)
 
     def _forget_oldest(self) -> None:
         if len(self._ended) > MAX_ENDED_KEPT:
@@ -378,18 +507,24 @@ class Sending:
             height=self._htlcs.late_height,
             entropy=self._runtime.entropy(32),
             now_s=self._runtime.now(),
+            short_channel_ids=self._first_hops(found),
         )
         self._channels.tell(partial(self._advance, outgoing, answer))
+
+    def _first_hops(self, routes: tuple[Route, ...]) -> dict[int, int]:
+        return {each[0].short_channel_id: self._short_channel_id(each[0].short_channel_id) for each in routes}
 
     def _send(self, outgoing: Outgoing, part: send.SendPart) -> None:
         channel_id = self._channel_of(part.short_channel_id)
         add = ev.Add(INTERNAL, part.amount_msat, part.payment_hash, part.cltv_expiry, part.onion)
         key = self._htlcs.offer(channel_id, add) if channel_id is not None else "no such channel"
         if isinstance(key, str):
+            self._tell_htlc("refused", outgoing, part.part_id, channel_id)
             refused = send.PartFailed(part.part_id, send.LocalRefusal(key), self._runtime.now())
             self._channels.tell(partial(self._advance, outgoing, refused))
             return
         self._parts[key] = (outgoing, part.part_id)
+        self._tell_htlc("offered", outgoing, part.part_id, key.channel_id, key.htlc_id)
         row = PartRow(key.channel_id, key.htlc_id, part.payment_hash, part.part_id)
         self._journal.write(PARTS.put, *row)
 

@@ -10,7 +10,7 @@ from typing import Protocol
 import msgspec
 
 from node.backend.store.store import SCHEMA_VERSION
-from node.backend.store.tables import Parameters
+from node.backend.store.tables import Parameters, secret_tag
 from node.errors import ErrorCode, Refused
 
 
@@ -68,6 +68,22 @@ def _code_payments(run: Run) -> None:
             other = ErrorCode.ROUTE_FAILED if payment.get("route") else ErrorCode.PAYMENT_ERROR
             coded = msgspec.msgpack.encode(payment | {"failure_code": next(codes, other)})
             run("UPDATE payments SET data = ? WHERE payment_hash = ?", (coded, payment_hash))
+        after = rows[-1][0]
+
+
+_INVOICES_AFTER = (
+    "SELECT payment_hash, data FROM invoices WHERE payment_hash > ? ORDER BY payment_hash LIMIT 10000"
+)
+
+
+def _tag_invoices(run: Run) -> None:
+    after: object = b""
+    while rows := run(_INVOICES_AFTER, (after,)):
+        for payment_hash, data in rows:
+            assert isinstance(data, bytes)
+            if promise := msgspec.msgpack.decode(data).get("state", {}).get("promise"):
+                tag = secret_tag(promise["payment_secret"])
+                run("UPDATE invoices SET secret_tag = ? WHERE payment_hash = ?", (tag, payment_hash))
         after = rows[-1][0]
 
 
@@ -144,6 +160,17 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "CREATE TABLE revocations (serial TEXT PRIMARY KEY, revoked_s INTEGER NOT NULL) WITHOUT ROWID",
         "ALTER TABLE forwarded ADD COLUMN ended_us INTEGER NOT NULL DEFAULT 0",
         "ALTER TABLE not_forwarded ADD COLUMN ended_us INTEGER NOT NULL DEFAULT 0",
+        *(
+            f"ALTER TABLE {table} ADD COLUMN {column} INTEGER NOT NULL DEFAULT -1"
+            for table in ("forwarded", "not_forwarded")
+            for column in ("in_htlc_id", "out_htlc_id")
+        ),
+        "ALTER TABLE payments ADD COLUMN made INTEGER NOT NULL DEFAULT 0",
+        "UPDATE payments SET made = turn",  # which lnd-api has shown as their index
+        "CREATE INDEX payments_made ON payments (made)",
+        "ALTER TABLE invoices ADD COLUMN secret_tag INTEGER NOT NULL DEFAULT 0",
+        _tag_invoices,
+        "CREATE INDEX invoices_secret ON invoices (secret_tag) WHERE secret_tag > 0",
     ),
 }
 

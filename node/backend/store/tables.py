@@ -62,6 +62,8 @@ class EndedForwardRow(NamedTuple):
     took_ms: int
     failure: str = ""  # BOLT 4's name of it, where it was not settled
     ended_us: int = 0  # by the clock, which `number` may be ahead of; 0 in rows of older releases
+    in_htlc_id: int = -1  # -1: there was none, or a release before 0.3.0 wrote the row
+    out_htlc_id: int = -1
 
 
 class NotForwardedRow(NamedTuple):
@@ -76,6 +78,8 @@ class NotForwardedRow(NamedTuple):
     took_ms: int
     failure: str
     ended_us: int = 0
+    in_htlc_id: int = -1  # -1: there was none, or a release before 0.3.0 wrote the row
+    out_htlc_id: int = -1
 
 
 class DayRow(NamedTuple):
@@ -113,6 +117,12 @@ class InvoiceRow(NamedTuple):
     data: bytes  # receiving.Received
     made: int  # when it was made: books.numbers
     paid: int  # when it was paid; 0 until then
+    secret_tag: int = 0  # 0 for a keysend
+
+
+def secret_tag(payment_secret: bytes) -> int:
+    """What an invoice is found by: never 0, and much shorter than the secret."""
+    return int.from_bytes(payment_secret[:7], "big") + 1
 
 
 class PaymentRow(NamedTuple):
@@ -120,6 +130,7 @@ class PaymentRow(NamedTuple):
     running: int
     data: bytes  # send.Payment
     turn: int  # when it was written last: books.numbers
+    made: int = 0  # when it began; 0 once it is deleted
 
 
 class PartRow(NamedTuple):
@@ -371,6 +382,8 @@ OPEN_INVOICES = INVOICES.query("WHERE open_until_s > ?")
 PAYMENT_OF_HASH = PAYMENTS.query("WHERE payment_hash = ?")
 RUNNING_PAYMENTS = PAYMENTS.query("WHERE running = 1")
 PAYMENTS_IN_TURN = Pages(PAYMENTS, "turn")
+PAYMENTS_AS_MADE = Pages(PAYMENTS, "made")
+INVOICES_OF_TAG = INVOICES.query("WHERE secret_tag = ? AND secret_tag > 0")
 INVOICES_AS_MADE = Pages(INVOICES, "made")
 INVOICES_AS_PAID = Pages(INVOICES, "paid")
 FORWARDED_IN_ORDER = Pages(FORWARDED, "number")
@@ -386,6 +399,14 @@ DELETE_PAST = (
     "DELETE FROM gone_htlcs WHERE channel_id = ? AND last_number < ?",
     "DELETE FROM revoked WHERE channel_id = ? AND commitment_number < ?",
 )
+
+
+class CountRow(NamedTuple):
+    entries: int
+
+
+PAYMENT_COUNT = Query(CountRow, "SELECT COUNT(*) FROM payments WHERE made > 0")
+FORWARDED_SKIPPED = FORWARDED.query("WHERE number > ? AND number < ? ORDER BY number LIMIT 1 OFFSET ?")
 
 
 class PastRow(NamedTuple):

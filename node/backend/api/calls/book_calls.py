@@ -15,6 +15,7 @@ from node.backend.payments.receiving import OPEN_STATES, Received
 from node.backend.store.tables import (
     DAYS,
     FORWARDED_IN_ORDER,
+    FORWARDED_SKIPPED,
     INVOICES_AS_MADE,
     INVOICES_AS_PAID,
     LAST,
@@ -25,7 +26,7 @@ from node.backend.store.tables import (
 from node.errors import Invalid
 
 MAX_LISTED = 10_000  # entries in one answer: some three megabytes
-SETTLED = "settled"
+SETTLED, PENDING = "settled", "pending"
 
 
 class BookCalls(Calls):
@@ -39,15 +40,20 @@ class BookCalls(Calls):
         before: int | None = None,
         count: int = MAX_LISTED,
     ) -> list[View]:
-        """List invoices in order of creation; with `state: settled`, in order of settlement."""
+        """List invoices in order of creation; with `state: settled`, in order of settlement.
+
+        `state` may also be `open`, `held`, or `pending` for both and those that wait for an on-chain claim.
+        """
         page, receiving = given.page(after, before, count, MAX_LISTED), self._node.receiving
         shown = partial(views.received, now_s=self._node.runtime.now())
-        if state in OPEN_STATES:
-            open_ones = [row for row in receiving.unsettled() if row.state.status == state]
+        if state in (*OPEN_STATES, PENDING):
+            open_ones = [row for row in receiving.unsettled() if state in (row.state.status, PENDING)]
             await self._node.journal.stored()  # a payment is not reported as held before that is durable
             return await listed(map(shown, given.paged(open_ones, page, lambda row: row.made)))
         if state not in (None, SETTLED):
-            raise Invalid(f"state: {state!r:.40} is unknown; use {', '.join(OPEN_STATES)} or {SETTLED}")
+            raise Invalid(
+                f"state: {state!r:.40} is unknown; use {', '.join(OPEN_STATES)}, {PENDING} or {SETTLED}"
+            )
 
         async def read(page: Page) -> list[View]:
             rows = await self._read(
@@ -76,8 +82,19 @@ class BookCalls(Calls):
         after: int | None = None,
         before: int | None = None,
         count: int = MAX_LISTED,
+        skip: int = 0,
     ) -> list[View]:
-        """List settled forwards, or with `failed` the failed ones that are still retained."""
+        """List settled forwards, or with `failed` the failed ones that are still retained.
+
+        `skip` leaves out so many of the settled ones that follow `after`.
+        """
+        if skip:
+            if failed or after is None:
+                raise Invalid("skip: requires after, and excludes failed; leave it out")
+            span = (after, LAST if before is None else before, skip - 1)
+            if not (skipped := await self._read(lambda store: FORWARDED_SKIPPED.read(store, *span))):
+                return []
+            after = skipped[0].number
 
         async def read(page: Page) -> list[View]:
             if failed:
@@ -112,5 +129,10 @@ class BookCalls(Calls):
         Each line is a JSON object with `event`, `kind` and the fields that the matching list call returns. An
         entry of kind `missed` counts events dropped for a slow reader; it is also sent, with 0, as a
         keepalive.
+
+        Two more kinds come only if named in `kinds`. `attempt` is a payment as in `paymentdetails`, whenever it or one
+        of its HTLCs begins or ends. `htlc` is one HTLC that was sent, received or forwarded (`role`); its `change` is
+        `offered`, `settled`, `failed` (beyond this node), `refused` (by this node, with `failure` and `detail`) or
+        `removed` (an incoming HTLC is finally resolved).
         """
         return told(self._node.books.events.read(kinds or ()), self._node.channels)

@@ -1,6 +1,7 @@
 """What all calls have in common."""
 
-from collections.abc import AsyncIterator, Callable
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import TypeVar
@@ -10,10 +11,15 @@ from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.channels.channels import Record
 from node.backend.store.tables import Rows
+from node.channel.limits import receivable_msat
 from node.errors import Already, ErrorCode, Refused
+from node.gossip.pair_history import Pair
+from node.gossip.raw import node_features
+from node.gossip.topology import needs_unknown
+from node.payment.invoice import HintHop
 from node.payment.order import WayIn
 from node.payment.send import Payment
-from node.wire.ids import ChannelId
+from node.wire.ids import ChannelId, NodeId
 
 T = TypeVar("T")
 
@@ -37,6 +43,41 @@ class Calls:
         """The channels that a payment may leave by, as `Payment` names them; none: all."""
         return () if out_channel is None else (self._record(out_channel, "out_channel").channel.alias,)
 
+    def _payee(self, node_id: str) -> NodeId:
+        """One that is paid without an invoice, so its announcement is all that we know of its features."""
+        destination = given.node_id(node_id)
+        known = self._node.graph.nodes.get(destination)
+        # bolt7.node_announcement.pay
+        if known is not None and known.announcement and needs_unknown(node_features(known.announcement)):
+            raise Refused(
+                f"node_id: {node_id} requires features that this node lacks; ask it for an invoice instead"
+            )
+        return destination
+
+    def _aliases(self, short_channel_ids: Iterable[str]) -> tuple[int, ...]:
+        """Channels of ours as `Payment` names them. An id that none of them has is kept, and allows no channel."""
+        wanted = [given.short_channel_id(each, "out_channels") for each in short_channel_ids]
+        channels = (record.channel for record in self._node.channels.by_id.values() if wanted)
+        aliases = {each.short_channel_id: each.alias for each in channels if not each.is_recovered}
+        return tuple(aliases.get(each, each) for each in wanted)
+
+    def _ways_in(self) -> list[tuple[Record, HintHop]]:
+        """Usable channels whose peers have named their fees; those that can receive the most first."""
+        records = [record for record in self._node.channels.by_id.values() if record.channel.is_usable]
+        records.sort(key=lambda record: receivable_msat(record.channel), reverse=True)
+        return [(each, hop) for each in records if (hop := self._node.announcer.way_in(each)) is not None]
+
+    def _ways_back(self, amount_msat: int) -> tuple[tuple[HintHop, ...], ...]:
+        """The last hops that a circular payment can take, as route hints."""
+        ways = self._ways_in()
+        return tuple((hop,) for record, hop in ways if receivable_msat(record.channel) >= amount_msat)
+
+    def _probability(self, pair: Pair, amount_msat: int) -> float | None:
+        """None for nodes without a public channel."""
+        if self._node.sending.history.get(pair).has_just_failed(amount_msat, self._node.runtime.now()):
+            return 0.0
+        return self._node.pathfinding.probability(pair, amount_msat)
+
     def _way_in(self, in_channel: str) -> WayIn:
         record = self._record(in_channel, "in_channel")
         last = self._node.announcer.way_in(record)
@@ -57,11 +98,29 @@ class Calls:
                 await self._node.sending.check_unpaid(payment_hash)
             raise
 
-    async def _run(self, payment: Payment, *, hash_is_given: bool = False) -> View:
+    async def _start(self, payment: Payment) -> Payment:
+        """The payment once it has begun and is stored. It goes on in the background, whether or not the caller waits."""
+        begun: asyncio.Future[Payment | Refused] = asyncio.get_running_loop().create_future()
+
+        async def run() -> None:
+            try:
+                await self._run(payment, hash_is_given=True, begun=begun.set_result)
+            except Refused as error:
+                begun.set_result(error)
+
+        self._node.runtime.spawn(run(), "payment")
+        if isinstance(outcome := await asyncio.shield(begun), Refused):
+            raise outcome
+        await self._node.journal.stored()
+        return outcome
+
+    async def _run(
+        self, payment: Payment, *, hash_is_given: bool = False, begun: Callable[[Payment], None] | None = None
+    ) -> View:
         """Pay, and tell how that ended."""
         self._node.chain.outlook.check_htlcs()
         started_s = self._node.runtime.monotonic()
-        ended, result = await self._node.sending.pay(payment, hash_is_given=hash_is_given)
+        ended, result = await self._node.sending.pay(payment, hash_is_given=hash_is_given, begun=begun)
         return {
             "status": "failed" if result.preimage is None else "settled",
             "payment_hash": payment.payment_hash.hex(),

@@ -1,0 +1,63 @@
+"""The last success and failure of our payments between two nodes: what LND calls mission control.
+
+Pathfinding weighs channels by `Liquidity`. This is the same experience by pairs of nodes, as tools read and import it,
+and with the failures that say nothing about a balance.
+"""
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+MAX_PAIRS = 20_000  # then the pair that was unused longest goes
+RECENT_S = 300.0  # for so long a failure keeps a pair out of the routes that a tool asks for
+
+Pair = tuple[bytes, bytes]  # from, to
+
+
+class PairResult(Struct, frozen=True, kw_only=True):
+    """A time of 0 means never. A failure of 0 msat holds for any amount."""
+
+    success_msat: int = 0
+    success_s: float = 0.0
+    failure_msat: int = 0
+    failure_s: float = 0.0
+
+    def has_just_failed(self, amount_msat: int, now_s: float) -> bool:
+        return bool(self.failure_s) and now_s - self.failure_s < RECENT_S and amount_msat >= self.failure_msat
+
+
+class PairHistory:
+    """Mutable, and in memory only."""
+
+    def __init__(self) -> None:
+        self.results: dict[Pair, PairResult] = {}
+
+    def get(self, pair: Pair) -> PairResult:
+        return self.results.get(pair, PairResult())
+
+    def succeeded(self, pair: Pair, amount_msat: int, at_s: float) -> None:
+        known = self.get(pair)
+        failure_msat = max(known.failure_msat, amount_msat + 1) if known.failure_s else 0
+        success_msat = max(known.success_msat, amount_msat)
+        self.put(pair, replace(known, success_msat=success_msat, success_s=at_s, failure_msat=failure_msat))
+
+    def failed(self, pair: Pair, amount_msat: int, at_s: float) -> None:
+        known = self.get(pair)
+        success_msat = min(known.success_msat, max(0, amount_msat - 1))
+        self.put(pair, replace(known, failure_msat=amount_msat, failure_s=at_s, success_msat=success_msat))
+
+    def merge(self, pair: Pair, other: PairResult) -> None:
+        """Take over what is newer than our own experience."""
+        known = self.get(pair)
+        if other.failure_s > known.failure_s:
+            self.failed(pair, other.failure_msat, other.failure_s)
+        if other.success_s > known.success_s:
+            self.succeeded(pair, other.success_msat, other.success_s)
+
+    def put(self, pair: Pair, result: PairResult) -> None:
+        self.results.pop(pair, None)
+        self.results[pair] = result
+        if len(self.results) > MAX_PAIRS:
+            del self.results[next(iter(self.results))]
+
+    def just_failed(self, amount_msat: int, now_s: float) -> list[Pair]:
+        return [pair for pair, result in self.results.items() if result.has_just_failed(amount_msat, now_s)]

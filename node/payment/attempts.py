@@ -1,0 +1,55 @@
+"""The record of a payment's resolved HTLCs: which route each took, and how it ended."""
+
+from msgspec import Struct
+
+from node.gossip.pair_history import PairHistory
+from node.payment.route import Route
+from node.wire import bolt4
+
+MAX_FAILED_ATTEMPTS = 20  # kept of one payment, the newest; its row is rewritten at every change
+MAX_FAILURE_BYTES = 256  # of a failure message: BOLT 4's longest fits, with its channel_update
+UNREADABLE = "unreadable"  # no node of the route has signed the failure
+
+# The sender asks for other terms, which the next route will offer: its channel is not to blame.
+POLICY_FAILURES = frozenset(
+    each.name for each in (bolt4.FeeInsufficient, bolt4.IncorrectCltvExpiry, bolt4.AmountBelowMinimum)
+)
+
+
+class AttemptFailure(Struct, frozen=True):
+    name: str  # BOLT 4's, "unknown", or UNREADABLE
+    hop: int  # the position of its sender in the route; 0 is this node
+    message: bytes = b""  # as that node wrote it
+
+
+class Attempt(Struct, frozen=True):
+    """One HTLC. Its expiries count from `height`."""
+
+    part_id: int
+    route: Route
+    height: int
+    begun_s: float
+    ended_s: float
+    failure: AttemptFailure | None = None  # None: settled
+
+
+def with_attempt(attempts: tuple[Attempt, ...], attempt: Attempt) -> tuple[Attempt, ...]:
+    """Settled ones are never dropped."""
+    failed = [each for each in attempts if each.failure is not None]
+    is_full = attempt.failure is not None and len(failed) >= MAX_FAILED_ATTEMPTS
+    return (*(each for each in attempts if not is_full or each is not failed[0]), attempt)
+
+
+def remember(history: PairHistory, source: bytes, attempt: Attempt) -> None:
+    """The HTLC passed each pair of nodes before the one that failed it, and not the pair after."""
+    failure, route = attempt.failure, attempt.route
+    senders = (source, *(hop.node_id for hop in route))
+    passed = len(route) if failure is None else failure.hop
+    for sender, hop in zip(senders, route[:passed], strict=False):
+        history.succeeded((sender, hop.node_id), hop.amount_msat, attempt.ended_s)
+    if failure is not None and 0 < passed < len(route) and failure.name not in POLICY_FAILURES:
+        lacks_balance = failure.name == bolt4.TemporaryChannelFailure.name
+        hop = route[passed]
+        history.failed(
+            (senders[passed], hop.node_id), hop.amount_msat if lacks_balance else 0, attempt.ended_s
+        )

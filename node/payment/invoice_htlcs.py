@@ -1,0 +1,37 @@
+"""The record of the HTLCs that paid an invoice, or tried to. Nothing is decided by it."""
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.payment.custom_records import CustomRecords
+from node.payment.htlc import HtlcKey
+from node.payment.receive import PaymentIn
+
+MAX_FAILED_HTLCS = 20  # kept of one invoice, the newest: a payer can cause any number
+
+
+class InvoiceHtlc(Struct, frozen=True, kw_only=True):
+    key: HtlcKey
+    short_channel_id: int  # which outlives the channel
+    amount_msat: int
+    cltv_expiry: int
+    total_msat: int  # of its MPP set; 0 for a keysend
+    accepted_height: int
+    accepted_s: float
+    failed_s: float | None = None
+    custom_records: CustomRecords = ()
+
+
+def updated(
+    htlcs: tuple[InvoiceHtlc, ...], payment: PaymentIn, arrived: InvoiceHtlc | None, now_s: float
+) -> tuple[InvoiceHtlc, ...]:
+    """After a step of `payment`: what has joined its set is added, and what has left it has failed."""
+    keys = {part.key for part in payment.parts}
+    if arrived is not None and arrived.key in keys and all(each.key != arrived.key for each in htlcs):
+        htlcs = (*htlcs, arrived)
+    failed = [
+        each if each.failed_s is not None else replace(each, failed_s=now_s)
+        for each in htlcs
+        if each.key not in keys
+    ]
+    return (*failed[-MAX_FAILED_HTLCS:], *(each for each in htlcs if each.key in keys))
