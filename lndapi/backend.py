@@ -2,6 +2,7 @@
 
 import base64
 import ssl
+from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -18,7 +19,9 @@ View = dict[str, Any]
 
 ANSWER_S = 60.0
 SILENCE_S = 60.0  # of a stream: the node says something every 15 s
-MAX_CONNECTIONS = 48  # the backend has places for 64 callers, and some are others'
+# The backend has room for 64 connections, and other clients need some. Streams have a pool of their own.
+MAX_CONNECTIONS = 32
+MAX_STREAMS = 6  # of one name; all subscribers to events share one
 MAX_LINE_BYTES = 1 << 20
 
 # What the node's HTTP status says of a call. 503: it is stopping, and what was begun goes on when it is back.
@@ -48,42 +51,58 @@ class Backend:
         self._base = f"{scheme}://{host}/"
         secret = base64.b64encode(f":{password}".encode()).decode()
         self._headers = {"Authorization": f"Basic {secret}"} if password else {}
-        self._session: aiohttp.ClientSession
+        self._calls: aiohttp.ClientSession
+        self._streams: aiohttp.ClientSession
+        self._streaming = Counter[str]()
 
     async def __aenter__(self) -> Self:
-        connector: aiohttp.BaseConnector
-        if self._socket is not None:
-            connector = aiohttp.UnixConnector(self._socket, limit=MAX_CONNECTIONS)
-        else:
-            connector = aiohttp.TCPConnector(limit=MAX_CONNECTIONS, ssl=self._tls or True)
-        self._session = aiohttp.ClientSession(
-            connector=connector, headers=self._headers, read_bufsize=MAX_LINE_BYTES
-        )
+        self._calls, self._streams = self._session(MAX_CONNECTIONS), self._session(0)
         return self
 
+    def _session(self, limit: int) -> aiohttp.ClientSession:
+        connector: aiohttp.BaseConnector
+        if self._socket is not None:
+            connector = aiohttp.UnixConnector(self._socket, limit=limit)
+        else:
+            connector = aiohttp.TCPConnector(limit=limit, ssl=self._tls or True)
+        return aiohttp.ClientSession(connector=connector, headers=self._headers, read_bufsize=MAX_LINE_BYTES)
+
     async def __aexit__(self, *_: object) -> None:
-        await self._session.close()
+        await self._calls.close()
+        await self._streams.close()
 
     async def __call__(self, name: str, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
         """The answer to one call. Raises Failed."""
-        async with self._asked(name, arguments, aiohttp.ClientTimeout(total=answer_s)) as response:
+        async with self._asked(
+            self._calls, name, arguments, aiohttp.ClientTimeout(total=answer_s)
+        ) as response:
             return msgspec.json.decode(await response.read())
 
     async def lines(self, name: str, **arguments: object) -> AsyncGenerator[View]:
         """What a call tells as it happens. Raises Failed."""
         limits = aiohttp.ClientTimeout(total=None, sock_connect=ANSWER_S, sock_read=SILENCE_S)
-        async with self._asked(name, arguments, limits) as response:
-            async for line in response.content:
-                yield msgspec.json.decode(line)
+        if self._streaming[name] >= MAX_STREAMS:
+            raise Failed(Code.RESOURCE_EXHAUSTED, f"{MAX_STREAMS} streams of this kind are open; end one")
+        self._streaming[name] += 1
+        try:
+            async with self._asked(self._streams, name, arguments, limits) as response:
+                async for line in response.content:
+                    yield msgspec.json.decode(line)
+        finally:
+            self._streaming[name] -= 1
 
     @asynccontextmanager
     async def _asked(
-        self, name: str, arguments: dict[str, object], limits: aiohttp.ClientTimeout
+        self,
+        session: aiohttp.ClientSession,
+        name: str,
+        arguments: dict[str, object],
+        limits: aiohttp.ClientTimeout,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """The text of a failure is the node's own; how we reach it is nobody's business outside."""
         body = msgspec.json.encode(arguments)
         try:
-            async with self._session.post(self._base + name, data=body, timeout=limits) as response:
+            async with session.post(self._base + name, data=body, timeout=limits) as response:
                 if response.status != 200:
                     answer = msgspec.json.decode(await response.read())
                     error_code, code = answer.get("code", ""), CODES.get(response.status, Code.INTERNAL)

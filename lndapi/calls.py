@@ -43,11 +43,6 @@ class Call(Struct, frozen=True):
         holders = {"": frozenset[str](), **ROLES}
         return frozenset(name for name, held in holders.items() if allows(held, self.uri, self.permissions))
 
-    @property
-    def is_endless(self) -> bool:
-        """Whether it goes on for as long as the client wants."""
-        return self.streams and self.name.startswith(("Subscribe", "Track", "Register", "Htlc"))
-
     async def answer(self, node: Node, request: Message) -> Message:
         """Raises Failed, and nothing else."""
         with self._failures():

@@ -11,7 +11,7 @@ import typer
 from lndapi.backend import Backend
 from lndapi.config import Config
 from lndapi.errors import Code, Failed
-from lndapi.gate import Gate
+from lndapi.gate import MAX_CALLS, Gate
 from lndapi.keyring import Keyring
 from lndapi.news import News
 from lndapi.node import Node
@@ -21,6 +21,7 @@ from node.inputs.console import REFUSED, reporting
 from node.runtime import logs
 from node.runtime.config import load
 from node.runtime.documented import documented_defaults
+from node.runtime.files import raise_file_limit
 from node.runtime.http_server import HttpServer
 
 if TYPE_CHECKING:  # what it takes is an extra
@@ -67,10 +68,14 @@ async def _serve(settings: Config) -> None:
         if network is None:
             return
         keyring = Keyring(settings.place, network)
-        gate = Gate(keyring.fill(settings.names, dt.datetime.now(dt.UTC)))
-        node = Node(backend, News(backend))
+        bakery = keyring.fill(settings.names, dt.datetime.now(dt.UTC))
+        node, gate = Node(backend, News(backend), bakery), Gate(bakery)
+        raise_file_limit()  # each stream over REST is a connection
         server = HttpServer(
-            application(node, gate), settings.listen, (str(keyring.certificate), str(keyring.key))
+            application(node, gate),
+            settings.listen,
+            (str(keyring.certificate), str(keyring.key)),
+            max_callers=MAX_CALLS,
         )
         calls = rpc_server(node, gate, keyring, settings.rpc_listen) if rpc_server else None
         await server.start()

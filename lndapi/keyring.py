@@ -2,8 +2,6 @@
 
 import datetime as dt
 import ipaddress
-import os
-import secrets
 import socket
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,11 +11,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from lndapi import macaroon
+from lndapi.bakery import Bakery
 from node.errors import Refused
+from node.runtime.private_files import write_private
 
-ROLES = ("admin", "invoice", "readonly")
-KEY_SIZE = 32
 CERTIFICATE_DAYS = 3_650  # clients keep a copy: a new one would shut all of them out
 CLOCK_SKEW = dt.timedelta(hours=1)
 
@@ -33,32 +30,25 @@ class Keyring:
         if (directory / "data" / "graph").exists() or (self.macaroons / "wallet.db").exists():
             raise Refused(f"directory: {directory} belongs to a real LND; name another")
 
-    def fill(self, names: Sequence[str], now: dt.datetime) -> bytes:
-        """Make what is missing; returns the key of the macaroons. Raises Refused."""
+    def fill(self, names: Sequence[str], now: dt.datetime) -> Bakery:
+        """Makes what is missing. Raises Refused."""
         try:
             self.macaroons.mkdir(parents=True, exist_ok=True, mode=0o700)
             if not self.certificate.exists() or not self.key.exists():
                 self._make_certificate(names, now)
-            place = self.macaroons / "macaroons.key"
-            if not place.exists():
-                _write(place, secrets.token_bytes(KEY_SIZE))
-            key = place.read_bytes()
-            if len(key) != KEY_SIZE:
-                raise Refused(f"{place}: is no key; remove it, and all macaroons are made anew")
-            for role in ROLES:
-                path, made = self.macaroons / f"{role}.macaroon", macaroon.make(key, role.encode())
-                if not path.exists() or path.read_bytes() != made:
-                    _write(path, made)
+            return Bakery(self.macaroons)
         except OSError as error:
             raise Refused(f"{error.filename}: {error.strerror}; name a directory that is ours") from error
-        return key
 
     def _make_certificate(self, names: Sequence[str], now: dt.datetime) -> None:
         key = ec.generate_private_key(ec.SECP256R1())
         certificate = _certificate(key, ["localhost", socket.gethostname(), "127.0.0.1", "::1", *names], now)
         form = serialization.PrivateFormat.PKCS8
-        _write(self.key, key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption()))
-        _write(self.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
+        write_private(
+            self.key, key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
+        )
+        write_private(self.certificate, certificate.public_bytes(serialization.Encoding.PEM))
+        self.certificate.chmod(0o644)
 
 
 def _certificate(key: ec.EllipticCurvePrivateKey, names: list[str], now: dt.datetime) -> x509.Certificate:
@@ -97,14 +87,3 @@ def _named(name: str) -> x509.GeneralName:
         return x509.IPAddress(ipaddress.ip_address(name))
     except ValueError:
         return x509.DNSName(name)
-
-
-def _write(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Whole or not at all: the old one stays until the new one is there."""
-    new = path.with_name(f"{path.name}.new")
-    new.unlink(missing_ok=True)
-    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    new.rename(path)

@@ -1,22 +1,23 @@
-"""Credentials that clients can narrow by themselves: macaroons, in the second of their binary forms.
+"""Macaroons in their V2 binary format: an identifier, caveats, and an HMAC chain that starts at a root key.
 
-Each is a name and a signature under our key. Whoever holds one may add caveats, each signed with the signature before it, so
-that none can be taken away; `lncli` adds how long a call may take to arrive. Whom a name lets do what is decided elsewhere.
+Whoever holds one can add caveats, and nobody can remove them. `lncli` adds a timeout to each call. Error texts are LND's.
 """
 
 import hashlib
 import hmac
+import ipaddress
 from datetime import datetime
 from typing import NamedTuple
 
+from lndapi.errors import MAX_NAME_LENGTH, wrong
+
 VERSION = 2
-END, LOCATION, NAME, KEY_OF_OTHERS, SIGNATURE = 0, 1, 2, 4, 6  # kinds of fields
-MAX_SIZE = 4_096  # bytes; ours have 50, and each caveat some 40 more
-FIGURES_OF_A_SECOND = 26  # characters of a time that Python reads: microseconds, where Go writes nanoseconds
+END, LOCATION, NAME, SIGNATURE = 0, 1, 2, 6  # field types
+MAX_SIZE = 16_000  # bytes: room for a permission for every call. A field's length then fits two bytes.
 
 
 class Macaroon(NamedTuple):
-    name: bytes
+    name: bytes  # the identifier
     caveats: tuple[bytes, ...]
     signature: bytes
 
@@ -25,23 +26,34 @@ class Caller(NamedTuple):
     """What caveats may be about."""
 
     now_s: float
-    host: str
+    host: str  # of the TCP connection; never from a header
 
 
 def make(key: bytes, name: bytes) -> bytes:
-    return (
-        bytes([VERSION]) + _field(NAME, name) + bytes([END, END]) + _field(SIGNATURE, _signed(key, name, ()))
-    )
+    head = bytes([VERSION]) + _field(LOCATION, b"lnd") + _field(NAME, name)
+    return head + bytes([END, END]) + _field(SIGNATURE, _signed(key, name, ()))
 
 
-def opened(key: bytes, data: bytes, caller: Caller) -> bytes | None:
-    """The name in a macaroon that is good for this caller; None for any other bytes."""
+def read(data: bytes) -> Macaroon:
+    """Unverified. Raises Failed."""
     try:
-        found = _read(data)
-    except (ValueError, IndexError):
-        return None
-    good = hmac.compare_digest(_signed(key, found.name, found.caveats), found.signature)
-    return found.name if good and all(_holds(caveat, caller) for caveat in found.caveats) else None
+        return _read(data)
+    except (ValueError, IndexError) as error:
+        raise wrong("cannot determine data format of binary-encoded macaroon") from error
+
+
+def verify(found: Macaroon, key: bytes, caller: Caller) -> None:
+    """Raises Failed."""
+    if not hmac.compare_digest(_signed(key, found.name, found.caveats), found.signature):
+        raise wrong("verification failed: signature mismatch after caveat verification")
+    for caveat in found.caveats:
+        text = caveat.decode(errors="replace")
+        try:
+            objection = _objection(text, caller)
+        except ValueError:
+            objection = "cannot parse its argument"
+        if objection:
+            raise wrong(f'caveat "{text[:MAX_NAME_LENGTH]}" not satisfied: {objection}')
 
 
 def _signed(key: bytes, name: bytes, caveats: tuple[bytes, ...]) -> bytes:
@@ -51,29 +63,34 @@ def _signed(key: bytes, name: bytes, caveats: tuple[bytes, ...]) -> bytes:
     return signature
 
 
-def _holds(caveat: bytes, caller: Caller) -> bool:
-    """One that we don't know holds for nobody."""
-    what, _, argument = caveat.decode(errors="replace").partition(" ")
-    if what == "ipaddr":
-        return argument == caller.host
-    if what != "time-before":
-        return False
-    try:
-        return caller.now_s < _time_s(argument)
-    except ValueError:
-        return False
+def _objection(caveat: str, caller: Caller) -> str:
+    """Empty if the caveat holds. Raises ValueError."""
+    condition, _, argument = caveat.partition(" ")
+    match condition:
+        case "time-before":
+            limit = datetime.fromisoformat(argument)
+            if limit.tzinfo is None:
+                raise ValueError(argument)
+            return "" if caller.now_s < limit.timestamp() else "macaroon has expired"
+        case "ipaddr":
+            return "" if _ip(argument) == _ip(caller.host) else "macaroon locked to different IP address"
+        case "iprange":
+            is_within = _ip(caller.host) in ipaddress.ip_network(argument, strict=False)
+            return "" if is_within else "macaroon locked to different IP range"
+        case _:
+            return "caveat not recognized"
 
 
-def _time_s(text: str) -> float:
-    """In RFC 3339, in UTC, as Go writes it."""
-    if not text.endswith("Z"):
-        raise ValueError(text)
-    return datetime.fromisoformat(text[:-1][:FIGURES_OF_A_SECOND] + "+00:00").timestamp()
+def _ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    """A listener on [::] sees IPv4 clients as ::ffff:a.b.c.d."""
+    address = ipaddress.ip_address(text.partition("%")[0])
+    return (address.ipv4_mapped if address.version == 6 else None) or address
 
 
 def _field(kind: int, data: bytes) -> bytes:
-    assert len(data) < 0x80, "its length is one byte"
-    return bytes([kind, len(data)]) + data
+    size = len(data)
+    assert size < MAX_SIZE
+    return bytes([kind, size] if size < 0x80 else [kind, size & 0x7F | 0x80, size >> 7]) + data
 
 
 def _read(data: bytes) -> Macaroon:

@@ -4,7 +4,9 @@ import time
 from typing import NamedTuple
 
 from lndapi.backend import Backend, View
+from lndapi.bakery import Bakery
 from lndapi.news import News
+from lndapi.permissions import ROLES
 
 SAT = 1_000  # msat
 NS = 1_000_000_000
@@ -15,6 +17,12 @@ __all__ = ["NS", "SAT", "Node", "View", "now_s", "short_channel_id"]
 class Node(NamedTuple):
     ask: Backend  # calls of the node's own API
     news: News
+    bakery: Bakery | None = None
+    client_host: str = ""  # the address that this call came from
+    held: frozenset[str] = ROLES["admin"]  # the permissions of its macaroon
+
+    def may(self, permission: str) -> bool:
+        return permission in self.held
 
 
 def now_s() -> float:

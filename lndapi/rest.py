@@ -56,11 +56,15 @@ def application(node: Node, gate: Gate) -> Starlette:
         Route(path.replace(".", INNER), partial(_answer, node, gate, call), methods=[method])
         for method, path, call in places
     ]
-    return Starlette(routes=routes, exception_handlers={404: _unknown})
+    return Starlette(routes=routes, exception_handlers={404: _unknown, 405: _other_method})
 
 
 async def _unknown(request: Request, _: Exception) -> Response:
     return _refusal(Failed(Code.NOT_FOUND, "Not Found"))
+
+
+async def _other_method(request: Request, _: Exception) -> Response:
+    return _refusal(Failed(Code.UNIMPLEMENTED, "Method Not Allowed"))
 
 
 async def _answer(node: Node, gate: Gate, call: Call, request: Request) -> Response:
@@ -73,11 +77,12 @@ async def _answer(node: Node, gate: Gate, call: Call, request: Request) -> Respo
 async def _answered(node: Node, gate: Gate, call: Call, request: Request) -> Response:
     host = request.client.host if request.client else ""
     try:
-        await gate.admit(call, request.headers.get(MACAROON, ""), host)
+        node = await gate.admit(node, call, request.headers.get(MACAROON, ""), host)
         message = await _message(call, request)
         if call.streams:
             return await _stream(_lines(gate, call, call.stream(node, message)), request)
-        return Response(encode(to_plain(await call.answer(node, message))), media_type=JSON)
+        with gate.place(call):
+            return Response(encode(to_plain(await call.answer(node, message))), media_type=JSON)
     except Failed as error:
         return _refusal(error)
 

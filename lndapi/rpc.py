@@ -4,13 +4,14 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
 from itertools import groupby
 from typing import Any
+from urllib.parse import unquote
 
 import grpc
 from google.protobuf.message import DecodeError, Message
 
 from lndapi.calls import Call
 from lndapi.errors import Failed, invalid
-from lndapi.gate import Gate
+from lndapi.gate import MAX_CALLS, Gate
 from lndapi.keyring import Keyring
 from lndapi.node import Node
 from lndapi.table import CALLS
@@ -18,7 +19,7 @@ from node.errors import Refused
 from node.runtime.addresses import join_address, split_address
 
 MAX_REQUEST_BYTES = 1 << 20
-MAX_CALLS = 256  # at once, those that stream among them
+MAX_METADATA_BYTES = 64 << 10  # a macaroon travels there, in hex
 
 STATUS = {code.value[0]: code for code in grpc.StatusCode}
 
@@ -26,7 +27,11 @@ STATUS = {code.value[0]: code for code in grpc.StatusCode}
 class RpcServer:
     def __init__(self, node: Node, gate: Gate, keyring: Keyring, address: str) -> None:
         """Takes its address at once. Raises Refused where it can't have it."""
-        options = [("grpc.max_receive_message_length", MAX_REQUEST_BYTES), ("grpc.so_reuseport", 0)]
+        options = [
+            ("grpc.max_receive_message_length", MAX_REQUEST_BYTES),
+            ("grpc.so_reuseport", 0),
+            ("grpc.max_metadata_size", MAX_METADATA_BYTES),
+        ]
         self._server = grpc.aio.server(options=options, maximum_concurrent_rpcs=MAX_CALLS)
         self._server.add_generic_rpc_handlers(_services(node, gate))
         pair = (keyring.key.read_bytes(), keyring.certificate.read_bytes())
@@ -55,9 +60,9 @@ def _services(node: Node, gate: Gate) -> Sequence[Any]:
 
 
 def _handler(node: Node, gate: Gate, call: Call) -> Any:
-    async def admit(context: Any) -> None:
+    async def admit(context: Any) -> Node:
         given = dict(context.invocation_metadata()).get("macaroon", "")
-        await gate.admit(call, given if isinstance(given, str) else "", _host(context.peer()))
+        return await gate.admit(node, call, given if isinstance(given, str) else "", _host(context.peer()))
 
     async def heard(messages: AsyncIterator[bytes]) -> AsyncIterator[Message]:
         """Each is read once the last one is done with; the others wait with the client."""
@@ -66,17 +71,18 @@ def _handler(node: Node, gate: Gate, call: Call) -> Any:
 
     async def answer(data: bytes, context: Any) -> bytes:
         try:
-            await admit(context)
-            return (await call.answer(node, _decoded(call, data))).SerializeToString()
+            admitted = await admit(context)
+            with gate.place(call):
+                return (await call.answer(admitted, _decoded(call, data))).SerializeToString()
         except Failed as error:
             return await _refuse(context, error)
 
     async def stream(data: Any, context: Any) -> AsyncIterator[bytes]:
         try:
-            await admit(context)
+            admitted = await admit(context)
             asked = heard(data) if call.hears else _decoded(call, data)
             with gate.place(call):
-                async with aclosing(call.stream(node, asked)) as messages:
+                async with aclosing(call.stream(admitted, asked)) as messages:
                     async for message in messages:
                         yield message.SerializeToString()
         except Failed as error:
@@ -105,4 +111,4 @@ async def _refuse(context: Any, error: Failed) -> bytes:
 
 def _host(peer: str) -> str:
     """From "ipv4:HOST:PORT" or "ipv6:[HOST]:PORT", as gRPC names who calls."""
-    return peer.partition(":")[2].rpartition(":")[0].strip("[]").replace("%5B", "").replace("%5D", "")
+    return unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")

@@ -19,15 +19,16 @@ _COMING = (h11.IDLE, h11.SEND_BODY)  # the request is not here, or not all of it
 class Caller(H11Protocol):
     """uvicorn's connection, which would otherwise wait for ever, and as many as the process has descriptors."""
 
-    def __init__(self, *arguments: Any, **named: Any) -> None:
+    def __init__(self, *arguments: Any, max_callers: int = MAX_CALLERS, **named: Any) -> None:
         super().__init__(*arguments, **named)
+        self._max_callers = max_callers
         self.since_s = self.loop.time()
         self._has_asked = False  # one request came whole
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn has it
         super().connection_made(transport)
         self.loop.call_later(REQUEST_TIMEOUT_S, self._expire)
-        if len(self.connections) > MAX_CALLERS:
+        if len(self.connections) > self._max_callers:
             others = [each for each in self._callers if not each.is_served]
             min(others, key=lambda each: each.since_s, default=self).transport.abort()
 

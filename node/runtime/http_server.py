@@ -5,6 +5,7 @@ import contextlib
 import socket
 import ssl
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ import uvicorn
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.addresses import join_address, split_address
-from node.runtime.http_callers import Caller
+from node.runtime.http_callers import MAX_CALLERS, Caller
 from node.runtime.private_files import stamps
 from node.runtime.socket_files import binding
 
@@ -85,7 +86,14 @@ class _Renewed:
 
 
 class HttpServer:
-    def __init__(self, application: Any, address: str, tls: tuple[str, str] | None = None) -> None:
+    def __init__(
+        self,
+        application: Any,
+        address: str,
+        tls: tuple[str, str] | None = None,
+        *,
+        max_callers: int = MAX_CALLERS,
+    ) -> None:
         """Takes its address at once; `tls`: files of a certificate and its key. Raises Refused where it can't have it."""
         kind, host, port = split_address(address)
         certificate, key = (
@@ -110,7 +118,8 @@ class HttpServer:
                 access_log=False,
                 backlog=BACKLOG,
                 ws="none",
-                http=Caller,
+                http=partial(Caller, max_callers=max_callers),  # type: ignore[arg-type]  # it is only called
+                proxy_headers=False,  # or any client on loopback could claim an address by X-Forwarded-For
                 timeout_graceful_shutdown=1,
             )
         )

@@ -35,7 +35,7 @@ class Stage:
         self.certificate = Path(ready["certificate"])
         self.macaroons = Path(ready["macaroons"])
         self.session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=self.certificate))
+            connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=self.certificate), limit=0)
         )
         return self
 

@@ -6,8 +6,10 @@ import ssl
 import pytest
 from cryptography import x509
 
-from lndapi.keyring import ROLES, Keyring
-from lndapi.macaroon import Caller, opened
+from lndapi.errors import Failed
+from lndapi.keyring import Keyring
+from lndapi.macaroon import Caller
+from lndapi.permissions import ROLES
 from node.errors import Refused
 
 NOW = dt.datetime(2027, 1, 1, tzinfo=dt.UTC)
@@ -20,21 +22,24 @@ def macaroons(ring):
 
 def test_they_stay_until_the_key_goes(tmp_path):
     ring = Keyring(tmp_path / "lnd", "regtest")
-    key = ring.fill(["shop.example.org"], NOW)
+    bakery = ring.fill(["shop.example.org"], NOW)
     made, certificate = macaroons(ring), ring.certificate.read_bytes()
-    assert {role: opened(key, data, ANYBODY) for role, data in made.items()} == {r: r.encode() for r in ROLES}
-    assert ring.fill([], NOW) == key
+    assert {role: bakery.permissions(data, ANYBODY) for role, data in made.items()} == ROLES
+    baked = bakery.bake(["info:read"], 7)
+    assert ring.fill([], NOW).permissions(baked, ANYBODY) == {"info:read"}
     assert (macaroons(ring), ring.certificate.read_bytes()) == (made, certificate)
 
     (ring.macaroons / "macaroons.key").unlink()
     renewed = ring.fill([], NOW)
-    assert opened(renewed, made["admin"], ANYBODY) is None
-    assert opened(renewed, macaroons(ring)["admin"], ANYBODY) == b"admin"
+    for old in (made["admin"], baked):
+        with pytest.raises(Failed, match="signature mismatch"):
+            renewed.permissions(old, ANYBODY)
+    assert renewed.permissions(macaroons(ring)["admin"], ANYBODY) == ROLES["admin"]
 
 
 def test_secrets_are_their_owners_alone(tmp_path):
     ring = Keyring(tmp_path / "lnd", "regtest")
-    ring.fill([], NOW)
+    ring.fill([], NOW).bake(["info:read"], 7)
     for path in (ring.key, *ring.macaroons.iterdir()):
         assert path.stat().st_mode & 0o077 == 0, path
 

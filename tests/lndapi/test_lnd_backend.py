@@ -1,10 +1,13 @@
 """How the node's own API is reached: on its socket, over TCP with a password, over TLS; and what failures mean."""
 
+import asyncio
 import datetime as dt
+from contextlib import AsyncExitStack, aclosing
 
 import pytest
 
-from lndapi.backend import Backend
+from lndapi import backend as backend_module
+from lndapi.backend import MAX_STREAMS, Backend
 from lndapi.errors import Code, Failed
 from node.backend.api.api import Api
 from node.backend.api.commands import Commands
@@ -19,6 +22,13 @@ class FewCommands(Commands):
 
     async def getinfo(self):
         return {"node_id": "02"}
+
+    async def events(self):
+        async def endless():
+            yield {}
+            await asyncio.Event().wait()
+
+        return endless()
 
     async def cancel(self, *, payment_hash: str):
         raise Already("it is cancelled")
@@ -66,6 +76,16 @@ async def test_a_wrong_password_is_not_a_node_that_is_away(place):
     address, _, authority = place
     async with Backend(address, "guess", authority) as backend:
         assert await code(backend, "getinfo") is Code.PERMISSION_DENIED
+
+
+async def test_streams_are_limited_and_take_no_connection_from_calls(place, monkeypatch):
+    monkeypatch.setattr(backend_module, "MAX_CONNECTIONS", 1)
+    async with Backend(*place) as backend, AsyncExitStack() as streams:
+        for _ in range(MAX_STREAMS):
+            await anext(await streams.enter_async_context(aclosing(backend.lines("events"))))
+        with pytest.raises(Failed, match="streams of this kind"):
+            await anext(backend.lines("events"))
+        assert await backend("getinfo") == {"node_id": "02"}
 
 
 async def test_nobody_is_there(tmp_path):

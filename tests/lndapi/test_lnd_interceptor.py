@@ -130,7 +130,7 @@ async def test_who_answers_nonsense_is_asked_again(stage, calls):
     call, buyer = calls(), Buyer(stage)
     forward = await buyer.asked_about(call)
     assert await calls().details() == "interceptor already exists"
-    assert await ended(calls("readonly")) is grpc.StatusCode.PERMISSION_DENIED
+    assert await calls("readonly").details() == "permission denied"
     await call.write(answer(forward, Action.SETTLE, preimage=bytes(32)))
     assert await ended(call) is grpc.StatusCode.UNKNOWN
     again, forward = await back(calls, buyer)

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from test_lnd_codec import messages
+from test_macaroon import narrowed
 
 from lndapi.codec.plain import to_plain
 from lndapi.errors import Code
@@ -24,6 +25,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 PREIMAGE = bytes(range(32))
 PAYMENT_HASH = hashlib.sha256(PREIMAGE).digest()
+URL_SAFE = str.maketrans("+/", "-_")
 
 
 def b64(data: bytes) -> str:
@@ -311,28 +313,54 @@ async def test_no_key_or_parameter_is_ignored(stage, method, path, body, status,
 
 
 async def test_what_each_macaroon_opens(stage):
-    async def status(method, path, role):
+    async def refusal(method, path, role):
         async with stage.ask(method, path, role=role, json={}) as response:
-            return response.status
+            return (await response.json()).get("message")
 
-    assert await status("GET", "/v1/getinfo", "readonly") == 200
-    assert await status("POST", "/v1/invoices", "readonly") == 403
-    assert await status("POST", "/v1/invoices", "invoice") == 200
-    assert await status("GET", "/v1/getinfo", "invoice") == 403
-    assert await status("POST", "/v2/router/send", "invoice") == 403
+    assert await refusal("GET", "/v1/getinfo", "readonly") is None
+    assert await refusal("POST", "/v1/invoices", "readonly") == "permission denied"
+    assert await refusal("POST", "/v1/invoices", "invoice") is None
+    assert await refusal("GET", "/v1/getinfo", "invoice") == "permission denied"
+    assert await refusal("POST", "/v2/router/send", "invoice") == "permission denied"
+    assert await refusal("POST", "/v1/macaroon", "readonly") == "permission denied"
 
 
 async def test_a_wrong_macaroon_waits(stage):
-    wrong = stage.macaroon()[:-2] + "00"
+    wrong = stage.macaroon()[:-8] + "00000000"
     begun_s = time.monotonic()
-    async with stage.ask("GET", "/v1/getinfo", macaroon=wrong) as response:
-        assert response.status == 401
+    assert "signature mismatch" in (await stage.get("/v1/getinfo", macaroon=wrong))["message"]
     assert time.monotonic() - begun_s >= 1
-    async with stage.ask("GET", "/v1/getinfo", macaroon="") as response:
-        assert response.status == 401
+    assert (await stage.get("/v1/getinfo", macaroon=""))["message"] == "expected 1 macaroon, got 0"
     assert (await stage.get("/v1/state", macaroon=""))["state"] == "SERVER_ACTIVE"
     assert "wrong_macaroon" in stage.log
     assert wrong not in stage.log
+
+
+async def test_a_macaroon_for_one_call_is_baked_checked_and_revoked(stage):
+    wanted = [{"entity": "uri", "action": "/lnrpc.Lightning/GetInfo"}]
+    baked = (await stage.post("/v1/macaroon", permissions=wanted, root_key_id=5))["macaroon"]
+    assert (await stage.get("/v1/getinfo", macaroon=baked))["identity_pubkey"]
+    assert (await stage.get("/v1/graph/info", macaroon=baked))["message"] == "permission denied"
+    check = {"macaroon": url64(baked), "check_default_perms_from_full_method": True}
+    for method, valid in (("GetInfo", True), ("ListPeers", None)):
+        answer = await stage.post(
+            "/v1/macaroon/checkpermissions", fullMethod=f"/lnrpc.Lightning/{method}", **check
+        )
+        assert answer.get("valid") is valid
+    assert await stage.get("/v1/macaroon/ids") == {"root_key_ids": ["0", "5"]}
+    async with stage.ask("DELETE", "/v1/macaroon/5") as response:
+        assert await response.json() == {"deleted": True}
+    assert "root key with id 5" in (await stage.get("/v1/getinfo", macaroon=baked))["message"]
+
+
+async def test_an_ip_caveat_does_not_trust_a_header(stage):
+    async def status(host):
+        locked = narrowed(bytes.fromhex(stage.macaroon()), f"ipaddr {host}".encode())
+        headers = {"Grpc-Metadata-macaroon": locked.hex(), "X-Forwarded-For": "127.0.0.9"}
+        async with stage.session.get(f"{stage.rest}/v1/getinfo", headers=headers) as response:
+            return response.status
+
+    assert (await status("127.0.0.1"), await status("127.0.0.9")) == (200, 500)
 
 
 async def test_subscriptions_leave_room_for_others(stage):
@@ -347,6 +375,8 @@ async def test_subscriptions_leave_room_for_others(stage):
         async with stage.ask("GET", place) as refused:
             assert refused.status == 429
         assert (await stage.get("/v1/getinfo"))["identity_pubkey"]
+        async with stage.ask("GET", f"/v2/invoices/subscribe/{made['r_hash'].translate(URL_SAFE)}") as watch:
+            assert watch.status == 200
         for stream in opened:
             stream.close()
 
@@ -359,7 +389,7 @@ async def test_subscriptions_leave_room_for_others(stage):
 
 async def test_a_client_that_leaves_a_silent_stream_is_forgotten(stage):
     """More of them than there are places, one after the other."""
-    for _ in range(3 * MAX_SUBSCRIPTIONS):
+    for _ in range(MAX_SUBSCRIPTIONS + 20):
         with pytest.raises(asyncio.TimeoutError):
             async with asyncio.timeout(0.01), stage.ask("GET", "/v2/router/payments"):
                 pass

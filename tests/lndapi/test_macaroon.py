@@ -6,7 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lndapi.macaroon import Caller, make, opened
+from lndapi import bakery as bakery_module
+from lndapi.bakery import Bakery
+from lndapi.errors import Failed
+from lndapi.macaroon import Caller, make, read, verify
+from lndapi.permissions import ROLES
+from lndapi.table import CALLS
 
 KEY = b"k" * 32
 ADMIN = make(KEY, b"admin")
@@ -25,6 +30,14 @@ def narrowed(macaroon: bytes, caveat: bytes) -> bytes:
     )
 
 
+def opened(key, data, caller):
+    try:
+        verify(found := read(data), key, caller)
+    except Failed:
+        return None
+    return found.name
+
+
 def test_it_opens_with_its_key_alone():
     assert opened(KEY, ADMIN, NOW) == b"admin"
     assert opened(b"x" * 32, ADMIN, NOW) is None
@@ -39,6 +52,13 @@ def test_it_opens_with_its_key_alone():
         (b"time-before tomorrow", False),
         (b"ipaddr 10.0.0.1", True),
         (b"ipaddr 10.0.0.2", False),
+        (b"ipaddr ::ffff:10.0.0.1", True),
+        (b"ipaddr nowhere", False),
+        (b"iprange 10.0.0.0/24", True),
+        (b"iprange 10.0.1.0/24", False),
+        (b"iprange ::/0", False),
+        (b"time-before 2027-01-15T09:30:00+02:00", False),
+        (b"time-before 2027-01-16T00:00:00", False),
         (b"only-on-sundays", False),
     ],
 )
@@ -57,8 +77,51 @@ def test_other_bytes_open_nothing(data):
     assert opened(KEY, ADMIN[:1] + data, NOW) is None
 
 
-@given(st.integers(0, len(ADMIN) - 1), st.integers(1, 255))
+@given(st.integers(6, len(ADMIN) - 1), st.integers(1, 255))
 def test_a_changed_one_opens_nothing(at, change):
+    """Anywhere after its location, which the format leaves unsigned."""
     data = bytearray(ADMIN)
     data[at] ^= change
     assert opened(KEY, bytes(data), NOW) is None
+
+
+def test_those_of_earlier_releases_keep_working(tmp_path):
+    (tmp_path / "macaroons.key").write_bytes(KEY)
+    for role, permissions in ROLES.items():
+        name = role.encode()
+        old = bytes([2, 2, len(name)]) + name + bytes([0, 0, 6, 32]) + hmac.digest(KEY, name, "sha256")
+        assert Bakery(tmp_path).permissions(old, NOW) == permissions
+
+
+def test_a_deleted_root_key_stays_deleted_and_its_id_gets_a_new_one(tmp_path):
+    first = Bakery(tmp_path)
+    revoked, kept = first.bake(["info:read"], 1), first.bake(["peers:read"], 2)
+    assert (first.delete(1), first.delete(1)) == (True, False)
+    restarted = Bakery(tmp_path)
+    assert restarted.root_key_ids == [0, 2]
+    restarted.bake(["info:read"], 1)
+    with pytest.raises(Failed, match="signature mismatch"):
+        restarted.permissions(revoked, NOW)
+    assert restarted.permissions(kept, NOW) == {"peers:read"}
+    with pytest.raises(Failed, match="cannot be deleted"):
+        restarted.delete(0)
+
+
+def test_permissions_cannot_be_changed(tmp_path):
+    bakery = Bakery(tmp_path)
+    with pytest.raises(Failed, match="signature mismatch"):
+        bakery.permissions(bakery.bake(["onchain:read"], 0).replace(b"onchain", b"address"), NOW)
+
+
+def test_one_macaroon_can_name_every_call_and_limits_are_stated(tmp_path, monkeypatch):
+    monkeypatch.setattr(bakery_module, "MAX_ROOT_KEYS", 2)
+    bakery, wanted = Bakery(tmp_path), {f"uri:{call.uri}" for call in CALLS}
+    assert bakery.permissions(bakery.bake(wanted, 1), NOW) == wanted
+    with pytest.raises(Failed, match="there are 2 root keys"):
+        bakery.bake(wanted, 2)
+    with pytest.raises(Failed, match=r"at most \d+ fit"):
+        bakery.bake(["tea:" + "a" * 20_000], 0)
+
+
+def test_only_the_state_is_told_without_a_macaroon():
+    assert {call.service for call in CALLS if not call.permissions} == {"lnrpc.State"}
