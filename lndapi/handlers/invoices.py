@@ -13,10 +13,11 @@ from lndapi.news import Listener
 from lndapi.node import SAT, Node, View, now_s
 from lndapi.protos import invoices_pb2
 from lndapi.protos import lightning_pb2 as ln
-from node.errors import MalformedMessage
+from node.errors import Invalid
 from node.payment import invoice as bolt11
 from node.payment.custom_records import KEYSEND_PREIMAGE
 from node.payment.order import FINAL_BLOCKS
+from node.payment.request import parse_invoice
 
 DEFAULT_EXPIRY_S = 86_400
 EXPIRY_LOOK_S = 5.0  # between looks at an invoice that has expired by our clock, and not yet by the node's
@@ -224,9 +225,9 @@ def _hop(hop: bolt11.HintHop) -> ln.HopHint:
 def decoded(text: str) -> bolt11.Invoice:
     """Raises Failed."""
     try:
-        return bolt11.decode(text.removeprefix("lightning:").strip())
-    except MalformedMessage as error:
-        raise wrong(f"invalid payment request: {error}") from error
+        return parse_invoice(text, "invalid payment request")
+    except Invalid as error:
+        raise wrong(str(error)) from error
 
 
 def _state(view: View) -> ln.Invoice.InvoiceState.ValueType:

@@ -16,7 +16,7 @@ from node.inputs.amounts import parse_msat, parse_sat
 from node.inputs.text import printable, quoted
 from node.operations.asking import Node, asks
 from node.operations.records import MESSAGE_TYPE, custom_records, purpose
-from node.runtime.addresses import split_address
+from node.payment.request import peer_text
 
 PIPED_WIDTH = 160  # columns for who is no terminal: nothing is cut short in a log or a pipe
 SAT = 1_000  # msat
@@ -120,6 +120,7 @@ def connect(
     node: Node, peer: Annotated[str, typer.Argument(help="NODE_ID@HOST:PORT, or the id of a known node.")]
 ) -> None:
     """Connect to a peer."""
+    peer = peer_text(peer)
     node("connect", node_id=peer)
     typer.echo(f"connected to {peer.partition('@')[0]}")
 
@@ -188,10 +189,9 @@ def _pairs(words: list[str]) -> list[tuple[str, int]]:
         raise Refused(
             f'expected pairs of PEER SAT, got "{" ".join(words)}"; join a unit to its number: 0.01btc'
         )
-    for peer in peers:
-        if address := peer.partition("@")[2]:
-            split_address(address)
-    return [(peer, parse_sat(amount, "capacity")) for peer, amount in zip(peers, amounts, strict=True)]
+    return [
+        (peer_text(peer), parse_sat(amount, "capacity")) for peer, amount in zip(peers, amounts, strict=True)
+    ]
 
 
 def close(
@@ -256,7 +256,7 @@ def pay(
     amount = {} if sat is None else {"amount_msat": parse_msat(sat, "--sat")}
     wanted = node("decode", bolt11=bolt11)
     asked_msat = amount.get("amount_msat", wanted["amount_msat"])
-    if not asked_msat:
+    if asked_msat is None:
         raise Refused("the invoice has no amount; pass --sat")
     way = {} if by is None else {"out_channel": find_channel(node("channels"), by)["channel_id"]}
     text = f" for {quoted(wanted['description'])}" if wanted["description"] else ""
@@ -285,6 +285,7 @@ def send(
     """Pay a node without an invoice (keysend)."""
     amount_msat, records = parse_msat(sat, "amount"), custom_records(message, record or [])
     more = {"custom_records": records} if records else {}
+    to = peer_text(to).partition("@")[0]
     ask_first(f"Send {shown_sat(amount_msat)} sat to {to}?", yes=yes)
     _pay(node, "keysend", timeout_s, as_json=as_json, node_id=to, amount_msat=amount_msat, **more)
 

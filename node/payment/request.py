@@ -6,6 +6,7 @@ from urllib.parse import unquote
 from msgspec.structs import replace
 
 from node.errors import Invalid, MalformedMessage
+from node.inputs.addresses import parse_address
 from node.inputs.amounts import MSAT_PER, parse_msat
 from node.inputs.text import quoted
 from node.payment import invoice as bolt11
@@ -17,13 +18,16 @@ _INVISIBLE = re.compile(r"[\s\u00ad\u200b-\u200f\u2060\ufeff]+")  # mail and cha
 _ENCLOSING = "\"'`<>\u2018\u2019\u201c\u201d"
 _SCHEME = re.compile(r"^lightning:(//)?", re.IGNORECASE)
 _INVOICE = re.compile(r"ln(bc|tb|sb)[0-9a-z]+")
-_OTHER_KINDS = (
+_UNPAYABLE = (
     (r"lno1.*", f"a BOLT 12 offer, which this node cannot pay; {ASK}"),
     (r"ln[ir]1.*", f"a BOLT 12 invoice or invoice request, which this node cannot pay; {ASK}"),
     (r"lnurl.*|keyauth:.*", f"an LNURL, which this node cannot pay; {ASK}"),
-    (r"0[23][0-9a-f]{64}(@.*)?", "a node id, not an invoice; pay it by keysend (`lnnode send`)"),
     (r"[^@:/]+@[^@:/]+", f"a Lightning address (or BIP 353 name), which this node cannot pay; {ASK}"),
     (r"https?:.*", f"a web link or an LNURL, which this node cannot pay; {ASK}"),
+)
+_OTHER_KINDS = (
+    (r"0[23][0-9a-f]{64}(@.*)?", "a node id, not an invoice; pay it by keysend (`lnnode send`)"),
+    *_UNPAYABLE,
     (r"[0-9a-f]{64}", "a payment hash or a preimage, not an invoice; paste the text that begins with ln"),
     (
         r"(bc|tb|bcrt|t?sp)1[0-9a-z]{8,}|[123mn][0-9a-z]{25,34}",
@@ -72,6 +76,22 @@ def onchain_address(text: str, amount_sat: int | None = None, field: str = "addr
     if _INVOICE.fullmatch(_SCHEME.sub("", address).lower()):
         raise Invalid(f"{field}: is a Lightning invoice, not an on-chain address; pay it with `lnnode pay`")
     return address
+
+
+def peer_text(text: str, field: str = "node_id") -> str:
+    """NODE_ID or NODE_ID@HOST:PORT as pasted, with the id in lower case and not yet decoded. Raises Invalid."""
+    bare = _SCHEME.sub("", _cleaned(text, field))
+    node_id, _, address = bare.partition("@")
+    if re.fullmatch("[0-9a-fA-F]+", node_id):
+        if address:
+            parse_address(address)
+        return node_id.lower() + bare[len(node_id) :]
+    if _INVOICE.fullmatch(bare.lower()):
+        raise Invalid(f"{field}: is an invoice, not a node id; pay it with `lnnode pay`")
+    for pattern, kind in _UNPAYABLE:
+        if re.fullmatch(pattern, bare.lower()):
+            raise Invalid(f"{field}: is {kind}")
+    return bare
 
 
 def _unwrap(text: str, field: str) -> tuple[str, int]:

@@ -1,5 +1,7 @@
 """What an operator is told when the database cannot be read."""
 
+import sqlite3
+import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -24,5 +26,5 @@ def loading(place: object) -> Iterator[None]:
     """Around reading the stored state at a start: a database does not notice damage within a value."""
     try:
         yield
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise damaged(place, f"a row cannot be decoded: {error}") from error
+    except (msgspec.DecodeError, UnicodeDecodeError, struct.error, sqlite3.DatabaseError) as error:
+        raise damaged(place, f"what is stored cannot be read: {error}") from error

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import msgspec
 
+from node.backend.store.damage import GUIDE
 from node.backend.store.identity import write_durably
 from node.backend.store.store import Position
 from node.errors import Ended, Refused
@@ -15,7 +16,8 @@ FILE = "watermark"
 WARNING = (
     "what this node has signed and revoked since is not in it, and a peer whose channel is closed from such an old "
     "state may take all of it. Put the newest copy back; only if there is none, start once with "
-    "--accept-older-database: then no channel is closed by us before its peer has shown where it stands"
+    "--accept-older-database: then no channel is closed by us before its peer has shown where it stands. "
+    f"Read {GUIDE} first"
 )
 EMPTY = "the database is empty: check that `database` and `data_dir` are what this node last ran with. If they are, "
 

@@ -7,7 +7,7 @@ import pytest
 from node.crypto.keys import public_key
 from node.errors import Invalid
 from node.payment.invoice import Invoice, encode
-from node.payment.request import invoice_text, onchain_address, parse_invoice
+from node.payment.request import invoice_text, onchain_address, parse_invoice, peer_text
 from node.wire.features import Features
 
 SECRET = b"\x07" * 32
@@ -85,3 +85,11 @@ def test_on_chain_address_is_taken_from_a_uri_only_for_its_amount():
         onchain_address(f"bitcoin:{ADDRESS}?amount=0.001", 10_000)
     with pytest.raises(Invalid, match="Lightning invoice"):
         onchain_address(f"lightning:{TEXT}")
+
+
+def test_a_pasted_peer_is_read_or_named():
+    peer = f"{public_key(SECRET).hex()}@127.0.0.1:9735"
+    assert peer_text(f" lightning:{peer.upper()}\n") == peer
+    for pasted, name in ((TEXT, "an invoice"), ("me@example.invalid", "Lightning address")):
+        with pytest.raises(Invalid, match=f"^node_id: .*{name}"):
+            peer_text(pasted)

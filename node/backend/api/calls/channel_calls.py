@@ -26,6 +26,7 @@ from node.channel.model import ENDED
 from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import ErrorCode, Invalid, Refused
+from node.payment.request import onchain_address
 from node.wire.features import Feature
 
 COMMAND_TIMEOUT_S = 30.0
@@ -251,7 +252,7 @@ class ChannelCalls(Calls):
         script, client = record.channel.local.upfront_shutdown_script, self._node.client
         is_agreed = record.channel.closing is not None and record.channel.closing.local_script
         if address is not None:
-            script = await client.script_of(address)
+            script = await client.script_of(onchain_address(address))
         elif not script and not is_agreed:
             script = await client.new_script()
         await self._command(record, lambda command: ev.Shutdown(command, script, feerates))

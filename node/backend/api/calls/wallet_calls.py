@@ -15,6 +15,7 @@ from node.bitcoin.transaction import Output, parse
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.spoken import speaker
 from node.errors import ErrorCode, Invalid, MalformedMessage, Refused
+from node.payment.request import onchain_address
 
 T = TypeVar("T")
 
@@ -126,7 +127,8 @@ class WalletCalls(Calls):
 
     async def _outputs(self, amounts_sat: dict[str, int]) -> Sequence[Output]:
         return [
-            Output(sat, await self._node.client.script_of(address)) for address, sat in amounts_sat.items()
+            Output(sat, await self._node.client.script_of(onchain_address(address, sat)))
+            for address, sat in amounts_sat.items()
         ]
 
     async def _withdraw(
