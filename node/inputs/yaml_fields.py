@@ -1,5 +1,6 @@
 """Parsed YAML, read by the types of its fields: `no` is false in a boolean and text in a string, `1M` is an amount."""
 
+import re
 from collections.abc import Iterator
 from decimal import Decimal
 from functools import cache
@@ -58,6 +59,8 @@ def _text(text: str, kinds: list[inspect.Type], path: str) -> Any:
         amount = parse_field(text, path)
         if amount is not None:
             return amount
+    if is_number and not is_unquoted and re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", text):
+        raise Invalid(f"{path}: {text} is in quotes, which make it text; remove them")
     if not is_unquoted or not (is_number or "." in text):
         return str(text)
     exact = Decimal(text)

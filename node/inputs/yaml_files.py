@@ -103,8 +103,11 @@ def _syntax(error: yaml.MarkedYAMLError, text: str) -> str:
     line = text.split("\n")[min(mark.line, text.count("\n"))] if mark else ""
     if mark and text[mark.index : mark.index + 1] == "\t":
         return "has a tab; use spaces"
-    if "\xa0" in line:
-        return "has a no-break space; use plain spaces"
+    if line.startswith("```"):
+        return "has a Markdown code fence; remove the lines with ```"
+    if spaced := re.search(r"(?m)^[ \w-]*:?\xa0", text):  # PyYAML notices it only on a later line
+        number = text.count("\n", 0, spaced.end()) + 1
+        return f"line {number} has a no-break space; use plain spaces"
     within = f" in what begins on line {begun.line + 1}" if begun and mark and begun.line != mark.line else ""
     return (
         f"check the indentation, colons, brackets and quotes{within}; a value that has `: ` or a backslash, "

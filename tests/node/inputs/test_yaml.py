@@ -64,6 +64,8 @@ def test_a_file_means_the_same_however_it_is_saved(read, program):
     ("before", "says"),
     [
         (b"x:\n  y:\n    z: 1\n    'z': 2\n", 'line 4: duplicate key "z", which is also on line 3'),
+        (b"```yaml\n", "code fence"),
+        ("x:\xa01\n".encode(), "line 1 has a no-break space"),
         (b"x: 1\n---\n", "second YAML document"),
         (b"x:\n\ty: 1\n", "line 2: .*tab"),
         ("x:\n\xa0\xa0y: 1\n".encode(), "line 2: .*no-break space"),
@@ -121,6 +123,7 @@ def test_scenarios_take_amounts_and_the_nodes_settings(read):
     ("text", "says"),
     [
         ("fees: {ppm: 0100}", "fees.ppm: 0100 could mean 100 or, in octal, 64"),
+        ("lease_s: '2.5'", "lease_s: 2.5 is in quotes"),
         ("lease_s: 1:30", "lease_s: .*base 60"),
         ("alias: 2026-13-45", "alias: .*date.*quotes"),
         ("fees: {base_msat: 50.000}", "fees.base_msat: .*50 sat or 50 msat"),
