@@ -4,7 +4,7 @@ import base64
 import ssl
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -14,6 +14,7 @@ import msgspec
 from lndapi.errors import Code, Failed, NodeRefused
 from node.errors import ErrorCode, Refused
 from node.runtime.addresses import split_address
+from node.runtime.private_files import stamps
 
 View = dict[str, Any]
 
@@ -45,6 +46,7 @@ class Backend:
         """Raises Refused."""
         kind, place, port = split_address(address)
         self._socket = place if kind == "unix" else None
+        self._authority, self._stamps = authority, stamps(authority)
         self._tls = _context(authority) if authority else None
         scheme = "https" if self._tls else "http"
         host = "node" if self._socket else f"[{place}]:{port}" if ":" in place else f"{place}:{port}"
@@ -64,7 +66,7 @@ class Backend:
         if self._socket is not None:
             connector = aiohttp.UnixConnector(self._socket, limit=limit)
         else:
-            connector = aiohttp.TCPConnector(limit=limit, ssl=self._tls or True)
+            connector = aiohttp.TCPConnector(limit=limit)
         return aiohttp.ClientSession(connector=connector, headers=self._headers, read_bufsize=MAX_LINE_BYTES)
 
     async def __aexit__(self, *_: object) -> None:
@@ -91,6 +93,14 @@ class Backend:
         finally:
             self._streaming[name] -= 1
 
+    def _trust(self) -> ssl.SSLContext | bool:
+        """The CA file changes when the node rotates its CA."""
+        if (now := stamps(self._authority)) != self._stamps:
+            self._stamps = now
+            with suppress(Refused):  # half written, perhaps: what was read before stays in force
+                self._tls = _context(self._authority)
+        return self._tls or True
+
     @asynccontextmanager
     async def _asked(
         self,
@@ -102,7 +112,9 @@ class Backend:
         """The text of a failure is the node's own; how we reach it is nobody's business outside."""
         body = msgspec.json.encode(arguments)
         try:
-            async with session.post(self._base + name, data=body, timeout=limits) as response:
+            async with session.post(
+                self._base + name, data=body, timeout=limits, ssl=self._trust()
+            ) as response:
                 if response.status != 200:
                     answer = msgspec.json.decode(await response.read())
                     error_code, code = answer.get("code", ""), CODES.get(response.status, Code.INTERNAL)

@@ -36,9 +36,8 @@ def gather(node: Backend) -> Iterator[Metric]:
 
 
 def _members(node: Backend) -> Iterator[Metric]:
-    if node.tls is None:
-        return
-    yield certificate_expiry(node.tls.expires_s)
+    if node.tls is not None:
+        yield certificate_expiry(node.tls.expires_s)
     rows, by = node.membership.registry.active, ("member", "role")
     expiries: Rows = [((row.name, row.role), row.expires_s) for row in rows]
     about = "when each member's certificate expires"

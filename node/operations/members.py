@@ -26,8 +26,8 @@ Wait = Annotated[str, typer.Option(help="How long to wait for every member: 60s,
 def register(app: typer.Typer) -> None:
     for command in (token, members, remove, balancers):
         app.command(rich_help_panel="Cluster")(asks(command))
-    for command in (renew, rotate):
-        certs.app.command()(asks(command))
+    for upkeep in (renew, rotate):
+        certs.app.command()(asks(upkeep))
 
 
 def token(

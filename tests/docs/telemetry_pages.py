@@ -14,6 +14,7 @@ from node.frontend import metrics as frontend_metrics
 from node.frontend.frontend import Frontend
 from node.runtime import logs
 from node.runtime.config import FrontendConfig
+from node.runtime.metrics import certificate_expiry
 from tor import status
 from tor.config import Backend, Config
 from tor.following import Follower
@@ -36,13 +37,15 @@ def metrics(backend) -> str:
     keeper = Server(Config(backend=Backend(api="unix:/api.sock")), Path())
     keeper.follower = Follower(Member(Path()), keeper.config.service)
     backend_rows = _declared(Path(backend_metrics.__file__)) | _rows(backend_metrics.gather(backend))
+    with_tls = _rows([certificate_expiry(0)])
+    backend_rows |= with_tls
     head = ("Metric", "Type", "Labels", "Description")
     return page(
         "Prometheus metrics",
         "`lnnode` serves `/metrics` on the address `admin`, together with the standard `process_*` and `python_info`\n"
         "metrics. `lntor` serves it on `admin.metrics`. [Monitoring](../operate/monitoring.md) covers the alerts.",
         *("## Backend", table(head, sorted(backend_rows.values()))),
-        *("## Frontend", table(head, sorted(_rows(frontend_metrics.gather(frontend)).values()))),
+        *("## Frontend", table(head, sorted((_rows(frontend_metrics.gather(frontend)) | with_tls).values()))),
         *("## lntor", table(head, sorted(_rows(status.Metrics(keeper).collect()).values()))),
     )
 

@@ -96,7 +96,8 @@ class Tokens:
 
     def _failures_of(self, source: str) -> Bucket:
         now_s = self._runtime.monotonic()
-        bucket = self._failures[source] = self._failures.pop(source, None) or Bucket(MAX_FAILURES, now_s)
+        bucket = self._failures.pop(source, Bucket(MAX_FAILURES, now_s))
+        self._failures[source] = bucket
         if len(self._failures) > MAX_SOURCES:
             del self._failures[next(iter(self._failures))]
         bucket.refill(now_s, 1 / FAILURE_EVERY_S, MAX_FAILURES)

@@ -129,5 +129,5 @@ class JoinedCluster:
         for part in reversed(self.running):
             await part.stop()
         ports = [part._join_port for part in self.running if isinstance(part, Backend)]
-        await until(lambda: not any(port.connections for port in ports))
+        await until(lambda: not any(port.connections for port in ports if port))
         assert not self.failures

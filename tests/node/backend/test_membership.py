@@ -4,6 +4,8 @@ import asyncio
 import http.client
 import json
 import ssl
+import sys
+from subprocess import PIPE
 
 import pytest
 import yaml
@@ -11,12 +13,15 @@ from joined_cluster import JoinedCluster, until
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
+from lndapi import backend as lndapi
 from node.backend import metrics
+from node.backend.api.api import Api
 from node.backend.members import tokens
 from node.errors import ErrorCode, Refused
 from node.frontend.health import complaints
 from node.runtime import certificates, joining
 from node.runtime.addresses import split_address
+from node.runtime.http_server import HttpServer
 from node.runtime.member_files import read_member, read_roster
 
 DAY_S = 86_400
@@ -348,3 +353,31 @@ async def test_a_removed_standby_ends_and_never_leads(on_postgres):
     assert (
         await refusal(cluster.start_backend(settings, standby=True))
     ).error_code is ErrorCode.MEMBER_REMOVED
+
+
+async def test_the_commands_over_an_api_whose_ca_is_rotated(cluster):
+    frontend = await cluster.add_frontend("f1")
+    files = cluster.leader.config.tls
+    server = HttpServer(Api(cluster.api, "pw").application, "127.0.0.1:0", (files.certificate, files.key))
+    await server.start()
+
+    async def lnnode(*words: str) -> str:
+        place = ["--api", server.address, "--password", "pw", "--authority", files.authority]
+        code = "from node.cli import main; main()"
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", code, *words, *place, stdout=PIPE
+        )
+        output, _ = await process.communicate()
+        assert process.returncode == 0
+        return output.decode()
+
+    async with lndapi.Backend(server.address, "pw", files.authority) as bystander:
+        assert await lnnode("certs", "renew", "f1") == "renewed: f1\n"
+        assert (await lnnode("certs", "rotate")).startswith("CA rotated")
+        assert (await bystander("members"))["managed"]
+    assert frontend.uplink.welcomes == 1
+    await cluster.join(joining.parse_token(await lnnode("token", "--balancer", "10.0.0.5")), "f2")
+    await lnnode("remove", "f2")
+    listed = await lnnode("members")
+    await server.stop()
+    assert all(each in listed for each in ("serving", "leader", "balancers: 10.0.0.5", "removed: f2"))
