@@ -133,7 +133,7 @@ def _payments(ask: Ask, after: int, before: int) -> Iterator[Row]:
             circular.add(each["payment_hash"])
         what, left_msat = ("rebalanced", 0) if each["to_ourselves"] else ("sent", each["amount_msat"])
         yield Row(
-            each["begun_s"] or each["number"] / US_PER_S,
+            each["ended_s"] or each["begun_s"] or each["number"] / US_PER_S,
             what,
             purpose(each),
             -left_msat - each["fee_msat"],

@@ -63,7 +63,8 @@ async def test_a_day(cluster):
     assert "Pay 50,000.500 sat to" in await lnnode(cluster, "pay", asked["bolt11"], status=2)
     assert "0 sat of fees" in await lnnode(cluster, "pay", asked["bolt11"], "--yes")
     assert "paid already" in await lnnode(cluster, "pay", asked["bolt11"], "--yes", status=2)
-    assert "paid in" in await lnnode(cluster, "send", alice.node_id, "7", "--yes")
+    assert "paid in" in await lnnode(cluster, "send", alice.node_id, "7", "--message", "hi", "--yes")
+    assert (await alice.call("invoices", count=1))[0]["custom_records"] == {"34349334": b"hi".hex()}
     assert "not paid" in await lnnode(cluster, "send", alice.node_id, "999999", "--yes", status=1)
     listed = await lnnode(cluster, "payments")
     assert [line.split()[2] for line in listed.splitlines()[1:]] == ["50,000.500", "7", "999,999"]
@@ -82,7 +83,7 @@ async def test_a_day(cluster):
         ("sent", "-7", "0"),
         ("received", "20000", "0"),
     ]
-    assert books[-1]["description"] == "a chain"
+    assert [row["description"] for row in books] == ["a bicycle", "hi", "a chain"]
 
     (channel,) = json.loads(await lnnode(cluster, "channels", "--json"))
     assert channel["remote_msat"] == 50_000_500 + 7_000 - 20_000_000
@@ -125,6 +126,13 @@ async def move_balance(cluster, place, name):
     dear = await lnnode(cluster, "rebalance", second, name, "5000", "--max-fee-sat", "0", "--yes", status=1)
     assert dear == "not moved: no route"
     assert "ourselves" in await lnnode(cluster, "payments")
+
+    ids = {each["short_channel_id"]: each["channel_id"] for each in await cluster.api.call("channels")}
+    own = await lnnode(cluster, "invoice", "3000")
+    paid = await cluster.api.call("pay", bolt11=own, out_channel=ids[second], in_channel=ids[name])
+    books = list(csv.DictReader((await lnnode(cluster, "history", "--csv")).splitlines()))
+    assert [row["what"] for row in books if row["payment_hash"] == paid["payment_hash"]] == ["rebalanced"]
+    assert "adjustment" not in [row["what"] for row in books]
 
 
 async def test_several_channels_by_one_transaction(cluster):

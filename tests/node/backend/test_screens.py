@@ -5,7 +5,8 @@ from decimal import Decimal
 
 import pytest
 from chain_rig import Rig
-from in_process_cli import EPOCH, Terminal, lnnode
+from in_process_cli import EPOCH, Terminal, exported, lnnode
+from test_reported_outcomes import keysend
 
 from node.backend.api.calls.channel_calls import Wanted
 from node.channel import events as ev
@@ -113,6 +114,17 @@ async def test_a_fresh_force_close_shows_what_is_to_come(rig, closer):
     await rig.blocks(1)
     assert (await states(rig), await owned_sat(rig)) == (["normal", "force closed"], 100_800_000)
     assert "commitment confirms" not in await lnnode(rig.ask, care.closes)
+
+
+async def test_a_keysends_records_are_shown_as_text(rig):
+    await rig.bench.open_from(rig.alice)
+    keysend(rig, records=[(7_629_169, b'{"podcast":"x"}'), (34_349_334, b"=thank\x1b[2J you")])
+    await rig.seen()
+    shown = '=thank\\x1b[2J you; 7629169={"podcast":"x"}'
+    assert shown in await lnnode(rig.ask, daily.invoices)
+    assert [row["description"] for row in await exported(rig.ask) if row["what"] == "keysend"] == [
+        f"'{shown}"
+    ]
 
 
 def test_custom_records_are_given_and_shown_as_text_where_they_are_text():
