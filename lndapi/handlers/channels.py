@@ -1,106 +1,157 @@
-"""Channels: those that are open, and those that open and close."""
+"""Open channels, and opening them."""
 
-from collections.abc import AsyncIterator, Iterable
+import secrets
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import Any
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed, wrong
+from lndapi.errors import Failed, NodeRefused, unsupported, wrong
+from lndapi.handlers import channel_stages as stages
 from lndapi.handlers import spending
-from lndapi.handlers.peers import is_connected
+from lndapi.handlers.channel_stages import Stage, balance_msat
+from lndapi.handlers.peers import checked_key, is_connected
 from lndapi.node import SAT, Node, View, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 
-# Phases of the node's channels, by what LND calls them.
-OPENING = ("accept_channel", "funding_tx", "funding_created", "funding_signed", "funding_confirmed")
-CLOSING = ("shutting_down", "negotiating", "closing")
-ENDED = ("force_closed", "data_loss")
+Order = ln.OpenChannelRequest | ln.BatchOpenChannel
 
-COMMITMENTS = {"anchors": ln.ANCHORS, "static_remotekey": ln.STATIC_REMOTE_KEY}
-
-OPEN_FIELDS = """node_pubkey node_pubkey_string local_funding_amount push_sat private scid_alias sat_per_vbyte
-    sat_per_byte outpoints min_confs"""
-OPEN_HINTS = {"target_conf": "the node estimates the feerate for its own target"}
-OPEN_REFUSALS = {
-    "funding_shim": "the node's wallet funds channels",
-    "close_address": "our balance goes to the node's wallet",
-}
+OPENING = ("funding_signed", "funding_confirmed")  # the phases before `normal` that have a funding output
+OPEN_S = 180.0  # the node gives the peer 60 s, and bitcoind its own time
+LND_MIN_FUNDING_SAT = 20_000
+MAX_HTLCS, MAX_MEMO_BYTES, MAX_DELAY_BLOCKS = 483, 500, 2_016
+ALL_MSAT = 21_000_000 * 100_000_000 * SAT
+BTC = 100_000_000
+CHANNEL_TYPES = {ln.UNKNOWN_COMMITMENT_TYPE: None} | {kind: name for name, kind in stages.COMMITMENTS.items()}
+ORDER_FIELDS = """node_pubkey local_funding_amount push_sat private min_htlc_msat remote_csv_delay close_address
+    commitment_type remote_max_value_in_flight_msat remote_max_htlcs max_local_csv scid_alias base_fee fee_rate
+    use_base_fee use_fee_rate remote_chan_reserve_sat memo"""
+OPEN_FIELDS = f"""{ORDER_FIELDS} node_pubkey_string sat_per_vbyte sat_per_byte target_conf min_confs
+    spend_unconfirmed fund_max outpoints"""
+NO_ALIAS = "unable to lookup peer alias: alias for node not found"
+NO_ZERO_CONF = "the node has no zero-conf channels"
+OPEN_REFUSALS = {"funding_shim": "the node's wallet funds channels", "zero_conf": NO_ZERO_CONF}
 
 
 @serve("lnrpc.Lightning.ChannelBalance")
 async def channel_balance(node: Node, _: ln.ChannelBalanceRequest) -> ln.ChannelBalanceResponse:
-    """What is in channels that are open; beside it, what is under way in them, and in those that open."""
-    views = await node.ask("channels")
-    normal = [view for view in views if view["phase"] == "normal"]
-    opening = [view for view in views if view["phase"] in OPENING]
-    local_msat = _sum(normal, "local_msat")
+    views = await node.ask("channeldetails")
+    opened, opening = stages.in_order(views, Stage.OPEN), stages.in_order(views, Stage.PENDING_OPEN)
+    htlcs = [htlc for view in opened for htlc in view["htlcs"]]
+    local, pending = _balance(opened, "local"), _balance(opening, "local")
     return ln.ChannelBalanceResponse(
-        balance=local_msat // SAT,
-        pending_open_balance=_sum(opening, "local_msat") // SAT,
-        local_balance=_amount(local_msat),
-        remote_balance=_amount(_sum(normal, "remote_msat")),
-        unsettled_local_balance=_amount(_sum(normal, "received_msat")),
-        unsettled_remote_balance=_amount(_sum(normal, "offered_msat")),
-        pending_open_local_balance=_amount(_sum(opening, "local_msat")),
-        pending_open_remote_balance=_amount(_sum(opening, "remote_msat")),
+        balance=local.sat,
+        pending_open_balance=pending.sat,
+        local_balance=local,
+        remote_balance=_balance(opened, "remote"),
+        unsettled_local_balance=_amount(h["amount_msat"] for h in htlcs if h["direction"] == "received"),
+        unsettled_remote_balance=_amount(h["amount_msat"] for h in htlcs if h["direction"] == "offered"),
+        pending_open_local_balance=pending,
+        pending_open_remote_balance=_balance(opening, "remote"),
     )
 
 
-def _sum(views: Iterable[View], field: str) -> int:
-    return sum(view[field] for view in views)
+def _balance(views: Iterable[View], side: str) -> ln.Amount:
+    return _amount(balance_msat(view, side) for view in views)
 
 
-def _amount(msat: int) -> ln.Amount:
+def _amount(amounts_msat: Iterable[int]) -> ln.Amount:
+    msat = sum(amounts_msat)
     return ln.Amount(sat=msat // SAT, msat=msat)
 
 
 @serve(
     "lnrpc.Lightning.ListChannels",
-    reads="active_only inactive_only public_only private_only peer",
-    hints={"peer_alias_lookup": "peer_alias stays empty"},
+    reads="active_only inactive_only public_only private_only peer peer_alias_lookup",
 )
 async def list_channels(node: Node, request: ln.ListChannelsRequest) -> ln.ListChannelsResponse:
-    views = await node.ask("channels", node_id=request.peer.hex() or None)
-    found = (shown(view) for view in views if view["phase"] == "normal")
-    return ln.ListChannelsResponse(channels=tuple(each for each in found if _is_wanted(each, request)))
+    if request.active_only and request.inactive_only:
+        raise wrong("either `active_only` or `inactive_only` can be set, but not both")
+    if request.public_only and request.private_only:
+        raise wrong("either `public_only` or `private_only` can be set, but not both")
+    if len(request.peer) not in (0, 33):
+        raise wrong(f"invalid `peer` key: invalid vertex length of {len(request.peer)}, want 33")
+    views = [view for view in await stages.at_stage(node, Stage.OPEN) if _is_wanted(view, request)]
+    found = list(map(shown, views))
+    if request.peer_alias_lookup:
+        for each, view in zip(found, views, strict=True):
+            each.peer_alias = NO_ALIAS if view["peer_alias"] is None else view["peer_alias"]
+    return ln.ListChannelsResponse(channels=found)
 
 
-def _is_wanted(channel: ln.Channel, request: ln.ListChannelsRequest) -> bool:
-    return not (
-        (request.active_only and not channel.active)
-        or (request.inactive_only and channel.active)
-        or (request.public_only and channel.private)
-        or (request.private_only and not channel.private)
+def _is_wanted(view: View, request: ln.ListChannelsRequest) -> bool:
+    return request.peer.hex() in ("", view["node_id"]) and not (
+        (request.active_only and not view["usable"])
+        or (request.inactive_only and view["usable"])
+        or (request.public_only and not view["announce"])
+        or (request.private_only and view["announce"])
     )
 
 
 def shown(view: View) -> ln.Channel:
-    aliases = filter(None, map(short_channel_id, (view["alias"],)))
+    commitment, local, remote = view["commitment"], view["local_limits"], view["remote_limits"]
+    htlcs = list(map(_htlc, view["htlcs"]))
     return ln.Channel(
         active=view["usable"],
         remote_pubkey=view["node_id"],
-        channel_point=channel_point(view),
-        chan_id=short_channel_id(view["short_channel_id"] or view["alias"]),
+        channel_point=view["funding_outpoint"],
+        chan_id=stages.chan_id(view),
         capacity=view["capacity_sat"],
-        local_balance=view["local_msat"] // SAT,
-        remote_balance=view["remote_msat"] // SAT,
-        unsettled_balance=(view["offered_msat"] + view["received_msat"]) // SAT,
+        local_balance=balance_msat(view, "local") // SAT,
+        remote_balance=balance_msat(view, "remote") // SAT,
+        commit_fee=commitment["fee_sat"],
+        commit_weight=commitment["weight"],
+        fee_per_kw=commitment["feerate_per_kw"],
+        unsettled_balance=sum(each.amount for each in htlcs),
+        total_satoshis_sent=view["sent_total_msat"] // SAT,
+        total_satoshis_received=view["received_total_msat"] // SAT,
+        num_updates=commitment["number"],
+        pending_htlcs=htlcs,
+        csv_delay=local["to_self_delay"],
         private=not view["announce"],
         initiator=view["is_opener"],
         chan_status_flags="ChanStatusDefault",
+        local_chan_reserve_sat=local["reserve_sat"],
+        remote_chan_reserve_sat=remote["reserve_sat"],
         static_remote_key=view["type"] == "static_remotekey",
-        commitment_type=_commitment(view),
-        local_constraints=ln.ChannelConstraints(),
-        remote_constraints=ln.ChannelConstraints(),
-        alias_scids=tuple(aliases),
+        lifetime=view["lifetime_s"],
+        uptime=view["uptime_s"],
+        close_address=view["close_address"],
+        commitment_type=stages.commitment_type(view),
+        push_amount_sat=(view["push_msat"] or 0) // SAT,
+        local_constraints=_constraints(local),
+        remote_constraints=_constraints(remote),
+        alias_scids=stages.alias_scids(view),
         peer_scid_alias=short_channel_id(view["remote_alias"]),
+        memo=view["memo"],
     )
 
 
-def _commitment(view: View) -> ln.CommitmentType.ValueType:
-    return COMMITMENTS.get(view["type"], ln.UNKNOWN_COMMITMENT_TYPE)
+def _htlc(view: View) -> ln.HTLC:
+    return ln.HTLC(
+        incoming=view["direction"] == "received",
+        amount=view["amount_msat"] // SAT,
+        hash_lock=bytes.fromhex(view["payment_hash"]),
+        expiration_height=view["cltv_expiry"],
+        htlc_index=view["id"],
+        forwarding_channel=short_channel_id(view["forward_channel"]),
+        forwarding_htlc_index=view["forward_id"],
+        locked_in=view["in_both_commitments"],
+    )
+
+
+def _constraints(limits: View) -> ln.ChannelConstraints:
+    return ln.ChannelConstraints(
+        csv_delay=limits["to_self_delay"],
+        chan_reserve_sat=limits["reserve_sat"],
+        dust_limit_sat=limits["dust_limit_sat"],
+        max_pending_amt_msat=limits["max_htlc_value_in_flight_msat"],
+        min_htlc_msat=limits["htlc_minimum_msat"],
+        max_accepted_htlcs=limits["max_accepted_htlcs"],
+    )
 
 
 def channel_point(view: View) -> str:
-    """TXID:OUTPUT; without a transaction, nothing."""
+    """TXID:OUTPUT of an entry of `channels`; without a transaction, nothing."""
     txid = view["funding_txid"]
     return f"{txid}:{funding_output(view['channel_id'], txid)}" if txid else ""
 
@@ -110,89 +161,144 @@ def funding_output(channel_id: str, funding_txid: str) -> int:
     return int(channel_id[-4:], 16) ^ int.from_bytes(bytes.fromhex(funding_txid)[1::-1], "big")
 
 
-@serve("lnrpc.Lightning.PendingChannels", hints={"include_raw_tx": "closing_tx_hex stays empty"})
-async def pending_channels(node: Node, _: ln.PendingChannelsRequest) -> ln.PendingChannelsResponse:
-    """Those that open, those that close, and those that were closed by force, with what is ours in them."""
-    views = await node.ask("channels")
-    waiting = tuple(
-        ln.PendingChannelsResponse.WaitingCloseChannel(
-            channel=_pending(view),
-            limbo_balance=view["local_msat"] // SAT,
-            commitments=ln.PendingChannelsResponse.Commitments(),
-            closing_txid=view["closing_txid"] or "",
-        )
-        for view in views
-        if view["phase"] in CLOSING
-    )
-    ended = tuple(
-        ln.PendingChannelsResponse.ForceClosedChannel(
-            channel=_pending(view),
-            limbo_balance=view["local_msat"] // SAT,
-            closing_txid=view["closing_txid"] or "",
-        )
-        for view in views
-        if view["phase"] in ENDED
-    )
-    return ln.PendingChannelsResponse(
-        total_limbo_balance=sum(
-            view["local_msat"] // SAT for view in views if view["phase"] in (*CLOSING, *ENDED)
-        ),
-        pending_open_channels=tuple(
-            ln.PendingChannelsResponse.PendingOpenChannel(channel=_pending(view))
-            for view in views
-            if view["phase"] in OPENING
-        ),
-        pending_force_closing_channels=ended,
-        waiting_close_channels=waiting,
-    )
-
-
-def _pending(view: View) -> ln.PendingChannelsResponse.PendingChannel:
-    return ln.PendingChannelsResponse.PendingChannel(
-        remote_node_pub=view["node_id"],
-        channel_point=channel_point(view),
-        capacity=view["capacity_sat"],
-        local_balance=view["local_msat"] // SAT,
-        remote_balance=view["remote_msat"] // SAT,
-        initiator=ln.INITIATOR_LOCAL if view["is_opener"] else ln.INITIATOR_REMOTE,
-        commitment_type=_commitment(view),
-        private=not view["announce"],
-    )
-
-
-@serve("lnrpc.Lightning.OpenChannelSync", reads=OPEN_FIELDS, hints=OPEN_HINTS, refuses=OPEN_REFUSALS)
+@serve("lnrpc.Lightning.OpenChannelSync", reads=OPEN_FIELDS, refuses=OPEN_REFUSALS)
 async def open_channel_sync(node: Node, request: ln.OpenChannelRequest) -> ln.ChannelPoint:
-    """Without `sat_per_vbyte` the node chooses the fee of its transaction."""
-    spending.check_min_confs(request.min_confs)
-    node_id = request.node_pubkey.hex() or request.node_pubkey_string
-    if not await is_connected(node, node_id):
-        raise Failed(Code.FAILED_PRECONDITION, f"peer {node_id} is not online")
-    if request.local_funding_amount <= 0 or request.push_sat < 0:
-        raise wrong("local_funding_amount: more than nothing is needed")
-    made = await node.ask(
-        "open",
-        node_id=node_id,
-        funding_sat=request.local_funding_amount,
-        push_msat=request.push_sat * SAT,
-        announce=not request.private,
-        scid_alias=request.scid_alias,
-        **spending.rate(request.sat_per_vbyte, request.sat_per_byte),
-        **spending.coins(request.outpoints),
+    if request.fund_max and request.local_funding_amount:
+        raise wrong("local_funding_amount: cannot be combined with fund_max; leave one out")
+    wanted = _wanted(
+        request, request.node_pubkey.hex() or request.node_pubkey_string, is_all=request.fund_max
     )
+    purse = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
+    purse |= await spending.rate(node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf)
+    try:
+        made = await node.ask("open", answer_s=OPEN_S, **wanted, **purse, **spending.coins(request.outpoints))
+    except NodeRefused:
+        await _explain(node, [wanted], purse)
+        raise
     txid = made["funding_txid"]
-    return ln.ChannelPoint(
-        funding_txid_bytes=bytes.fromhex(txid)[::-1], output_index=funding_output(made["channel_id"], txid)
-    )
+    return stages.point_of(f"{txid}:{funding_output(made['channel_id'], txid)}")
 
 
-@serve("lnrpc.Lightning.OpenChannel", reads=OPEN_FIELDS, hints=OPEN_HINTS, refuses=OPEN_REFUSALS)
+@serve("lnrpc.Lightning.OpenChannel", reads=OPEN_FIELDS, refuses=OPEN_REFUSALS)
 async def open_channel(node: Node, request: ln.OpenChannelRequest) -> AsyncIterator[ln.OpenStatusUpdate]:
     """That its transaction is sent, and that the channel can be used."""
+    stream_id = secrets.token_bytes(32)  # it only ties the two updates together
     async with node.news.listen("channel") as events:
         point = await open_channel_sync(node, request)
-        txid, output = point.funding_txid_bytes, point.output_index
-        yield ln.OpenStatusUpdate(chan_pending=ln.PendingUpdate(txid=txid, output_index=output))
+        pending = ln.PendingUpdate(txid=point.funding_txid_bytes, output_index=point.output_index)
+        yield ln.OpenStatusUpdate(chan_pending=pending, pending_chan_id=stream_id)
         async for view in events:
-            if view["phase"] == "normal" and channel_point(view) == f"{txid[::-1].hex()}:{output}":
-                yield ln.OpenStatusUpdate(chan_open=ln.ChannelOpenUpdate(channel_point=point))
-                return
+            if channel_point(view) != stages.point_name(point) or view["phase"] in OPENING:
+                continue
+            if view["phase"] != "normal":
+                raise wrong(
+                    f"the channel is being closed before it has opened: {view['failure'] or view['state']}"
+                )
+            yield ln.OpenStatusUpdate(
+                chan_open=ln.ChannelOpenUpdate(channel_point=point), pending_chan_id=stream_id
+            )
+            return
+
+
+@serve(
+    "lnrpc.Lightning.BatchOpenChannel",
+    reads="channels target_conf sat_per_vbyte min_confs spend_unconfirmed label",
+    hints={
+        **spending.SELECTION_HINT,
+        "channels.pending_chan_id": "it names a channel only until the call returns",
+    },
+    refuses={"channels.zero_conf": NO_ZERO_CONF},
+)
+async def batch_open_channel(node: Node, request: ln.BatchOpenChannelRequest) -> ln.BatchOpenChannelResponse:
+    if not request.channels:
+        raise wrong("specify at least one channel")
+    label, wanted = spending.label(request.label), []
+    for number, order in enumerate(request.channels):
+        try:
+            wanted.append(_wanted(order, order.node_pubkey.hex()))
+        except Failed as error:
+            text = f"batch funding failed: error parsing channel {number}: {error.text}"
+            raise Failed(error.code, text) from error
+    purse = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
+    purse |= await spending.rate(node, request.sat_per_vbyte, 0, request.target_conf)
+    try:
+        made = await node.ask("openmany", answer_s=OPEN_S, channels=wanted, label=label, **purse)
+    except NodeRefused:
+        await _explain(node, wanted, purse)
+        raise
+    txid = made["funding_txid"]
+    return ln.BatchOpenChannelResponse(
+        pending_channels=[
+            ln.PendingUpdate(txid=bytes.fromhex(txid)[::-1], output_index=funding_output(each, txid))
+            for each in made["channel_ids"]
+        ]
+    )
+
+
+def _wanted(order: Order, node_id: str, *, is_all: bool = False) -> dict[str, Any]:
+    """The arguments of the node's `open`. Zero means the default, as in LND."""
+    if not is_all:
+        _check_amounts(order)
+    if order.remote_max_htlcs > MAX_HTLCS:
+        raise wrong(f"remote-max-htlcs ({order.remote_max_htlcs}) cannot be greater than {MAX_HTLCS}")
+    if (size := len(order.memo.encode())) > MAX_MEMO_BYTES:
+        raise wrong(f"provided memo ({order.memo}) is of length {size}, exceeds {MAX_MEMO_BYTES}")
+    if order.commitment_type not in CHANNEL_TYPES:
+        raise unsupported("commitment_type", "the node has ANCHORS and STATIC_REMOTE_KEY channels")
+    options = {
+        "htlc_minimum_msat": order.min_htlc_msat or None,
+        "max_htlc_value_in_flight_msat": min(order.remote_max_value_in_flight_msat, ALL_MSAT) or None,
+        "max_accepted_htlcs": order.remote_max_htlcs or None,
+        "to_self_delay": order.remote_csv_delay or None,
+        "reserve_sat": order.remote_chan_reserve_sat or None,
+        "max_to_self_delay": min(order.max_local_csv, MAX_DELAY_BLOCKS) or None,
+        "close_address": order.close_address,
+        "base_msat": order.base_fee if order.use_base_fee else None,
+        "ppm": order.fee_rate if order.use_fee_rate else None,
+        "memo": order.memo,
+    }
+    return {
+        "node_id": checked_key(node_id),
+        "funding_sat": None if is_all else order.local_funding_amount,
+        "push_msat": order.push_sat * SAT,
+        "announce": not order.private,
+        "channel_type": CHANNEL_TYPES[order.commitment_type],
+        "scid_alias": order.scid_alias,
+        "options": options,
+    }
+
+
+def _check_amounts(order: Order) -> None:
+    if not order.local_funding_amount:
+        raise wrong("local funding amount must be non-zero")
+    if order.push_sat >= order.local_funding_amount:
+        raise wrong("amount pushed to remote peer for initial state must be below the local funding amount")
+    if order.remote_chan_reserve_sat >= max(1, order.local_funding_amount // 5):
+        raise wrong("remote channel reserve must be less than the %20 of the channel capacity")
+
+
+async def _explain(node: Node, wanted: Sequence[dict[str, Any]], purse: dict[str, Any]) -> None:
+    """Raises LND's words for why the node has refused, where clients look for them."""
+    own_id = (await node.ask("getinfo"))["node_id"]
+    for each in wanted:
+        if each["funding_sat"] is not None and each["funding_sat"] < LND_MIN_FUNDING_SAT:
+            raise wrong(f"channel is too small, the minimum channel size is: {LND_MIN_FUNDING_SAT} SAT")
+        if each["node_id"] == own_id:
+            raise wrong("cannot open channel to self")
+        if address := each["options"]["close_address"]:
+            await spending.check_addresses(
+                node, [address], "error parsing upfront shutdown: invalid address: "
+            )
+        if not await is_connected(node, each["node_id"]):
+            raise wrong(f"peer {each['node_id']} is not online")
+    needed_sat = sum(each["funding_sat"] or 0 for each in wanted)
+    if needed_sat > (held_sat := await spending.available_sat(node, purse["min_confirmations"])):
+        raise wrong(
+            "not enough witness outputs to create funding transaction, "
+            f"need {_btc(needed_sat)} only have {_btc(held_sat)} available"
+        )
+
+
+def _btc(sat: int) -> str:
+    """As LND prints it."""
+    return f"{sat // BTC}.{sat % BTC:08d} BTC" if sat % BTC else f"{sat // BTC} BTC"

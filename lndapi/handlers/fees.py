@@ -1,50 +1,54 @@
 """What forwards cost here, and what they earned."""
 
-import datetime as dt
-
 from lndapi.calls import serve
-from lndapi.errors import Failed, wrong
-from lndapi.handlers.channels import channel_point
-from lndapi.handlers.closing import channel_at
+from lndapi.errors import NodeRefused, invalid, wrong
+from lndapi.handlers import channel_stages as stages
+from lndapi.handlers.channel_stages import Stage
 from lndapi.handlers.paging import US
+from lndapi.handlers.spending import outpoint
 from lndapi.node import NS, SAT, Node, View, now_s, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
 
 PPM = 1_000_000
+DAY_S = 86_400
+LND_MIN_DELTA_BLOCKS = 24
 DEFAULT_EVENTS, MAX_EVENTS = 100, 50_000  # of an answer, as LND has it
 PAGE = 10_000
 
 
 @serve("lnrpc.Lightning.FeeReport")
 async def fee_report(node: Node, _: ln.FeeReportRequest) -> ln.FeeReportResponse:
-    """Sums are of whole days, in UTC: today, this and the six before, this and the 29 before."""
-    points = {view["channel_id"]: channel_point(view) for view in await node.ask("channels")}
-    terms, days = await node.ask("fees"), await node.ask("days")
+    views, days = sorted(await stages.at_stage(node, Stage.OPEN), key=stages.chan_id), await node.ask("days")
     return ln.FeeReportResponse(
-        channel_fees=tuple(
-            ln.ChannelFeeReport(
-                chan_id=short_channel_id(view["short_channel_id"]),
-                channel_point=points.get(view["channel_id"], ""),
-                base_fee_msat=view["base_msat"],
-                fee_per_mil=view["ppm"],
-                fee_rate=view["ppm"] / PPM,
-                inbound_base_fee_msat=-view["inbound_discount_base_msat"],
-                inbound_fee_per_mil=-view["inbound_discount_ppm"],
-            )
-            for view in terms["channels"]
-        ),
-        day_fee_sum=_earned_sat(days, 1),
-        week_fee_sum=_earned_sat(days, 7),
-        month_fee_sum=_earned_sat(days, 30),
+        channel_fees=[_channel_fees(view, view["terms"]["local"]) for view in views if view["terms"]],
+        day_fee_sum=await _earned_sat(node, days, 1),
+        week_fee_sum=await _earned_sat(node, days, 7),
+        month_fee_sum=await _earned_sat(node, days, 30),
     )
 
 
-def _earned_sat(days: list[View], last: int) -> int:
-    since = dt.datetime.fromtimestamp(now_s(), dt.UTC).date() - dt.timedelta(days=last - 1)
-    earned_msat: int = sum(
-        day["forward_fees_msat"] for day in days if dt.date.fromisoformat(day["date"]) >= since
+def _channel_fees(view: View, terms: View) -> ln.ChannelFeeReport:
+    return ln.ChannelFeeReport(
+        chan_id=stages.chan_id(view),
+        channel_point=view["funding_outpoint"],
+        base_fee_msat=terms["base_msat"],
+        fee_per_mil=terms["ppm"],
+        fee_rate=terms["ppm"] / PPM,
+        inbound_base_fee_msat=-terms["inbound_discount_base_msat"],
+        inbound_fee_per_mil=-terms["inbound_discount_ppm"],
     )
+
+
+async def _earned_sat(node: Node, days: list[View], last: int) -> int:
+    """In the last so many times 24 hours: the daily totals, and the forwards of the day on which that span begins."""
+    since_s = now_s() - last * DAY_S
+    first_day = int(since_s // DAY_S)
+    earned_msat: int = sum(day["forward_fees_msat"] for day in days if day["day"] > first_day)
+    after, before = int(since_s * US), (first_day + 1) * DAY_S * US
+    while page := await node.ask("forwards", after=after, before=before, count=PAGE):
+        earned_msat += sum(each["fee_msat"] for each in page)
+        after = page[-1]["number"]
     return earned_msat // SAT
 
 
@@ -52,45 +56,82 @@ def _earned_sat(days: list[View], last: int) -> int:
     "lnrpc.Lightning.UpdateChannelPolicy",
     reads="""global chan_point base_fee_msat fee_rate fee_rate_ppm time_lock_delta max_htlc_msat min_htlc_msat
     min_htlc_msat_specified inbound_fee""",
+    hints={"create_missing_edge": "a policy is kept with its channel, so no edge can be missing"},
 )
 async def update_channel_policy(node: Node, request: ln.PolicyUpdateRequest) -> ln.PolicyUpdateResponse:
-    """For one channel, or for each that there is; what went wrong with one is told of that one."""
+    """For one channel, or for each that is open; what went wrong with one is told of that one."""
+    if request.WhichOneof("scope") is None:
+        raise wrong("unknown scope: <nil>")
     wanted = _wanted(request)
     if request.HasField("chan_point"):
-        await node.ask(
-            "setfees", channel_id=(await channel_at(node, request.chan_point))["channel_id"], **wanted
-        )
-        return ln.PolicyUpdateResponse()
-    if not getattr(request, "global"):
-        raise wrong("chan_point: name a channel, or say global")
+        points = {stages.point_name(request.chan_point): await stages.channel_at(node, request.chan_point)}
+    elif getattr(request, "global"):
+        points = {view["funding_outpoint"]: view for view in await stages.at_stage(node, Stage.OPEN)}
+    else:
+        raise wrong("chan_point: name a channel, or set global")
     failed = []
-    for view in (await node.ask("fees"))["channels"]:
-        try:
-            await node.ask("setfees", channel_id=view["channel_id"], **wanted)
-        except Failed as error:
+    for point, view in points.items():
+        if failure := await _update(node, view, wanted):
             failed.append(
-                ln.FailedUpdate(reason=ln.UPDATE_FAILURE_INVALID_PARAMETER, update_error=error.text)
+                ln.FailedUpdate(outpoint=outpoint(point), reason=failure[0], update_error=failure[1])
             )
-    return ln.PolicyUpdateResponse(failed_updates=tuple(failed))
+    return ln.PolicyUpdateResponse(failed_updates=failed)
+
+
+async def _update(
+    node: Node, view: View | None, wanted: dict[str, int]
+) -> tuple[ln.UpdateFailure.ValueType, str] | None:
+    """Why it failed, if it did."""
+    if view is not None and stages.stage(view) is Stage.PENDING_OPEN:
+        return ln.UPDATE_FAILURE_PENDING, "not yet confirmed"
+    if view is None or stages.stage(view) is not Stage.OPEN or not view["terms"]:
+        return ln.UPDATE_FAILURE_NOT_FOUND, "not found"
+    if why := _beyond_limits(view["terms"]["local"] | wanted, view["local_limits"]):
+        return ln.UPDATE_FAILURE_INVALID_PARAMETER, why
+    try:
+        await node.ask("setfees", channel_id=view["channel_id"], **wanted)
+    except NodeRefused as error:
+        return ln.UPDATE_FAILURE_INVALID_PARAMETER, error.text
+    return None
+
+
+def _beyond_limits(terms: View, limits: View) -> str:
+    """The node would announce the nearest amounts that the peer allows, instead of those asked for."""
+    least, most = terms["htlc_minimum_msat"], terms["htlc_maximum_msat"]
+    if least < (limit := limits["htlc_minimum_msat"]):
+        return f"min htlc amount of {least} mSAT is below min htlc parameter of {limit} mSAT"
+    if most > (limit := limits["max_htlc_value_in_flight_msat"]):
+        return f"max htlc size of {most} mSAT is above max pending amount of {limit} mSAT"
+    return f"min_htlc {least} mSAT greater than max_htlc {most} mSAT" if least > most else ""
 
 
 def _wanted(request: ln.PolicyUpdateRequest) -> dict[str, int]:
     """As LND has it: fees are always set, limits where they are named."""
     if request.fee_rate and request.fee_rate_ppm:
-        raise wrong("fee_rate and fee_rate_ppm: only one of them")
+        raise invalid("cannot set both FeeRate and FeeRatePpm at the same time")
+    if request.fee_rate and not 1 / PPM <= request.fee_rate < PPM:
+        raise wrong(
+            f"fee rate of {request.fee_rate:g} is too {'large' if request.fee_rate > 1 else 'small'}, min fee rate is 1e-06"
+        )
+    if 0 < (delta := request.time_lock_delta) < LND_MIN_DELTA_BLOCKS:
+        raise wrong(f"time lock delta of {delta} is too small, minimum supported is {LND_MIN_DELTA_BLOCKS}")
+    inbound = request.inbound_fee
+    for name, value in (("base fee msat", inbound.base_fee_msat), ("fee rate ppm", inbound.fee_rate_ppm)):
+        if value > 0:
+            raise wrong(f"positive values for inbound {name} are not supported: {value}")
     wanted = {
         "base_msat": request.base_fee_msat,
         "ppm": request.fee_rate_ppm or round(request.fee_rate * PPM),
     }
-    if request.time_lock_delta:
-        wanted["cltv_delta"] = request.time_lock_delta
+    if delta:
+        wanted["cltv_delta"] = delta
     if request.max_htlc_msat:
         wanted["htlc_maximum_msat"] = request.max_htlc_msat
     if request.min_htlc_msat_specified:
         wanted["htlc_minimum_msat"] = request.min_htlc_msat
     if request.HasField("inbound_fee"):
-        wanted["inbound_discount_base_msat"] = -request.inbound_fee.base_fee_msat
-        wanted["inbound_discount_ppm"] = -request.inbound_fee.fee_rate_ppm
+        wanted["inbound_discount_base_msat"] = -inbound.base_fee_msat
+        wanted["inbound_discount_ppm"] = -inbound.fee_rate_ppm
     return wanted
 
 
@@ -99,7 +140,9 @@ async def update_chan_status(
     node: Node, request: router_pb2.UpdateChanStatusRequest
 ) -> router_pb2.UpdateChanStatusResponse:
     """Whatever is enabled is announced as disabled all the same while its peer is away."""
-    view = await channel_at(node, request.chan_point)
+    view = await stages.channel_at(node, request.chan_point)
+    if view is None or stages.stage(view) > Stage.WAITING_CLOSE:
+        raise wrong("edge not found")
     is_disabled = request.action == router_pb2.DISABLE
     await node.ask("setfees", channel_id=view["channel_id"], disabled=is_disabled)
     return router_pb2.UpdateChanStatusResponse()

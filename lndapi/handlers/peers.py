@@ -1,31 +1,63 @@
-"""Who is connected, and news of them."""
+"""Who is connected, news of them, and custom messages."""
 
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed, wrong
-from lndapi.node import Node
+from lndapi.errors import Code, Failed, NodeRefused, wrong
+from lndapi.features import feature_map
+from lndapi.node import NS, SAT, Node, View
 from lndapi.protos import lightning_pb2 as ln
+from node.errors import ErrorCode
+
+KEY_SIZE = 33
+CONNECT_S = 120  # LND's default
+FIRST_TRY_S = 1.0  # for a permanent peer: enough to hear of a malformed address
+FIRST_CUSTOM_TYPE = 32_768
 
 
-@serve(
-    "lnrpc.Lightning.ConnectPeer",
-    reads="addr",
-    hints={"perm": "the node reconnects to peers with channels", "timeout": "the node has its own"},
-)
+def checked_key(text: str) -> str:
+    """In lower case."""
+    try:
+        key = bytes.fromhex(text)
+    except ValueError as error:
+        raise wrong(f"the public key {text!r:.80} is not hex") from error
+    if len(key) != KEY_SIZE:
+        raise wrong(f"malformed public key: invalid length: {len(key)}")
+    return key.hex()
+
+
+@serve("lnrpc.Lightning.ConnectPeer", reads="addr perm timeout")
 async def connect_peer(node: Node, request: ln.ConnectPeerRequest) -> ln.ConnectPeerResponse:
-    if not request.addr.pubkey:
-        raise wrong("addr: pubkey and host are needed")
-    node_id = request.addr.pubkey
-    if await is_connected(node, node_id):
-        raise Failed(Code.ALREADY_EXISTS, f"already connected to peer: {node_id}@{request.addr.host}")
-    await node.ask("connect", node_id=node_id, address=request.addr.host)
-    return ln.ConnectPeerResponse(status=f"connection to {node_id} initiated")
+    if not request.HasField("addr"):
+        raise wrong("need: lnc pubkeyhash@hostname")
+    node_id, host = checked_key(request.addr.pubkey), request.addr.host
+    if node_id == (await node.ask("getinfo"))["node_id"]:
+        raise wrong("cannot make connection to self")
+    for peer in await node.ask("peers"):
+        if peer["node_id"] == node_id and peer["connected"]:
+            raise wrong(f"already connected to peer: {node_id}@{peer['address']}")
+    wait_s = FIRST_TRY_S if request.perm else min(request.timeout or CONNECT_S, CONNECT_S)
+    try:
+        await node.ask("connect", answer_s=wait_s, node_id=node_id, address=host, persistent=request.perm)
+    except Failed as error:
+        is_late = error.code is Code.DEADLINE_EXCEEDED
+        if is_late and not request.perm:
+            raise wrong(f"dial tcp {host}: i/o timeout") from error
+        # the node goes on dialling a permanent peer
+        if not (request.perm and (is_late or error.error_code == ErrorCode.REFUSED)):
+            raise
+    return ln.ConnectPeerResponse(status=f"connection to {node_id}@{host} initiated")
 
 
 @serve("lnrpc.Lightning.DisconnectPeer", reads="pub_key")
 async def disconnect_peer(node: Node, request: ln.DisconnectPeerRequest) -> ln.DisconnectPeerResponse:
-    await node.ask("disconnect", node_id=request.pub_key)
+    try:
+        await node.ask("disconnect", node_id=request.pub_key)
+    except NodeRefused as error:
+        if error.error_code == ErrorCode.PEER_NOT_CONNECTED:
+            raise wrong(f"unable to disconnect peer: peer {request.pub_key} is not connected") from error
+        raise
     return ln.DisconnectPeerResponse(status="disconnect initiated")
 
 
@@ -33,14 +65,25 @@ async def is_connected(node: Node, node_id: str) -> bool:
     return any(peer["node_id"] == node_id and peer["connected"] for peer in await node.ask("peers"))
 
 
-@serve("lnrpc.Lightning.ListPeers", hints={"latest_error": "no errors are listed"})
-async def list_peers(node: Node, _: ln.ListPeersRequest) -> ln.ListPeersResponse:
-    return ln.ListPeersResponse(
-        peers=tuple(
-            ln.Peer(pub_key=peer["node_id"], address=peer["address"], sync_type=ln.Peer.ACTIVE_SYNC)
-            for peer in await node.ask("peers")
-            if peer["connected"]
-        )
+@serve("lnrpc.Lightning.ListPeers", reads="latest_error")
+async def list_peers(node: Node, request: ln.ListPeersRequest) -> ln.ListPeersResponse:
+    peers = await node.ask("peerdetails")
+    return ln.ListPeersResponse(peers=[_peer(each, latest_error=request.latest_error) for each in peers])
+
+
+def _peer(view: View, *, latest_error: bool) -> ln.Peer:
+    errors = view["errors"][-1:] if latest_error else view["errors"]
+    return ln.Peer(
+        pub_key=view["node_id"],
+        address=view["address"],
+        sat_sent=view["sent_msat"] // SAT,
+        sat_recv=view["received_msat"] // SAT,
+        inbound=view["incoming"],
+        sync_type=ln.Peer.ACTIVE_SYNC,
+        features=feature_map(int(view["features"] or "0", 16)),
+        errors=[ln.TimestampedError(timestamp=int(each["time_s"]), error=each["text"]) for each in errors],
+        flap_count=view["flaps"],
+        last_flap_ns=int(view["flapped_s"] * NS),
     )
 
 
@@ -50,3 +93,37 @@ async def subscribe_peer_events(node: Node, _: ln.PeerEventSubscription) -> Asyn
         async for view in events:
             online = ln.PeerEvent.PEER_ONLINE if view["connected"] else ln.PeerEvent.PEER_OFFLINE
             yield ln.PeerEvent(pub_key=view["node_id"], type=online)
+
+
+@serve("lnrpc.Lightning.SendCustomMessage", reads="peer type data")
+async def send_custom_message(
+    node: Node, request: ln.SendCustomMessageRequest
+) -> ln.SendCustomMessageResponse:
+    if len(request.peer) != KEY_SIZE:
+        raise wrong(f"invalid vertex length of {len(request.peer)}, want {KEY_SIZE}")
+    if request.type < FIRST_CUSTOM_TYPE:
+        raise wrong(f"msg type: {request.type} not in custom range: {FIRST_CUSTOM_TYPE} and not overridden")
+    try:
+        await node.ask(
+            "sendmessage", node_id=request.peer.hex(), message_type=request.type, data=request.data.hex()
+        )
+    except NodeRefused as error:
+        if error.error_code == ErrorCode.PEER_NOT_CONNECTED:
+            raise Failed(Code.NOT_FOUND, "peer is not connected") from error
+        raise
+    return ln.SendCustomMessageResponse(status="message sent successfully")
+
+
+@serve("lnrpc.Lightning.SubscribeCustomMessages")
+async def subscribe_custom_messages(
+    node: Node, _: ln.SubscribeCustomMessagesRequest
+) -> AsyncIterator[ln.CustomMessage]:
+    """Of odd types, from peers with channels."""
+    async with aclosing(node.ask.lines("messages")) as messages:
+        async for each in messages:
+            if each.get("missed"):
+                raise Failed(Code.UNAVAILABLE, f"{each['missed']} messages were dropped; subscribe again")
+            if "node_id" in each:
+                peer, data = bytes.fromhex(each["node_id"]), bytes.fromhex(each["data"])
+                yield ln.CustomMessage(peer=peer, type=each["message_type"], data=data)
+    raise Failed(Code.UNAVAILABLE, "the node is stopping; subscribe again soon")

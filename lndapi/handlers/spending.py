@@ -1,26 +1,37 @@
-"""What a client says of a transaction's coins and its fee, in the node's words."""
+"""What a client says of a transaction's inputs and its fee, in the node's words."""
 
 from collections.abc import Iterable
 from typing import Any
 
 from lndapi.errors import unsupported, wrong
+from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
+from node.bitcoin.addresses import networks_of
 
 MIN_FEERATE_PER_KW = 253
 KW_PER_VBYTE = 250  # thousandths of a weight unit: a rate in sat/kw is so many times that in sat/vbyte
+MAX_TARGET_BLOCKS = 1_008  # LND too uses this estimate for longer targets
+MAX_CONFIRMATIONS = 9_999_999
+MAX_LABEL_BYTES = 500
+ACCOUNT = "default"
+SELECTION_HINT = {
+    "coin_selection_strategy": "bitcoind's wallet selects the inputs; amount and feerate are as asked"
+}
 
 
-def rate(sat_per_vbyte: int, sat_per_byte: int) -> dict[str, Any]:
-    """`sat_per_byte` is the older name of the same."""
+async def rate(node: Node, sat_per_vbyte: int, sat_per_byte: int, target_conf: int) -> dict[str, Any]:
+    """`sat_per_byte` is the older name of `sat_per_vbyte`. With none of the three, the node estimates."""
+    if sat_per_vbyte and sat_per_byte:
+        raise wrong("either SatPerByte or SatPerVByte should be set, but not both")
     asked = sat_per_vbyte or sat_per_byte
-    if asked < 0:
-        raise wrong("sat_per_vbyte: above nothing")
+    if asked and target_conf:
+        raise wrong("fee preference conflict")
+    if asked < 0 or target_conf < 0:
+        raise wrong(f"{'sat_per_vbyte' if asked else 'target_conf'}: {asked or target_conf} is negative")
+    if target_conf:
+        estimate = await node.ask("feerate", blocks=min(target_conf, MAX_TARGET_BLOCKS))
+        return {"feerate_per_kw": estimate["feerate_per_kw"]}
     return {"feerate_per_kw": per_kw(asked)} if asked else {}
-
-
-def check_min_confs(min_confs: int) -> None:
-    if min_confs > 1:
-        raise unsupported("min_confs", "the wallet spends coins with one confirmation")
 
 
 def per_kw(sat_per_vbyte: int) -> int:
@@ -28,6 +39,58 @@ def per_kw(sat_per_vbyte: int) -> int:
     return max(MIN_FEERATE_PER_KW, sat_per_vbyte * KW_PER_VBYTE)
 
 
+def confirmations(min_confs: int, *, spend_unconfirmed: bool) -> dict[str, Any]:
+    if min_confs < 0:
+        raise wrong("minimum number of confirmations must be a non-negative number")
+    if min_confs and spend_unconfirmed:
+        raise wrong("SpendUnconfirmed set to true with MinConfs > 0")
+    return {"min_confirmations": 0 if spend_unconfirmed else min(min_confs or 1, MAX_CONFIRMATIONS)}
+
+
 def coins(outpoints: Iterable[ln.OutPoint]) -> dict[str, Any]:
-    named = [f"{each.txid_str or each.txid_bytes[::-1].hex()}:{each.output_index}" for each in outpoints]
+    named = [coin(each) for each in outpoints]
+    if len(set(named)) < len(named):
+        raise wrong("selected outpoints contain duplicate values")
     return {"coins": named} if named else {}
+
+
+def coin(outpoint: ln.OutPoint) -> str:
+    """TXID:OUTPUT."""
+    if not (txid := outpoint.txid_bytes[::-1].hex() or outpoint.txid_str.lower()):
+        raise wrong("TxidBytes and TxidStr are both unspecified")
+    return f"{txid}:{outpoint.output_index}"
+
+
+def outpoint(name: str) -> ln.OutPoint:
+    txid, _, index = name.partition(":")
+    return ln.OutPoint(txid_bytes=bytes.fromhex(txid)[::-1], txid_str=txid, output_index=int(index))
+
+
+def label(text: str) -> str:
+    if (size := len(text.encode())) > MAX_LABEL_BYTES:
+        raise wrong(f"label length: {size} exceeds limit of {MAX_LABEL_BYTES}")
+    return text
+
+
+def check_account(name: str, field: str = "account") -> None:
+    if name not in ("", ACCOUNT):
+        raise unsupported(field, f"the wallet has only the account {ACCOUNT!r}")
+
+
+# After the node has refused: the causes for which clients look for LND's words.
+
+
+async def check_addresses(node: Node, addresses: Iterable[str], prefix: str = "") -> None:
+    network = (await node.ask("getinfo"))["network"]
+    for address in addresses:
+        if not (networks := networks_of(address)):
+            raise wrong(f"{prefix}decoded address is of unknown format")
+        if network not in networks:
+            raise wrong(f"{prefix}address: {address} is not valid for this network: {network}")
+
+
+async def available_sat(node: Node, min_confirmations: int) -> int:
+    found = await node.ask("coins")
+    return sum(
+        each["sat"] for each in found if each["confirmations"] >= min_confirmations and not each["lease"]
+    )

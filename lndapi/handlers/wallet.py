@@ -1,127 +1,319 @@
-"""The wallet: its coins, and what changed them."""
+"""The wallet: its balance, addresses and UTXOs, and sending from it."""
+
+from collections.abc import Mapping
+from typing import Any
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed, wrong
+from lndapi.errors import Code, NodeRefused, wrong
 from lndapi.handlers import spending
+from lndapi.handlers.spending import ACCOUNT, check_account
 from lndapi.node import Node, View
 from lndapi.protos import lightning_pb2 as ln
-from lndapi.protos import walletkit_pb2
+from lndapi.protos import walletkit_pb2 as kit
 
-MAX_OUTPUTS = 10_000  # of the transactions in one answer
-NO_BLOCK = 1 << 32  # above all heights
-SCRIPTS = {22: ln.WITNESS_PUBKEY_HASH, 34: ln.TAPROOT_PUBKEY}  # by their size
+BECH32, BECH32M, NESTED = "bech32", "bech32m", "p2sh-segwit"
+NEW_TYPES = {ln.WITNESS_PUBKEY_HASH: BECH32, ln.NESTED_PUBKEY_HASH: NESTED, ln.TAPROOT_PUBKEY: BECH32M}
+UNUSED_TYPES = {
+    ln.UNUSED_WITNESS_PUBKEY_HASH: BECH32,
+    ln.UNUSED_NESTED_PUBKEY_HASH: NESTED,
+    ln.UNUSED_TAPROOT_PUBKEY: BECH32M,
+}
+# In the order of their BIPs, as LND lists accounts. "Hybrid": nested addresses, with native SegWit change.
+ACCOUNT_TYPES = {
+    NESTED: kit.HYBRID_NESTED_WITNESS_PUBKEY_HASH,
+    BECH32: kit.WITNESS_PUBKEY_HASH,
+    BECH32M: kit.TAPROOT_PUBKEY,
+}
+KIT_TYPES = {kind: name for name, kind in ACCOUNT_TYPES.items()} | {kit.NESTED_WITNESS_PUBKEY_HASH: NESTED}
+UTXO_TYPES = {22: ln.WITNESS_PUBKEY_HASH, 23: ln.NESTED_PUBKEY_HASH, 34: ln.TAPROOT_PUBKEY}  # by script size
+LEASE_ID_SIZE, LEASE_S, MAX_LEASE_S = 32, 600, 100 * 365 * 86_400
+SEND_FIELDS = "target_conf sat_per_vbyte sat_per_byte label min_confs spend_unconfirmed"
+SEND_S = 180.0
+RESERVE_PER_CHANNEL_SAT, MAX_RESERVE_SAT = 10_000, 100_000  # the node's, and LND's
+ANY_DEPTH = 1 << 31
+DUST_SAT = 294  # of a P2WPKH output, the lowest
 
 
-@serve("lnrpc.Lightning.WalletBalance")
-async def wallet_balance(node: Node, _: ln.WalletBalanceRequest) -> ln.WalletBalanceResponse:
-    wallet = await node.ask("wallet")
-    confirmed, unconfirmed = wallet["confirmed_sat"], wallet["unconfirmed_sat"]
+@serve("lnrpc.Lightning.WalletBalance", reads="account min_confs")
+async def wallet_balance(node: Node, request: ln.WalletBalanceRequest) -> ln.WalletBalanceResponse:
+    check_account(request.account)
+    wallet, coins = await node.ask("wallet"), await node.ask("coins")
+    free = [each for each in coins if not each["lease"]]
+    total = sum(each["sat"] for each in free)
+    confirmed = sum(each["sat"] for each in free if each["confirmations"] >= max(1, request.min_confs))
+    account = ln.WalletAccountBalance(confirmed_balance=confirmed, unconfirmed_balance=total - confirmed)
     return ln.WalletBalanceResponse(
-        total_balance=confirmed + unconfirmed,
+        total_balance=total,
         confirmed_balance=confirmed,
-        unconfirmed_balance=unconfirmed,
+        unconfirmed_balance=total - confirmed,
+        locked_balance=sum(each["sat"] for each in coins) - total,
         reserved_balance_anchor_chan=wallet["kept_for_closes_sat"],
-        account_balance={
-            "default": ln.WalletAccountBalance(confirmed_balance=confirmed, unconfirmed_balance=unconfirmed)
-        },
+        account_balance={ACCOUNT: account},
     )
 
 
-@serve("lnrpc.Lightning.NewAddress", reads="type")
+@serve("walletrpc.WalletKit.RequiredReserve", reads="additional_public_channels")
+async def required_reserve(node: Node, request: kit.RequiredReserveRequest) -> kit.RequiredReserveResponse:
+    kept_sat = (await node.ask("wallet"))["kept_for_closes_sat"]
+    more_sat = request.additional_public_channels * RESERVE_PER_CHANNEL_SAT
+    return kit.RequiredReserveResponse(required_reserve=min(kept_sat + more_sat, MAX_RESERVE_SAT))
+
+
+@serve("lnrpc.Lightning.NewAddress", reads="type account")
 async def new_address(node: Node, request: ln.NewAddressRequest) -> ln.NewAddressResponse:
-    """Of the kind that bitcoind's wallet makes, by default with a witness."""
-    if request.type in (ln.NESTED_PUBKEY_HASH, ln.UNUSED_NESTED_PUBKEY_HASH):
-        raise Failed(Code.UNIMPLEMENTED, "type: the wallet has no nested addresses")
-    return ln.NewAddressResponse(address=(await node.ask("newaddress"))["address"])
+    check_account(request.account)
+    kind = (NEW_TYPES | UNUSED_TYPES)[request.type]
+    made = await node.ask("newaddress", address_type=kind, unused=request.type in UNUSED_TYPES)
+    return ln.NewAddressResponse(address=made["address"])
 
 
-@serve("walletrpc.WalletKit.NextAddr")
-async def next_addr(node: Node, _: walletkit_pb2.AddrRequest) -> walletkit_pb2.AddrResponse:
-    return walletkit_pb2.AddrResponse(addr=(await node.ask("newaddress"))["address"])
+@serve("walletrpc.WalletKit.NextAddr", reads="account type change")
+async def next_addr(node: Node, request: kit.AddrRequest) -> kit.AddrResponse:
+    check_account(request.account)
+    if request.type == kit.HYBRID_NESTED_WITNESS_PUBKEY_HASH:
+        raise wrong("invalid address type for next address: HYBRID_NESTED_WITNESS_PUBKEY_HASH")
+    made = await node.ask(
+        "newaddress", address_type=KIT_TYPES.get(request.type, BECH32), change=request.change
+    )
+    return kit.AddrResponse(addr=made["address"])
+
+
+@serve("walletrpc.WalletKit.ListAccounts", reads="name address_type")
+async def list_accounts(node: Node, request: kit.ListAccountsRequest) -> kit.ListAccountsResponse:
+    check_account(request.name, "name")
+    wanted = KIT_TYPES.get(request.address_type)
+    return kit.ListAccountsResponse(
+        accounts=[
+            kit.Account(
+                name=ACCOUNT,
+                address_type=ACCOUNT_TYPES[each["address_type"]],
+                extended_public_key=each["xpub"],
+                master_key_fingerprint=bytes.fromhex(each["fingerprint"]),
+                derivation_path=each["path"],
+                external_key_count=each["receive_keys"],
+                internal_key_count=each["change_keys"],
+            )
+            for each in await _accounts(node)
+            if wanted in (None, each["address_type"])
+        ]
+    )
+
+
+async def _accounts(node: Node) -> list[View]:
+    return sorted(
+        await node.ask("accounts"), key=lambda each: list(ACCOUNT_TYPES).index(each["address_type"])
+    )
+
+
+@serve(
+    "walletrpc.WalletKit.ListAddresses",
+    reads="account_name",
+    hints={"show_custom_accounts": "the wallet has no other accounts"},
+)
+async def list_addresses(node: Node, request: kit.ListAddressesRequest) -> kit.ListAddressesResponse:
+    """Of change addresses, only those that hold funds."""
+    check_account(request.account_name, "account_name")
+    addresses = await node.ask("addresses")
+    return kit.ListAddressesResponse(
+        account_with_addresses=[
+            kit.AccountWithAddresses(
+                name=ACCOUNT,
+                address_type=ACCOUNT_TYPES[account["address_type"]],
+                derivation_path=account["path"].rpartition("/")[0],
+                addresses=[
+                    kit.AddressProperty(
+                        address=each["address"], is_internal=each["change"], balance=each["sat"]
+                    )
+                    for each in addresses
+                    if _address_type(each["address"]) == account["address_type"]
+                ],
+            )
+            for account in await _accounts(node)
+        ]
+    )
+
+
+def _address_type(address: str) -> str | None:
+    if address.startswith(("bc1", "tb1", "bcrt1")):
+        return BECH32M if address.partition("1")[2].startswith("p") else BECH32
+    return NESTED if address.startswith(("2", "3")) else None
+
+
+@serve("lnrpc.Lightning.ListUnspent", reads="min_confs max_confs account")
+async def list_unspent(node: Node, request: ln.ListUnspentRequest) -> ln.ListUnspentResponse:
+    """LND takes a `max_confs` of 0 literally here. Clients that leave it out with `min_confs` mean no limit."""
+    check_account(request.account)
+    most = request.max_confs or (ANY_DEPTH if request.min_confs else 0)
+    return ln.ListUnspentResponse(utxos=await _utxos(node, request.min_confs, most))
+
+
+@serve("walletrpc.WalletKit.ListUnspent", reads="min_confs max_confs account unconfirmed_only")
+async def kit_list_unspent(node: Node, request: kit.ListUnspentRequest) -> kit.ListUnspentResponse:
+    check_account(request.account)
+    if request.unconfirmed_only and (request.min_confs or request.max_confs):
+        raise wrong("min_confs and max_confs must be zero if unconfirmed_only is true")
+    most = 0 if request.unconfirmed_only else request.max_confs or ANY_DEPTH
+    return kit.ListUnspentResponse(utxos=await _utxos(node, request.min_confs, most))
+
+
+async def _utxos(node: Node, least: int, most: int) -> list[ln.Utxo]:
+    if least < 0:
+        raise wrong("min confirmations must be >= 0")
+    if least > most:
+        raise wrong("max confirmations must be >= min confirmations")
+    return [
+        ln.Utxo(
+            address_type=UTXO_TYPES[len(view["script"]) // 2],
+            address=view["address"],
+            amount_sat=view["sat"],
+            pk_script=view["script"],
+            outpoint=_outpoint(view),
+            confirmations=view["confirmations"],
+        )
+        for view in await node.ask("coins")
+        if least <= view["confirmations"] <= most
+        and not view["lease"]
+        and len(view["script"]) // 2 in UTXO_TYPES
+    ]
+
+
+def _outpoint(coin: View) -> ln.OutPoint:
+    return spending.outpoint(f"{coin['txid']}:{coin['output']}")
+
+
+@serve("walletrpc.WalletKit.LeaseOutput", reads="id outpoint expiration_seconds")
+async def lease_output(node: Node, request: kit.LeaseOutputRequest) -> kit.LeaseOutputResponse:
+    holder, coin = _holder(request.id), spending.coin(request.outpoint)
+    for_s = min(request.expiration_seconds or LEASE_S, MAX_LEASE_S)
+    try:
+        made = await node.ask("lease", coin=coin, holder=holder, for_s=for_s)
+    except NodeRefused as error:
+        texts = {Code.ALREADY_EXISTS: "output already locked", Code.NOT_FOUND: "unknown output"}
+        raise wrong(texts.get(error.code, error.text)) from error
+    return kit.LeaseOutputResponse(expiration=made["until_s"])
+
+
+@serve("walletrpc.WalletKit.ReleaseOutput", reads="id outpoint")
+async def release_output(node: Node, request: kit.ReleaseOutputRequest) -> kit.ReleaseOutputResponse:
+    holder, coin = _holder(request.id), spending.coin(request.outpoint)
+    try:
+        await node.ask("release", coin=coin, holder=holder)
+    except NodeRefused as error:
+        raise wrong(
+            "output unlock not alowed" if error.code is Code.ALREADY_EXISTS else error.text
+        ) from error
+    return kit.ReleaseOutputResponse(status=f"output {coin} released")
+
+
+def _holder(lease_id: bytes) -> str:
+    if len(lease_id) != LEASE_ID_SIZE or not any(lease_id):
+        raise wrong("id must be 32 random bytes")
+    return lease_id.hex()
+
+
+@serve("walletrpc.WalletKit.ListLeases")
+async def list_leases(node: Node, _: kit.ListLeasesRequest) -> kit.ListLeasesResponse:
+    return kit.ListLeasesResponse(
+        locked_utxos=[
+            kit.UtxoLease(
+                id=_lease_id(each["lease"]["holder"]),
+                outpoint=_outpoint(each),
+                expiration=each["lease"]["until_s"],
+                pk_script=bytes.fromhex(each["script"]),
+                value=each["sat"],
+            )
+            for each in await node.ask("coins")
+            if each["lease"]
+        ]
+    )
+
+
+def _lease_id(holder: str) -> bytes:
+    """Through the node's own API, a holder is any text."""
+    try:
+        return bytes.fromhex(holder)
+    except ValueError:
+        return holder.encode()
 
 
 @serve(
     "lnrpc.Lightning.SendCoins",
-    reads="addr amount send_all sat_per_vbyte sat_per_byte outpoints min_confs",
-    hints={"target_conf": "the node estimates the feerate for its own target"},
+    reads=f"addr amount send_all outpoints {SEND_FIELDS}",
+    hints=spending.SELECTION_HINT,
 )
 async def send_coins(node: Node, request: ln.SendCoinsRequest) -> ln.SendCoinsResponse:
-    """Never those that closes need."""
-    spending.check_min_confs(request.min_confs)
-    more = spending.rate(request.sat_per_vbyte, request.sat_per_byte) | spending.coins(request.outpoints)
-    if not request.send_all:
-        more["amount_sat"] = request.amount
-    if request.amount < 0 or (request.send_all and request.amount):
-        raise wrong("amount: what is to be sent; or send_all without one")
-    sent = await node.ask("withdraw", address=request.addr, **more)
+    """The anchor reserve stays."""
+    if request.send_all and request.amount:
+        raise wrong("amount set while SendAll is active")
+    more = await _purse(node, request) | spending.coins(request.outpoints)
+    amount_sat = None if request.send_all else request.amount
+    try:
+        sent = await node.ask(
+            "withdraw", answer_s=SEND_S, address=request.addr, amount_sat=amount_sat, **more
+        )
+    except NodeRefused:
+        await _explain(node, {request.addr: amount_sat}, more)
+        raise
     return ln.SendCoinsResponse(txid=sent["txid"])
 
 
+@serve("lnrpc.Lightning.SendMany", reads=f"AddrToAmount {SEND_FIELDS}", hints=spending.SELECTION_HINT)
+async def send_many(node: Node, request: ln.SendManyRequest) -> ln.SendManyResponse:
+    more, outputs = await _purse(node, request), dict(request.AddrToAmount)
+    try:
+        sent = await node.ask("withdrawmany", answer_s=SEND_S, outputs=outputs, **more)
+    except NodeRefused:
+        await _explain(node, outputs, more)
+        raise
+    return ln.SendManyResponse(txid=sent["txid"])
+
+
+async def _purse(node: Node, request: ln.SendCoinsRequest | ln.SendManyRequest) -> dict[str, Any]:
+    purse = await spending.rate(node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf)
+    purse |= spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
+    return purse | {"label": spending.label(request.label)}
+
+
+async def _explain(node: Node, outputs: Mapping[str, int | None], purse: dict[str, Any]) -> None:
+    """Raises LND's words for why the node has refused, where clients look for them."""
+    await spending.check_addresses(node, outputs)
+    amounts_sat = [each for each in outputs.values() if each is not None]
+    if min(amounts_sat, default=0) < 0:
+        raise wrong("transaction output amount is negative")
+    if min(amounts_sat, default=DUST_SAT) < DUST_SAT:
+        raise wrong("transaction output is dust")
+    if sum(amounts_sat) >= await spending.available_sat(node, purse["min_confirmations"]):
+        raise wrong("insufficient funds available to construct transaction")
+
+
+@serve(
+    "lnrpc.Lightning.EstimateFee",
+    reads="AddrToAmount target_conf min_confs spend_unconfirmed inputs",
+    hints=spending.SELECTION_HINT,
+)
+async def estimate_transaction_fee(node: Node, request: ln.EstimateFeeRequest) -> ln.EstimateFeeResponse:
+    if not request.target_conf:
+        raise wrong("no fee preference specified")
+    more = await spending.rate(node, 0, 0, request.target_conf) | spending.coins(request.inputs)
+    more |= spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
+    outputs = dict(request.AddrToAmount)
+    try:
+        quote = await node.ask("withdrawfee", outputs=outputs, **more)
+    except NodeRefused:
+        await _explain(node, outputs, more)
+        raise
+    rate = quote["feerate_per_kw"] // spending.KW_PER_VBYTE
+    inputs = map(spending.outpoint, quote["coins"])
+    return ln.EstimateFeeResponse(
+        fee_sat=quote["fee_sat"], sat_per_vbyte=rate, feerate_sat_per_byte=rate, inputs=inputs
+    )
+
+
 @serve("walletrpc.WalletKit.EstimateFee", reads="conf_target")
-async def estimate_fee(
-    node: Node, request: walletkit_pb2.EstimateFeeRequest
-) -> walletkit_pb2.EstimateFeeResponse:
-    asked = await node.ask("feerate", blocks=request.conf_target)
-    return walletkit_pb2.EstimateFeeResponse(
+async def estimate_fee(node: Node, request: kit.EstimateFeeRequest) -> kit.EstimateFeeResponse:
+    if request.conf_target <= 0:
+        raise wrong("confirmation target must be greater than 0")
+    asked = await node.ask("feerate", blocks=min(request.conf_target, spending.MAX_TARGET_BLOCKS))
+    return kit.EstimateFeeResponse(
         sat_per_kw=asked["feerate_per_kw"], min_relay_fee_sat_per_kw=asked["least_per_kw"]
     )
-
-
-@serve("lnrpc.Lightning.GetTransactions", reads="start_height end_height index_offset max_transactions")
-async def get_transactions(node: Node, request: ln.GetTransactionsRequest) -> ln.TransactionDetails:
-    """The newest first; without an `end_height`, or with -1, those too that no block has."""
-    last = request.end_height if request.end_height > 0 else NO_BLOCK
-    found = [
-        _transaction(view)
-        for view in await node.ask("transactions", count=MAX_OUTPUTS)
-        if view["confirmations"] >= 0 and request.start_height <= (view["block_height"] or NO_BLOCK) <= last
-    ]
-    first, most = request.index_offset, request.max_transactions or MAX_OUTPUTS
-    return ln.TransactionDetails(transactions=tuple(found[first : first + most]))
-
-
-def _transaction(view: View) -> ln.Transaction:
-    return ln.Transaction(
-        tx_hash=view["txid"],
-        amount=view["sat"],
-        num_confirmations=view["confirmations"],
-        block_hash=view["block_hash"] or "",
-        block_height=view["block_height"] or 0,
-        time_stamp=view["time_s"],
-        total_fees=view["fee_sat"],
-        dest_addresses=tuple(view["addresses"]),
-    )
-
-
-@serve("lnrpc.Lightning.ListUnspent", reads="min_confs max_confs")
-async def list_unspent(node: Node, request: ln.ListUnspentRequest) -> ln.ListUnspentResponse:
-    return ln.ListUnspentResponse(utxos=await _utxos(node, request))
-
-
-@serve("walletrpc.WalletKit.ListUnspent", reads="min_confs max_confs")
-async def wallet_list_unspent(
-    node: Node, request: walletkit_pb2.ListUnspentRequest
-) -> walletkit_pb2.ListUnspentResponse:
-    return walletkit_pb2.ListUnspentResponse(utxos=await _utxos(node, request))
-
-
-async def _utxos(
-    node: Node, request: ln.ListUnspentRequest | walletkit_pb2.ListUnspentRequest
-) -> list[ln.Utxo]:
-    most = request.max_confs or float("inf")
-    return [
-        ln.Utxo(
-            address_type=SCRIPTS.get(len(view["script"]) // 2, ln.NESTED_PUBKEY_HASH),
-            address=view["address"],
-            amount_sat=view["sat"],
-            pk_script=view["script"],
-            outpoint=ln.OutPoint(
-                txid_bytes=bytes.fromhex(view["txid"])[::-1],
-                txid_str=view["txid"],
-                output_index=view["output"],
-            ),
-            confirmations=view["confirmations"],
-        )
-        for view in await node.ask("coins")
-        if request.min_confs <= view["confirmations"] <= most
-    ]

@@ -1,19 +1,39 @@
-"""The address of an output script."""
+"""On-chain addresses and their networks."""
+
+from contextlib import suppress
 
 import wallycore
 
 from node.bitcoin.scripts import is_witness_program
 
-PREFIXES = {"mainnet": "bc", "regtest": "bcrt"}  # every other network has testnet's
+PREFIXES = {"mainnet": "bc", "testnet": "tb", "signet": "tb", "regtest": "bcrt"}
 
 
 def address_of(script: bytes, network: str) -> str | None:
     """None for a script that has no address, such as OP_RETURN."""
-    is_main = network == "mainnet"
-    base58 = wallycore.WALLY_NETWORK_BITCOIN_MAINNET if is_main else wallycore.WALLY_NETWORK_BITCOIN_TESTNET
     try:
         if is_witness_program(script):
-            return str(wallycore.addr_segwit_from_bytes(script, PREFIXES.get(network, "tb"), 0))
-        return str(wallycore.scriptpubkey_to_address(script, base58))
+            return str(wallycore.addr_segwit_from_bytes(script, PREFIXES[network], 0))
+        return str(wallycore.scriptpubkey_to_address(script, _base58(network)))
     except ValueError:
         return None
+
+
+def networks_of(address: str) -> list[str]:
+    """Those on which it is valid."""
+    found = []
+    for network, prefix in PREFIXES.items():
+        with suppress(ValueError):
+            if address.lower().startswith(f"{prefix}1"):
+                wallycore.addr_segwit_to_bytes(address, prefix, 0)
+            else:
+                wallycore.address_to_scriptpubkey(address, _base58(network))
+            found.append(network)
+    return found
+
+
+def _base58(network: str) -> int:
+    is_main = network == "mainnet"
+    return int(
+        wallycore.WALLY_NETWORK_BITCOIN_MAINNET if is_main else wallycore.WALLY_NETWORK_BITCOIN_TESTNET
+    )

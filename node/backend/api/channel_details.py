@@ -2,7 +2,7 @@
 
 from msgspec.structs import asdict
 
-from node.backend.api import views
+from node.backend.api import graph_details, views
 from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.chain.fundings import named
@@ -26,6 +26,7 @@ def details(record: Record, node: Node) -> View:
     ch = record.channel
     funding, close_script = ch.funding, ch.local.upfront_shutdown_script
     uptime_s, lifetime_s = node.switchboard.uptime_s(record)
+    peer = node.graph.nodes.get(record.node_id)
     return {
         **views.channel(record, node.channels),
         "funding_outpoint": named((funding.txid, funding.output_index)) if funding else None,
@@ -34,6 +35,7 @@ def details(record: Record, node: Node) -> View:
         "minimum_depth": ch.minimum_depth,
         "height": node.chain.height,
         "chain_hash": ch.chain_hash[::-1].hex(),
+        "peer_alias": graph_details.node_of(peer)["alias"] if peer and peer.announcement else None,
         "memo": ch.memo,
         "push_msat": ch.push_msat,
         "sent_total_msat": ch.sent_msat,
@@ -47,7 +49,7 @@ def details(record: Record, node: Node) -> View:
         "remote_limits": _limits(ch.remote, set_by=ch.local),
         "commitment": _commitment(record),
         "htlcs": _htlcs(ch, node),
-        "terms": _terms(record, node) if ch.phase in {Phase.NORMAL, Phase.SHUTTING_DOWN} else None,
+        "terms": _terms(record, node) if ch.ready_sent and ch.phase is not Phase.CLOSED else None,
         "close": _close(record, node),
     }
 
@@ -79,10 +81,23 @@ def _commitment(record: Record) -> View | None:
         "feerate_per_kw": commit.feerate_per_kw,
         "weight": weight(built.tx) + FUNDING_WITNESS_WEIGHT,
         "base_fee_sat": commitment_fee_sat(ch.form, commit.feerate_per_kw, len(built.htlcs)),
+        "remote_base_fee_sat": _remote_base_fee_sat(ch),
         "fee_sat": _fee_sat(ch, built.tx),
         "local_msat": max(0, commit.local_msat - cost_msat * ch.is_opener),
         "remote_msat": max(0, commit.remote_msat - cost_msat * (not ch.is_opener)),
     }
+
+
+def _remote_base_fee_sat(ch: Channel) -> int:
+    rate = ch.funded.remote_commit.feerate_per_kw
+    dust, (offered, received) = (
+        sides.dust(ch, local=False, feerate_per_kw=rate),
+        sides.select(ch, sides.UNREVOKED, local=False),
+    )
+    count = sum(each.amount_msat >= dust.offered_msat for each in offered)
+    return commitment_fee_sat(
+        ch.form, rate, count + sum(each.amount_msat >= dust.received_msat for each in received)
+    )
 
 
 def _fee_sat(ch: Channel, tx: bytes) -> int:

@@ -501,6 +501,8 @@ def _wallet_entry(entries: list[dict[str, Any]]) -> WalletEntry:
         time_s=first["time"],
         confirmations=first["confirmations"],
         block=BlockId(first["blockheight"], _hash(first["blockhash"])) if "blockheight" in first else None,
+        is_replaced=first["confirmations"] < 0
+        or bool(first.get("mempoolconflicts") or first.get("abandoned")),
     )
 
 

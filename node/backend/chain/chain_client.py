@@ -61,6 +61,7 @@ class WalletEntry(Struct, frozen=True):
     time_s: int
     confirmations: int  # below zero: another one took its place
     block: BlockId | None = None
+    is_replaced: bool = False  # by a transaction in a block or in the mempool; or abandoned
 
 
 class WalletCoin(Struct, frozen=True):

@@ -420,7 +420,7 @@ async def test_a_close_keeps_to_max_fee_per_vbyte(rig, lnd):
     await rig.blocks(1)
     txid, index = channel_point((await rig.ask("channels"))[0]).split(":")
     point = ln.ChannelPoint(funding_txid_str=txid, output_index=int(index))
-    with pytest.raises(Failed, match="max_fee_per_vbyte: 10 is below"):
+    with pytest.raises(Failed, match="is less than the required fee rate"):
         await lnd(
             closing.close_channel,
             ln.CloseChannelRequest(channel_point=point, max_fee_per_vbyte=10, sat_per_vbyte=11),

@@ -10,12 +10,13 @@ from msgspec.structs import replace
 from node.backend.api import given, views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
-from node.backend.api.wanted import Options, Wanted, purse_of
+from node.backend.api.wanted import Options, Wanted, checked_label, purse_of
 from node.backend.chain.pusher import bump_cost_sat
 from node.backend.channels.batch import Batch, Purse
 from node.backend.channels.channels import Record
 from node.backend.channels.openings import Choices
 from node.backend.link.session import Session
+from node.backend.store.tables import LABELS, LabelRow
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import Output, parse
 from node.channel import events as ev
@@ -145,22 +146,29 @@ class ChannelCalls(Calls):
         coins: list[str] | None = None,
         key: str = "",
         min_confirmations: int = 0,
+        label: str = "",
     ) -> View:
         """Open several channels with one funding transaction (batch open). Either all open or none does.
 
-        The other arguments, and the fields of each channel, are as for `open`.
+        The other arguments, and the fields of each channel, are as for `open`. `label` is for the transaction.
         """
         if not 0 < len(channels) <= MAX_AT_ONCE:
             raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_AT_ONCE}")
         choices = [await self._choices(each) for each in channels]
-        work = partial(self._open_many, channels, choices, purse_of(feerate_per_kw, coins, min_confirmations))
+        purse = purse_of(feerate_per_kw, coins, min_confirmations)
+        work = partial(self._open_many, channels, choices, purse, checked_label(label))
         return await self._node.once.run(key, "openmany", tuple(each.identity for each in channels), work)
 
-    async def _open_many(self, channels: list[Wanted], choices: list[Choices], purse: Purse) -> View:
+    async def _open_many(
+        self, channels: list[Wanted], choices: list[Choices], purse: Purse, label: str
+    ) -> View:
         async with self._funded(*channels):
-            return await self._open_together(
+            made = await self._open_together(
                 channels, choices, self._node.openings.batch(len(channels), purse)
             )
+        if label:
+            self._node.journal.write(LABELS.put, *LabelRow(bytes.fromhex(made["funding_txid"])[::-1], label))
+        return made
 
     async def _open_together(self, channels: list[Wanted], choices: list[Choices], batch: Batch) -> View:
         opening = [

@@ -36,6 +36,7 @@ class CoinCalls(Calls):
                 "confirmations": entry.confirmations,
                 "block_height": entry.block.height if entry.block else None,
                 "block_hash": entry.block.hash[::-1].hex() if entry.block else None,
+                "replaced": entry.is_replaced,
                 "label": labels.get(entry.txid, ""),
             }
             for entry in await self._node.client.wallet_history(count)

@@ -80,9 +80,19 @@ class DetailCalls(Calls):
             "errors": [{"time_s": time_s + to_wall_s, "text": text} for time_s, text in peer.errors],
         }
 
-    async def graphdetails(self, *, signatures: bool = False) -> View:
-        """Return the whole public graph, with the details that `graphchannel` and `graphnode` show. On mainnet this is some 50 MB."""
+    async def graphdetails(self, *, signatures: bool = False, brief: bool = False) -> View:
+        """Return the whole public graph, with the details that `graphchannel` and `graphnode` show.
+
+        On mainnet this is tens of megabytes. `brief` leaves out policies and nodes.
+        """
         node = self._node
+        if brief:
+            known = tuple(node.graph.channels.values())
+            spent = (
+                views.known_channel(each) | {"spent_height": node.graph.spent.get(each.short_channel_id)}
+                for each in known
+            )
+            return {"channels": await listed(spent), "nodes": []}
         channel = partial(graph_details.channel, node=node, signatures=signatures)
         return {
             "channels": await listed(map(channel, tuple(node.graph.channels.values()))),

@@ -1,0 +1,109 @@
+"""A channel of the node's `channeldetails`, sorted into LND's lists."""
+
+from enum import IntEnum
+
+from lndapi.errors import wrong
+from lndapi.node import Node, View, short_channel_id
+from lndapi.protos import lightning_pb2 as ln
+
+UNFUNDED = ("accept_channel", "funding_tx", "funding_created", "funding_signed", "forgotten")
+UNRESOLVED = ("unspent", "no_preimage")
+COMMITMENTS = {"anchors": ln.ANCHORS, "static_remotekey": ln.STATIC_REMOTE_KEY}
+# LND counts a close after 3 to 6 blocks, by the channel's size.
+MIN_CLOSE_DEPTH, MAX_CLOSE_DEPTH, MAX_DEPTH_FROM_SAT = 3, 6, 16_777_215
+TXID_DIGITS = 64
+
+
+class Stage(IntEnum):
+    """In the order of a channel's life."""
+
+    UNFUNDED = 0  # in no list
+    PENDING_OPEN = 1
+    OPEN = 2
+    WAITING_CLOSE = 3
+    FORCE_CLOSING = 4
+    CLOSED = 5
+
+
+def stage(view: View) -> Stage:
+    phase, close = view["phase"], view["close"]
+    if phase in UNFUNDED:
+        return Stage.UNFUNDED
+    if phase == "closed":
+        return Stage.CLOSED
+    if close and close["depth"] >= close_depth(view):
+        is_over = not any(each["outcome"] in UNRESOLVED for each in close["outputs"])
+        return Stage.CLOSED if is_over else Stage.FORCE_CLOSING
+    if close and phase not in (
+        "normal",
+        "shutting_down",
+    ):  # the peer's commitment may leave the mempool again
+        return Stage.WAITING_CLOSE
+    return Stage.PENDING_OPEN if phase == "funding_confirmed" or not view["depth"] else Stage.OPEN
+
+
+def close_depth(view: View) -> int:
+    scaled: int = MAX_CLOSE_DEPTH * view["capacity_sat"] // MAX_DEPTH_FROM_SAT
+    return max(MIN_CLOSE_DEPTH, min(MAX_CLOSE_DEPTH, scaled))
+
+
+async def at_stage(node: Node, wanted: Stage, node_id: str | None = None) -> list[View]:
+    """In LND's order: by peer, then by funding output."""
+    views = await node.ask("channeldetails", node_id=node_id, closed=wanted is Stage.CLOSED)
+    return in_order(views, wanted)
+
+
+def in_order(views: list[View], wanted: Stage) -> list[View]:
+    found = (view for view in views if stage(view) is wanted)
+    return sorted(found, key=lambda view: (view["node_id"], view["channel_id"]))
+
+
+async def channel_at(node: Node, point: ln.ChannelPoint) -> View | None:
+    """Of any age. Raises Failed where the point is malformed."""
+    txid = bytes.fromhex(txid_of(point))[::-1]
+    if point.output_index > 0xFFFF:
+        return None
+    tail = int.from_bytes(txid[-2:], "big") ^ point.output_index  # BOLT 2, channel_id
+    views: list[View] = await node.ask("channeldetails", channel_id=f"{txid[:-2].hex()}{tail:04x}")
+    return next((view for view in views if view["funding_outpoint"] == point_name(point)), None)
+
+
+def txid_of(point: ln.ChannelPoint) -> str:
+    txid = point.funding_txid_str.lower() or point.funding_txid_bytes[::-1].hex()
+    if txid.strip("0123456789abcdef"):
+        raise wrong("funding_txid_str: is not hex")
+    if len(txid) != TXID_DIGITS:
+        raise wrong(f"invalid hash length of {len(txid) // 2}, want 32")
+    return txid
+
+
+def point_name(point: ln.ChannelPoint) -> str:
+    return f"{txid_of(point)}:{point.output_index}"
+
+
+def point_of(name: str) -> ln.ChannelPoint:
+    txid, _, index = name.partition(":")
+    return ln.ChannelPoint(funding_txid_bytes=bytes.fromhex(txid)[::-1], output_index=int(index))
+
+
+def chan_id(view: View) -> int:
+    return short_channel_id(view["short_channel_id"] or view["alias"])
+
+
+def alias_scids(view: View) -> list[int]:
+    """The node draws an alias for every channel; LND has one only where both sides use them."""
+    return [short_channel_id(view["alias"])] if view["alias"] and view["aliases_negotiated"] else []
+
+
+def commitment_type(view: View) -> ln.CommitmentType.ValueType:
+    return COMMITMENTS.get(view["type"], ln.UNKNOWN_COMMITMENT_TYPE)
+
+
+def balance_msat(view: View, side: str) -> int:
+    """As in the commitment: the opener's is without the fee and the anchors. A recovered channel has none."""
+    found: int = view["commitment"][f"{side}_msat"] if view["commitment"] else 0
+    return found
+
+
+def opener(view: View) -> ln.Initiator.ValueType:
+    return ln.INITIATOR_LOCAL if view["is_opener"] else ln.INITIATOR_REMOTE

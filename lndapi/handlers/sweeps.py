@@ -1,0 +1,119 @@
+"""Outputs that wait to be swept, and fee bumps."""
+
+from lndapi.calls import serve
+from lndapi.errors import unsupported, wrong
+from lndapi.handlers import channel_stages as stages
+from lndapi.handlers import spending
+from lndapi.node import Node, View
+from lndapi.protos import walletkit_pb2 as kit
+
+WITNESS_TYPES = {
+    "anchor": kit.COMMITMENT_ANCHOR,
+    "to_local": kit.COMMITMENT_TIME_LOCK,
+    "to_remote": kit.COMMITMENT_TO_REMOTE_CONFIRMED,
+    "timeout": kit.HTLC_OFFERED_REMOTE_TIMEOUT,
+    "success": kit.HTLC_ACCEPTED_REMOTE_SUCCESS,
+    "htlc_timeout": kit.HTLC_OFFERED_TIMEOUT_SECOND_LEVEL_INPUT_CONFIRMED,
+    "htlc_success": kit.HTLC_ACCEPTED_SUCCESS_SECOND_LEVEL_INPUT_CONFIRMED,
+    "htlc_delayed": kit.HTLC_OFFERED_TIMEOUT_SECOND_LEVEL,
+    "penalty": kit.COMMITMENT_REVOKE,
+    "htlc_penalty": kit.HTLC_SECOND_LEVEL_REVOKE,
+}
+MAX_UINT32 = (1 << 32) - 1
+AT_ONCE = "the node always broadcasts at once"
+OWN_DEADLINE = "the node sets each deadline from the HTLCs; give a feerate or target_conf"
+OWN_BUDGET = "a budget could lose an HTLC, so the node bounds each fee by what is at stake"
+
+
+@serve("walletrpc.WalletKit.PendingSweeps")
+async def pending_sweeps(node: Node, _: kit.PendingSweepsRequest) -> kit.PendingSweepsResponse:
+    return kit.PendingSweepsResponse(pending_sweeps=[_sweep(*each) for each in await _sweeps(node)])
+
+
+async def _sweeps(node: Node) -> list[tuple[View, View]]:
+    """Each with its channel."""
+    closing = [view for view in await node.ask("channeldetails") if view["close"]]
+    return [(view, sweep) for view in closing for sweep in view["close"]["sweeps"]]
+
+
+def _sweep(channel: View, sweep: View) -> kit.PendingSweep:
+    kind = WITNESS_TYPES[sweep["what"]]
+    if sweep["what"] == "to_remote" and channel["type"] == "static_remotekey":
+        kind = kit.COMMITMENT_NO_DELAY_TWEAKLESS
+    directions = {each["outpoint"]: each["direction"] for each in channel["close"]["outputs"]}
+    if sweep["what"] == "htlc_delayed" and directions.get(sweep["outpoint"]) == "received":
+        kind = kit.HTLC_ACCEPTED_SUCCESS_SECOND_LEVEL
+    return kit.PendingSweep(
+        outpoint=spending.outpoint(sweep["outpoint"]),
+        witness_type=kind,
+        amount_sat=min(sweep["sat"], MAX_UINT32),
+        sat_per_vbyte=(sweep["feerate_per_kw"] or 0) // spending.KW_PER_VBYTE,
+        requested_sat_per_vbyte=(sweep["bumped_per_kw"] or 0) // spending.KW_PER_VBYTE,
+        broadcast_attempts=int(sweep["txid"] is not None),
+        deadline_height=sweep["deadline_height"],
+        maturity_height=sweep["from_height"],
+    )
+
+
+@serve(
+    "walletrpc.WalletKit.BumpFee",
+    reads="outpoint target_conf sat_per_byte sat_per_vbyte budget",
+    hints={"force": AT_ONCE, "immediate": AT_ONCE},
+    refuses={"deadline_delta": OWN_DEADLINE},
+)
+async def bump_fee(node: Node, request: kit.BumpFeeRequest) -> kit.BumpFeeResponse:
+    """An output of a force close raises the feerate of that whole close; one of the wallet gets a child (CPFP)."""
+    if not request.HasField("outpoint"):
+        raise wrong("empty outpoint provided")
+    coin = spending.coin(request.outpoint)
+    if request.sat_per_byte and request.sat_per_vbyte:
+        raise wrong("either SatPerByte or SatPerVbyte should be set, but not both")
+    rate = await _feerate(node, request.sat_per_vbyte or request.sat_per_byte, request.target_conf)
+    for channel, sweep in await _sweeps(node):
+        if sweep["outpoint"] == coin:
+            if request.budget:
+                raise unsupported("budget", OWN_BUDGET)
+            await node.ask("bump", channel_id=channel["channel_id"], feerate_per_kw=rate)
+            return kit.BumpFeeResponse(status="Successfully registered rbf-tx with sweeper")
+    if any(
+        f"{each['txid']}:{each['output']}" == coin and each["confirmations"]
+        for each in await node.ask("coins")
+    ):
+        raise wrong("unable to bump fee of a confirmed transaction")
+    await node.ask("cpfp", coin=coin, feerate_per_kw=rate, max_fee_sat=request.budget or None)
+    return kit.BumpFeeResponse(status="Successfully registered CPFP-tx with the sweeper")
+
+
+@serve(
+    "walletrpc.WalletKit.BumpForceCloseFee",
+    reads="chan_point starting_feerate target_conf",
+    hints={"immediate": AT_ONCE},
+    refuses={"deadline_delta": OWN_DEADLINE, "budget": OWN_BUDGET},
+)
+async def bump_force_close_fee(
+    node: Node, request: kit.BumpForceCloseFeeRequest
+) -> kit.BumpForceCloseFeeResponse:
+    if not request.HasField("chan_point"):
+        raise wrong("no chan_point provided")
+    view = await stages.channel_at(node, request.chan_point)
+    if view is None or stages.stage(view) is not stages.Stage.WAITING_CLOSE:
+        raise wrong("channel not found")
+    if view["type"] != "anchors":
+        raise wrong("not able to bump the fee of a non-anchor channel")
+    if not any(each["what"] == "anchor" for each in view["close"]["sweeps"]):
+        raise wrong("unable to find pending anchor outputs")
+    rate = await _feerate(node, request.starting_feerate, request.target_conf)
+    await node.ask("bump", channel_id=view["channel_id"], feerate_per_kw=rate)
+    # LND's text, with its missing space
+    status = "Successfully registered anchor-cpfp transaction tobump channel force close transaction"
+    return kit.BumpForceCloseFeeResponse(status=status)
+
+
+async def _feerate(node: Node, sat_per_vbyte: int, target_conf: int) -> int:
+    if sat_per_vbyte and target_conf:
+        raise wrong(
+            "either TargetConf or SatPerVbyte should be set, to specify the starting fee rate of the fee function"
+        )
+    asked = await spending.rate(node, sat_per_vbyte, 0, target_conf) or await node.ask("feerate")
+    per_kw: int = asked["feerate_per_kw"]
+    return per_kw
