@@ -4,34 +4,41 @@ from collections.abc import AsyncIterator
 
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
+from lndapi.features import feature_map
 from lndapi.node import Node, now_s
 from lndapi.protos import chainnotifier_pb2, version_pb2
 from lndapi.protos import lightning_pb2 as ln
+from node.crypto.spoken import ZBASE32
 
 # Clients compare it with the releases that they know; what this is stands behind it.
 VERSION = "0.21.2-beta"
-COLOR = "#000000"
+BUILD_TAGS = ("walletrpc", "chainrpc", "invoicesrpc", "routerrpc")  # the subservers that we have, in part
+OPEN = ("normal", "shutting_down", "negotiating")  # until a closing transaction is broadcast
 
 
 @serve("lnrpc.Lightning.GetInfo")
 async def get_info(node: Node, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
     info, channels = await node.ask("getinfo"), await node.ask("channels")
     phases = [view["phase"] for view in channels]
+    is_synced = info["chain_failure"] is None and info["chain_trouble"] is None
     active = sum(view["usable"] for view in channels)
     return ln.GetInfoResponse(
         version=f"{VERSION} commit=lnnode-{info['version']}",
         commit_hash=f"lnnode-{info['version']}",
         identity_pubkey=info["node_id"],
         alias=info["alias"],
-        color=COLOR,
-        num_pending_channels=sum(phase not in ("normal", "closed", "forgotten") for phase in phases),
+        color=info["color"],
+        features=feature_map(int(info["features"], 16)),
+        num_pending_channels=phases.count("funding_confirmed"),
         num_active_channels=active,
-        num_inactive_channels=phases.count("normal") - active,
+        num_inactive_channels=sum(phase in OPEN for phase in phases) - active,
         num_peers=info["peers"],
         block_height=info["block_height"],
         block_hash=info["block_hash"],
         best_header_timestamp=int(now_s()) - info["block_age_s"],
-        synced_to_chain=info["chain_failure"] is None and info["chain_trouble"] is None,
+        synced_to_chain=is_synced,
+        wallet_synced=is_synced,
+        graph_cache_status=ln.GRAPH_CACHE_STATUS_LOADED,
         synced_to_graph=True,
         testnet=info["network"] in ("testnet", "testnet4"),
         chains=(ln.Chain(chain="bitcoin", network=info["network"]),),
@@ -39,17 +46,28 @@ async def get_info(node: Node, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
     )
 
 
-@serve("lnrpc.Lightning.SignMessage", reads="msg")
+@serve("lnrpc.Lightning.SignMessage", reads="msg single_hash")
 async def sign_message(node: Node, request: ln.SignMessageRequest) -> ln.SignMessageResponse:
-    signed = await node.ask("signmessage", text=_text(request.msg))
+    if not request.msg:
+        raise wrong("need a message to sign")
+    signed = await node.ask(
+        "signmessage", text=request.msg.hex(), is_hex=True, single_hash=request.single_hash
+    )
     return ln.SignMessageResponse(signature=signed["signature"])
 
 
 @serve("lnrpc.Lightning.VerifyMessage", reads="msg signature")
 async def verify_message(node: Node, request: ln.VerifyMessageRequest) -> ln.VerifyMessageResponse:
-    """Good if the node that signed is in the graph, as LND has it."""
+    """Valid if the node that signed is in the graph, as in LND."""
+    if not request.msg:
+        raise wrong("need a message to verify")
+    for at, letter in enumerate(request.signature):
+        if letter not in ZBASE32:
+            raise wrong(f"failed to decode signature: illegal z-base-32 data at input byte {at}")
     try:
-        found = await node.ask("verifymessage", text=_text(request.msg), signature=request.signature)
+        found = await node.ask(
+            "verifymessage", text=request.msg.hex(), is_hex=True, signature=request.signature
+        )
     except Failed as error:
         if error.code is Code.INVALID_ARGUMENT:
             return ln.VerifyMessageResponse()
@@ -57,11 +75,13 @@ async def verify_message(node: Node, request: ln.VerifyMessageRequest) -> ln.Ver
     return ln.VerifyMessageResponse(valid=found["known"], pubkey=found["node_id"])
 
 
-def _text(message: bytes) -> str:
-    try:
-        return message.decode()
-    except UnicodeDecodeError as error:
-        raise wrong("msg: only text is signed here") from error
+@serve("lnrpc.State.SubscribeState")
+async def subscribe_state(
+    node: Node, _: ln.SubscribeStateRequest
+) -> AsyncIterator[ln.SubscribeStateResponse]:
+    """There is no wallet to unlock, so the state never changes. It takes no macaroon, so it keeps no stream open."""
+    await node.ask("getinfo")
+    yield ln.SubscribeStateResponse(state=ln.SERVER_ACTIVE)
 
 
 @serve("lnrpc.State.GetState")
@@ -82,29 +102,32 @@ async def get_version(node: Node, request: version_pb2.VersionRequest) -> versio
         app_minor=minor,
         app_patch=patch,
         app_pre_release=stage,
+        build_tags=BUILD_TAGS,
     )
 
 
-@serve("lnrpc.Lightning.GetDebugInfo")
+@serve("lnrpc.Lightning.GetDebugInfo", refuses={"include_log": "the log is on the backend's host"})
 async def get_debug_info(node: Node, _: ln.GetDebugInfoRequest) -> ln.GetDebugInfoResponse:
     """What this is; configuration and log are the operator's alone."""
     info = await node.ask("getinfo")
     return ln.GetDebugInfoResponse(config={"implementation": "lnnode", "version": info["version"]})
 
 
-@serve("chainrpc.ChainNotifier.RegisterBlockEpochNtfn")
+@serve("chainrpc.ChainNotifier.RegisterBlockEpochNtfn", reads="hash height")
 async def register_block_epoch_ntfn(
-    node: Node, _: chainnotifier_pb2.BlockEpoch
+    node: Node, request: chainnotifier_pb2.BlockEpoch
 ) -> AsyncIterator[chainnotifier_pb2.BlockEpoch]:
-    """The last block, and each that comes."""
+    """Every block after the one that the client names by both hash and height; otherwise, from the tip on."""
     async with node.news.listen("block") as events:
-        yield await _tip(node)
-        async for _event in events:
-            yield await _tip(node)
-
-
-async def _tip(node: Node) -> chainnotifier_pb2.BlockEpoch:
-    info = await node.ask("getinfo")
-    return chainnotifier_pb2.BlockEpoch(
-        hash=bytes.fromhex(info["block_hash"])[::-1], height=info["block_height"]
-    )
+        last = request.hash[::-1].hex()
+        if not (request.hash and request.height):
+            info = await node.ask("getinfo")
+            last = info["block_hash"]
+            yield chainnotifier_pb2.BlockEpoch(hash=bytes.fromhex(last)[::-1], height=info["block_height"])
+            await anext(events)
+        while True:
+            while blocks := await node.ask("blocks", after=last):
+                for block in blocks:
+                    last = block["hash"]
+                    yield chainnotifier_pb2.BlockEpoch(hash=bytes.fromhex(last)[::-1], height=block["height"])
+            await anext(events)

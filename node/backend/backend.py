@@ -368,8 +368,8 @@ class Backend:
     def graph_sequence(self) -> int:
         return self.graph.sequence
 
-    def sign_text(self, text: str) -> str:
-        return sign_text(self._secret, text)
+    def sign_text(self, text: str | bytes, *, single_hash: bool = False) -> str:
+        return sign_text(self._secret, text, single_hash=single_hash)
 
     def may_speak(self) -> bool:
         try:

@@ -1,6 +1,6 @@
 """Texts signed by a node, in the form that LND began and others read: proof that somebody speaks for it."""
 
-from node.crypto.hashes import hash256
+from node.crypto.hashes import hash256, sha256
 from node.crypto.keys import recover, sign_recoverable
 
 PREFIX = b"Lightning Signed Message:"
@@ -9,13 +9,13 @@ ZBASE32 = "ybndrfg8ejkmcpqxot1uwisza345h769"  # as Zooko ordered the letters
 SIZE = 65
 
 
-def sign_text(secret: bytes, text: str) -> str:
-    signature = sign_recoverable(secret, hash256(PREFIX + text.encode()))
+def sign_text(secret: bytes, text: str | bytes, *, single_hash: bool = False) -> str:
+    signature = sign_recoverable(secret, (sha256 if single_hash else hash256)(_prefixed(text)))
     number = int.from_bytes(bytes([COMPRESSED + signature[64]]) + signature[:64], "big")
     return "".join(ZBASE32[number >> shift & 31] for shift in range(8 * SIZE - 5, -1, -5))
 
 
-def speaker(text: str, signature: str) -> bytes | None:
+def speaker(text: str | bytes, signature: str) -> bytes | None:
     """The node id that signed this text, or None where no signature is."""
     digits = [ZBASE32.find(letter) for letter in signature]
     if len(digits) != 8 * SIZE // 5 or -1 in digits:
@@ -26,4 +26,8 @@ def speaker(text: str, signature: str) -> bytes | None:
     raw = number.to_bytes(SIZE, "big")
     if not 0 <= raw[0] - COMPRESSED <= 3:
         return None
-    return recover(hash256(PREFIX + text.encode()), raw[1:] + bytes([raw[0] - COMPRESSED]))
+    return recover(hash256(_prefixed(text)), raw[1:] + bytes([raw[0] - COMPRESSED]))
+
+
+def _prefixed(text: str | bytes) -> bytes:
+    return PREFIX + (text.encode() if isinstance(text, str) else text)

@@ -128,6 +128,12 @@ async def responses(road: Road) -> dict[str, object]:
     sent = await ask("keysend", node_id=bob, amount_msat=5_000, timeout_s=0.0)
     await ask("payment", payment_hash=sent["payment_hash"])
     found["messages"] = await _wallet_and_peers(road, ask)
+    await ask(
+        "blocks",
+        after=(await road.bench.backend.client.previous_block(road.bench.backend.chain.tip.hash))
+        .hash[::-1]
+        .hex(),
+    )
     await ask("verifymessage", text="hello", **await ask("signmessage", text="hello"))
     await _payment_attempts(ask, road, made["payment_hash"])
     (public,) = (await ask("graph"))["channels"]

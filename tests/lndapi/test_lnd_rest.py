@@ -51,6 +51,23 @@ async def test_who_we_are(stage):
     assert abs(int(info["best_header_timestamp"]) - time.time()) < 600
 
 
+async def test_any_bytes_are_signed(stage):
+    message = {"msg": b64(b"\xff\0")}
+    signed = await stage.post("/v1/signmessage", **message)
+    assert (await stage.post("/v1/verifymessage", **message, **signed))["pubkey"] == stage.cluster.node_id
+    assert await stage.post("/v1/signmessage", **message, single_hash=True) != signed
+
+
+async def test_a_subscriber_gets_the_blocks_that_it_missed(stage):
+    async def blocks(count, **known):
+        async with stage.ask("POST", "/v2/chainnotifier/register/blocks", json=known) as stream:
+            return [json.loads(await stream.content.readline())["result"] for _ in range(count)]
+
+    (tip,) = await blocks(1)
+    await stage.cluster.mine(3)
+    assert [each["height"] - tip["height"] for each in await blocks(3, **tip)] == [1, 2, 3]
+
+
 async def test_channels_and_coins(stage):
     (channel,) = (await stage.get("/v1/channels"))["channels"]
     (known,) = await stage.cluster.api.call("channels")

@@ -16,6 +16,7 @@ from node.backend.api.calls.message_calls import MessageCalls
 from node.backend.api.calls.pair_calls import PairCalls
 from node.backend.api.calls.payment_calls import PaymentCalls
 from node.backend.api.calls.route_calls import RouteCalls
+from node.backend.api.calls.signing_calls import SigningCalls
 from node.backend.api.calls.wallet_calls import WalletCalls
 
 
@@ -31,6 +32,7 @@ class Commands(
     BookCalls,
     LedgerCalls,
     WalletCalls,
+    SigningCalls,
     CoinCalls,
     LookupCalls,
     DetailCalls,
@@ -46,6 +48,7 @@ CALLS = tuple(name for kind in Commands.__bases__ for name in vars(kind) if not 
 READS = frozenset(
     {
         "getinfo",
+        "blocks",
         "cluster",
         "members",
         "alarms",

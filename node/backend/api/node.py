@@ -34,6 +34,7 @@ class Node(Protocol):
     runtime: Runtime
     config: BackendConfig
     node_id: NodeId
+    features: bytes
     version: str
     epoch: int
     invoice_network: str
@@ -59,7 +60,7 @@ class Node(Protocol):
     recovery: Recovery
     membership: Membership
 
-    def sign_text(self, text: str) -> str: ...
+    def sign_text(self, text: str | bytes, *, single_hash: bool = False) -> str: ...
 
     def may_speak(self) -> bool:
         """Whether it leads."""

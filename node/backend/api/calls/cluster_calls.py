@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from node.backend.api import cluster, views
+from node.backend.api import cluster, given, views
 from node.backend.api.alarms import alarms
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
@@ -13,6 +13,7 @@ from node.errors import Invalid, Refused
 
 WALLET_CHECK_S = 1.0
 MAX_NOTE = 200
+MAX_BLOCKS = 500  # of one answer, and of a stale branch
 
 
 class ClusterCalls(Calls):
@@ -23,6 +24,8 @@ class ClusterCalls(Calls):
         return {
             "node_id": node.node_id.hex(),
             "alias": node.config.alias,
+            "color": f"#{node.config.color.lower()}",
+            "features": node.features.hex(),
             "network": node.config.network,
             "block_height": node.chain.height,
             "block_hash": node.chain.tip.hash[::-1].hex(),
@@ -59,6 +62,27 @@ class ClusterCalls(Calls):
             "peers": sum(1 for peer in node.switchboard.peers.values() if peer.session),
             "channels": len(node.channels.by_id),
         }
+
+    async def blocks(self, *, after: str) -> list[View]:
+        """List up to 500 blocks that follow the block with this hash; after a reorg, those that follow the fork."""
+        client, block_hash = self._node.client, given.hexed(after, "after")[::-1]
+        for _ in range(MAX_BLOCKS):
+            if (parent := await client.previous_block(block_hash)) is None:
+                break
+            heights = range(
+                parent.height + 1, min(self._node.chain.height, parent.height + 1 + MAX_BLOCKS) + 1
+            )
+            if not heights:
+                return []
+            first, *later = await client.block_hashes(heights)
+            if first == block_hash:
+                return [
+                    {"height": height, "hash": found[::-1].hex()}
+                    for height, found in zip(heights[1:], later, strict=True)
+                    if found
+                ]
+            block_hash = parent.hash
+        raise Invalid(f"after: {after} is not on or near the active chain; use `block_hash` of `getinfo`")
 
     async def onion_address(self, *, address: str = "", announce: bool = True) -> View:
         """Announce or withdraw an onion address; `lntor` repeats this call. Without `address`, change nothing."""

@@ -1,4 +1,4 @@
-"""Calls about the wallet that funds channels, and about who speaks for the node."""
+"""Calls about the wallet that funds channels."""
 
 from collections.abc import Awaitable, Sequence
 from typing import TypeVar
@@ -13,13 +13,11 @@ from node.backend.channels.batch import Purse
 from node.backend.store.tables import LABELS, LabelRow
 from node.bitcoin.transaction import Output, parse
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.crypto.spoken import speaker
 from node.errors import ErrorCode, Invalid, MalformedMessage, Refused
 from node.payment.request import onchain_address
 
 T = TypeVar("T")
 
-MAX_TEXT = 4_096  # characters that are signed
 MAX_OUTPUTS = 1_000  # of one withdrawal: a standard transaction has room for them
 MAX_BLOCKS = 1_008  # a week: bitcoind looks no further ahead
 
@@ -195,19 +193,6 @@ class WalletCalls(Calls):
             raise Invalid("tx: is not a transaction in hex") from error
         async with chain.reserve.spending:
             return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
-
-    async def signmessage(self, *, text: str) -> View:
-        """Sign a message with the node key, in the format of LND and Core Lightning."""
-        if len(text) > MAX_TEXT:
-            raise Invalid(f"text: has {len(text)} characters; use at most {MAX_TEXT}")
-        return {"signature": self._node.sign_text(text)}
-
-    async def verifymessage(self, *, text: str, signature: str) -> View:
-        """Recover the signer of a message. Any signature yields some key, so check `node_id` or `known`."""
-        node_id = speaker(text, signature)
-        if node_id is None:
-            raise Invalid("signature: not a valid `signmessage` signature")
-        return {"node_id": node_id.hex(), "known": node_id in self._node.graph.nodes}
 
 
 def _checked(outputs: dict[str, int]) -> dict[str, int]:
