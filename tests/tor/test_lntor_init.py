@@ -81,6 +81,12 @@ class Site:
             *MAIN, "init", *place, *tor, "--socks", f"127.0.0.1:{self.network.socks_port}", *words
         )
 
+    async def remove(self, name):
+        done = await self.run(
+            *command("lnnode"), "remove", name, "--config", str(self.directory / "backend.yaml")
+        )
+        assert done.returncode == 0, done.stderr
+
     def status(self):
         return admin.call(str(self.root / "run/lntor/admin.sock"), "GET", "/status")
 
@@ -154,7 +160,7 @@ async def test_running_it_again_changes_nothing(site):
 async def test_targets_follow_the_membership(site):
     second = await site.add_frontend("two")
     await site.serves(site.first, second)
-    await site.hub.api.call("remove", name="two")
+    await site.remove("two")
     await site.serves(site.first)
     assert len(site.status()["targets"]) == 1
 
@@ -172,7 +178,7 @@ async def test_it_follows_a_rotation_of_the_ca(site):
 
 
 async def test_a_removed_member_says_so_and_joins_again_with_its_address(site):
-    await site.hub.api.call("remove", name="onion")
+    await site.remove("onion")
     await until(lambda: site.status()["membership"]["problem"], SOON_S, "the removal is noticed")
     again = await site.init(await site.token("tor"), "--no-check")
     assert again.stdout.splitlines()[-1] == site.done.stdout.splitlines()[-1], again.stderr
