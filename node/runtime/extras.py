@@ -6,7 +6,6 @@ import sys
 EXTRA_OF = {
     "boto3": "aws",
     "botocore": "aws",
-    "grpc": "lnd",
     "pbk": "sim",
     "plotly": "sim",
     "psutil": "sim",

@@ -190,7 +190,7 @@ def _emit(rendered: Rendered, out: Path | None) -> None:
             _write(out / name, text)
             typer.echo(out / name)
     elif len(rendered.files) == 1:
-        typer.echo(*rendered.files.values(), nl=False)
+        typer.echo("".join(rendered.files.values()), nl=False)
     else:
         for name, text in rendered.files.items():
             typer.echo(("---\n" if name.endswith(".yaml") else "") + f"# {name}\n{text}")
