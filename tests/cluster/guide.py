@@ -1,6 +1,7 @@
 """The commands of a guide, typed on the machines that its `# on HOST` comments name."""
 
 import re
+import time
 from pathlib import Path
 
 DOCS = Path(__file__).parents[2] / "docs" / "operate"
@@ -36,8 +37,9 @@ class Guide:
         """Everything that was printed. `instead`: the host that takes another's place."""
         printed = ""
         for host, script in self.steps(heading):
+            began_s = time.monotonic()
             said = self._machines[instead.get(host, host)].run(self.filled(script)).stdout
-            print(f"{instead.get(host, host)}# {script}{said}")
+            print(f"{instead.get(host, host)}# {script}{said}({time.monotonic() - began_s:.1f} s)")
             if tokens := TOKEN.findall(said):
                 self.placeholders["TOKEN"] = tokens[-1]
             printed += said

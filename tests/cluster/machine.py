@@ -13,6 +13,22 @@ ROOT = Path(__file__).parents[2]
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 EMPTY = ("/var/lib", "/var/log", "/var/backups", "/run", "/usr/local/bin", "/opt", "/home", "/root")
 COMMAND_S = 200
+IMPORTED = (
+    *(
+        "node.cli",
+        "node.standalone",
+        "node.runtime.admin",
+        "node.backend.store.leadership",
+        "node.backend.api.api",
+    ),
+    *(
+        "node.operations.launch.init",
+        "node.operations.doctor_postgres",
+        "scipy.sparse.csgraph",
+        "uvloop",
+        "tor.cli",
+    ),
+)
 SSH = """#!/bin/sh
 exec nsenter --target "$(cat "/run/lan/$1")" --mount --uts --net sh -c "$2"
 """
@@ -41,6 +57,8 @@ def install_wheel(directory: Path) -> Path:
     (wheel,) = directory.glob("*.whl")
     subprocess.run([uv, "venv", "-q", "--relocatable", "--python", sys.executable, venv], check=True)
     subprocess.run([ROOT / ".ci" / "install", venv, "--quiet", f"{wheel}[postgres,tor]"], check=True)
+    # The units' users cannot write bytecode, and compiling all of scipy would take longer than this.
+    subprocess.run([venv / "bin" / "python", "-I", "-c", f"import {', '.join(IMPORTED)}"], check=True)
     return venv
 
 

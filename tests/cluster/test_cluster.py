@@ -38,7 +38,13 @@ async def test_it_comes_up_as_the_guide_says(site):
         assert f"ok    {proof}" in printed
     site.onion = re.search(r"\w{56}\.onion:\d+", printed)[0]
     states = {name: each["state"] for name, each in (await site.members()).items()}
-    assert states == {"be1": "leader", "be2": "standby", "fe1-1": "serving", "fe2-1": "serving", "tor": "up"}
+    assert states == {
+        "be1": "leader",
+        "be2": "standby",
+        "fe1-1": "serving",
+        "fe2-1": "serving",
+        "tor-tor": "up",
+    }
     assert all(site.unit(host).is_enabled for host in ("be1", "be2", "fe1", "fe2"))
     seed = site.machines["be1"].path("/var/lib/lnnode/seed").read_text().strip()
     assert [each for each in (seed, site.database.password, site.chain.password) if each in printed] == []
