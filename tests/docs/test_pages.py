@@ -129,7 +129,7 @@ def test_commands_and_options_exist():
     assert wrong == []
 
 
-@pytest.mark.parametrize("page", ["single-host.md", "multi-host.md", "tor.md"])
+@pytest.mark.parametrize("page", ["manual-setup.md", "tor.md"])
 def test_the_configurations_of_a_guide_are_valid(page, tmp_path):
     files = [each for each in fences(PAGES[DOCS / "operate" / page]) if each.title]
     assert files
