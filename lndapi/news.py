@@ -1,14 +1,17 @@
 """The node's events, read once and handed to every client that listens."""
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Collection
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 
 from lndapi.backend import Backend, View
 from lndapi.errors import Code, Failed
 
-KINDS = ("invoice", "payment", "channel", "peer", "block")
-MAX_LISTENERS = 256
+KINDS = ("invoice", "channel", "peer", "block")
+DETAILED_KINDS = ("attempt", "htlc")  # they cost the node time, so each is read only while somebody listens
+MAX_LISTENERS = 256  # to all events of a kind
+MAX_FOLLOWERS = 16_384  # of single payments, and as many of single invoices: more than the node has in flight
 MAX_UNREAD = 1_000  # events of one listener: half a megabyte
 STOPPING = Failed(Code.UNAVAILABLE, "the server is stopping; subscribe again soon")
 GAP = Failed(Code.UNAVAILABLE, "events were missed; subscribe again, from the last index that you saw")
@@ -19,7 +22,7 @@ class Listener:
 
     def __init__(self, kinds: Collection[str]) -> None:
         self.kinds = kinds
-        self._events: asyncio.Queue[View | Failed | None] = asyncio.Queue()
+        self._events: asyncio.Queue[View | Failed] = asyncio.Queue()
 
     def tell(self, event: View) -> None:
         if event["kind"] in self.kinds:
@@ -35,17 +38,11 @@ class Listener:
         self._events.put_nowait(why)
         self.kinds = ()
 
-    def end(self) -> None:
-        """After what was told until now."""
-        self._events.put_nowait(None)
-
     def __aiter__(self) -> "Listener":
         return self
 
     async def __anext__(self) -> View:
         event = await self._events.get()
-        if event is None:
-            raise StopAsyncIteration
         if isinstance(event, Failed):
             raise event
         return event
@@ -53,57 +50,86 @@ class Listener:
 
 class News:
     def __init__(self, node: Backend) -> None:
+        self._usual = _Feed(node, KINDS)
+        self._detailed = {kind: _Feed(node, (kind,)) for kind in DETAILED_KINDS}
+
+    def listen(self, *kinds: str, payment_hash: str | None = None) -> AbstractAsyncContextManager[Listener]:
+        """Whatever happens from now on, or only to this hash. A detailed kind comes alone. Raises Failed."""
+        return self._detailed.get(kinds[0], self._usual).listen(kinds, payment_hash)
+
+    def stop(self) -> None:
+        """Whoever listens is told so, and nobody any more."""
+        for feed in (self._usual, *self._detailed.values()):
+            feed.is_stopping = True
+            feed.fail(STOPPING)
+
+
+class _Feed:
+    """One stream from the node, open while it has listeners."""
+
+    def __init__(self, node: Backend, kinds: Collection[str]) -> None:
         self._node = node
-        self._listeners: dict[Listener, None] = {}
+        self._kinds = kinds
+        self._listeners: dict[str | None, dict[Listener, None]] = {}  # by the hash that they follow
+        self._taken = Counter[int]()  # places, by their limit
         self._reading: asyncio.Task[None] | None = None
         self._begun = asyncio.Event()
-        self._is_stopping = False
+        self.is_stopping = False
 
     @asynccontextmanager
-    async def listen(self, *kinds: str) -> AsyncIterator[Listener]:
-        """Whatever happens from now on. Raises Failed."""
-        if self._is_stopping:
+    async def listen(self, kinds: Collection[str], payment_hash: str | None) -> AsyncIterator[Listener]:
+        if self.is_stopping:
             raise STOPPING
-        if len(self._listeners) >= MAX_LISTENERS:
-            raise Failed(Code.RESOURCE_EXHAUSTED, f"{MAX_LISTENERS} streams are open already; close some")
+        most = MAX_LISTENERS if payment_hash is None else MAX_FOLLOWERS
+        if self._taken[most] >= most:
+            raise Failed(Code.RESOURCE_EXHAUSTED, f"{most} streams are open already; close some")
         listener = Listener(kinds)
-        self._listeners[listener] = None
+        self._taken[most] += 1
+        self._listeners.setdefault(payment_hash, {})[listener] = None
         if self._reading is None or self._reading.done():
             self._begun.clear()
             self._reading = asyncio.create_task(self._read(), name="events")
         try:
             await self._started(self._reading)
+            if not listener.kinds:  # it has failed already: raise that before the caller begins anything
+                await anext(listener)
             yield listener
         finally:
-            del self._listeners[listener]
+            self._taken[most] -= 1
+            del self._listeners[payment_hash][listener]
+            if not self._listeners[payment_hash]:
+                del self._listeners[payment_hash]
             if not self._listeners and self._reading is not None:
                 self._reading.cancel()
                 self._reading = None
 
-    def stop(self) -> None:
-        """Whoever listens is told so, and nobody any more."""
-        self._is_stopping = True
-        for listener in list(self._listeners):
-            listener.fail(STOPPING)
+    def fail(self, why: Failed) -> None:
+        for listeners in self._listeners.values():
+            for listener in listeners:
+                listener.fail(why)
 
     async def _started(self, reading: "asyncio.Task[None]") -> None:
-        """Raises Failed where the node does not tell."""
         begun = asyncio.create_task(self._begun.wait())
-        await asyncio.wait((begun, reading), return_when=asyncio.FIRST_COMPLETED)
-        begun.cancel()
+        try:
+            await asyncio.wait((begun, reading), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            begun.cancel()
 
     async def _read(self) -> None:
         why = GAP
         try:
-            async with aclosing(self._node.lines("events", kinds=KINDS)) as events:
+            async with aclosing(self._node.lines("events", kinds=self._kinds)) as events:
                 async for event in events:
                     self._begun.set()
                     if event["kind"] != "missed":
-                        for listener in list(self._listeners):
-                            listener.tell(event)
+                        self._tell(event)
                     elif event["events"]:
                         break
         except Failed as error:
             why = error
-        for listener in list(self._listeners):
-            listener.fail(why)
+        self.fail(why)
+
+    def _tell(self, event: View) -> None:
+        for followed in {None, event.get("payment_hash")}:
+            for listener in self._listeners.get(followed, ()):
+                listener.tell(event)

@@ -6,15 +6,14 @@ from lndapi.handlers import channel_stages as stages
 from lndapi.handlers.channel_stages import Stage
 from lndapi.handlers.paging import US
 from lndapi.handlers.spending import outpoint
-from lndapi.node import NS, SAT, Node, View, now_s, short_channel_id
+from lndapi.node import SAT, Node, View, now_s
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
 
 PPM = 1_000_000
+PAGE = 10_000
 DAY_S = 86_400
 LND_MIN_DELTA_BLOCKS = 24
-DEFAULT_EVENTS, MAX_EVENTS = 100, 50_000  # of an answer, as LND has it
-PAGE = 10_000
 
 
 @serve("lnrpc.Lightning.FeeReport")
@@ -146,51 +145,3 @@ async def update_chan_status(
     is_disabled = request.action == router_pb2.DISABLE
     await node.ask("setfees", channel_id=view["channel_id"], disabled=is_disabled)
     return router_pb2.UpdateChanStatusResponse()
-
-
-@serve(
-    "lnrpc.Lightning.ForwardingHistory",
-    reads="start_time end_time index_offset num_max_events incoming_chan_ids outgoing_chan_ids",
-    hints={"peer_alias_lookup": "the aliases stay empty"},
-)
-async def forwarding_history(
-    node: Node, request: ln.ForwardingHistoryRequest
-) -> ln.ForwardingHistoryResponse:
-    """Forwards that settled in a span of time; `index_offset` of them are passed over."""
-    after, before = request.start_time * US - 1, (request.end_time or int(now_s()) + 1) * US + 1
-    most = min(request.num_max_events or DEFAULT_EVENTS, MAX_EVENTS)
-    seen, found = 0, list[ln.ForwardingEvent]()
-    while len(found) < most:
-        page = await node.ask("forwards", after=max(0, after), before=before, count=PAGE)
-        for view in page:
-            seen += 1
-            if seen > request.index_offset and len(found) < most and _is_wanted(view, request):
-                found.append(_event(view))
-        if len(page) < PAGE:
-            break
-        after = page[-1]["number"]
-    return ln.ForwardingHistoryResponse(
-        forwarding_events=tuple(found), last_offset_index=request.index_offset + len(found)
-    )
-
-
-def _is_wanted(view: View, request: ln.ForwardingHistoryRequest) -> bool:
-    incoming, outgoing = request.incoming_chan_ids, request.outgoing_chan_ids
-    return (not incoming or short_channel_id(view["in_channel"]) in incoming) and (
-        not outgoing or short_channel_id(view["out_channel"]) in outgoing
-    )
-
-
-def _event(view: View) -> ln.ForwardingEvent:
-    return ln.ForwardingEvent(
-        timestamp=int(view["ended_s"]),
-        timestamp_ns=int(view["ended_s"] * NS),
-        chan_id_in=short_channel_id(view["in_channel"]),
-        chan_id_out=short_channel_id(view["out_channel"]),
-        amt_in=view["in_msat"] // SAT,
-        amt_out=view["out_msat"] // SAT,
-        amt_in_msat=view["in_msat"],
-        amt_out_msat=view["out_msat"],
-        fee=view["fee_msat"] // SAT,
-        fee_msat=view["fee_msat"],
-    )

@@ -1,40 +1,55 @@
 """Lists as LND pages them: after an index or before it, always in the order in which they came to be."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple, TypeVar
 
-from lndapi.node import Node, View
+from lndapi.errors import wrong
+from lndapi.node import View
 
-MAX_LISTED = 1_000  # entries of an answer; LND has 100 where nobody says how many
+DEFAULT_LISTED = 100  # as in LND
+MAX_ANSWER = 10_000  # entries; a client that asks for more goes on from the answer's last index
+MAX_LISTED = 1_000  # entries read from the node at once
 US = 1_000_000  # the numbers of the node's entries are microseconds since 1970
-MAX_PAGES = 100  # looked through for one answer
+MAX_INDEX = 1 << 60  # beyond all of them; clients send up to 2^64 - 1 for "the newest"
+
+T = TypeVar("T")
+
+
+class Span(NamedTuple):
+    """Whole seconds, both included; 0: no limit."""
+
+    since_s: int
+    until_s: int
+
+    @classmethod
+    def of(cls, since_s: int, until_s: int) -> "Span":
+        """Raises Failed."""
+        if since_s >= until_s > 0:
+            raise wrong(f"start date({since_s}) must be before end date({until_s})")
+        return cls(since_s, until_s)
+
+    def has(self, time_s: float) -> bool:
+        return self.since_s <= int(time_s) <= (self.until_s or time_s)
 
 
 async def listed(
-    node: Node,
-    call: str,
+    read: Callable[..., Awaitable[list[View]]],
+    key: str,
     index: int,
     count: int,
+    shown: Callable[[View], T | None],
     *,
     newest: bool,
-    since_s: int,
-    until_s: int,
-    wanted: Callable[[View], bool],
-) -> list[View]:
-    """At most `count` after `index`; or the newest ones before it."""
-    most, found = min(count, MAX_LISTED), list[View]()
-    after, before = None if newest else index, index or None if newest else None
-    for _ in range(MAX_PAGES):
-        page = await node.ask(call, after=after, before=before, count=MAX_LISTED)
+) -> list[T]:
+    """At most `count` whose `key` is above `index`, or the newest ones below it. `shown` leaves one out with None."""
+    most, found, index = min(count or DEFAULT_LISTED, MAX_ANSWER), list[T](), min(index, MAX_INDEX)
+    size = min(most, MAX_LISTED)
+    while len(found) < most:
+        page = await read(**({"before": index or None} if newest else {"after": index}), count=size)
         for view in page:
-            made_s = view.get("created_s", view.get("begun_s", 0))
-            if since_s <= made_s and (not until_s or made_s <= until_s) and wanted(view):
-                found.append(view)
-                if len(found) == most:
-                    break
-        if len(found) == most or len(page) < MAX_LISTED:
+            if len(found) < most and (entry := shown(view)) is not None:
+                found.append(entry)
+        if len(page) < size:
             break
-        if newest:
-            before = page[-1]["number"]
-        else:
-            after = page[-1]["number"]
+        index, size = page[-1][key], min(4 * size, MAX_LISTED)
     return found[::-1] if newest else found

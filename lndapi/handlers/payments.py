@@ -1,302 +1,230 @@
-"""Paying invoices, and what became of it."""
+"""Sending payments and following them. One in flight holds no connection to the node: its events tell how it goes on."""
 
 import asyncio
-import secrets
-from collections.abc import AsyncIterator
-from typing import Any, NamedTuple
+import datetime as dt
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
+from typing import Any
 
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
-from lndapi.handlers.ends import chosen
-from lndapi.handlers.invoices import decoded
-from lndapi.handlers.paging import MAX_LISTED, US, listed
+from lndapi.handlers import terms
+from lndapi.handlers.attempts import shown_payment, status
 from lndapi.news import Listener
-from lndapi.node import NS, SAT, Node, View
+from lndapi.node import Node, View
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
-from node.crypto.hashes import sha256
 from node.errors import ErrorCode
-from node.payment.custom_records import KEYSEND_PREIMAGE
+from node.payment.order import BLOCK_MARGIN
 
 DEFAULT_TIMEOUT_S = 60
-ANSWER_S = 30.0  # a refusal comes at once; what a payee holds for longer must not keep a connection
-NO_PREIMAGE = "0" * 64
-MOST_BLOCKS = 2_016  # of any payment of the node's
-
-STATUS = {
-    "running": ln.Payment.IN_FLIGHT,
-    "settled": ln.Payment.SUCCEEDED,
-    "failed": ln.Payment.FAILED,
-}
-REASONS: dict[str | None, ln.PaymentFailureReason.ValueType] = {
-    ErrorCode.TIMEOUT: ln.FAILURE_REASON_TIMEOUT,
-    ErrorCode.INCORRECT_PAYMENT_DETAILS: ln.FAILURE_REASON_INCORRECT_PAYMENT_DETAILS,
-    ErrorCode.INSUFFICIENT_BALANCE: ln.FAILURE_REASON_INSUFFICIENT_BALANCE,
-    ErrorCode.NO_ROUTE: ln.FAILURE_REASON_NO_ROUTE,
-}
+DEFAULT_MAX_PARTS = 16
 # LND's texts, which clients compare.
 DUPLICATES: dict[str, str] = {
     ErrorCode.ALREADY_PAID: "invoice is already paid",
     ErrorCode.PAYMENT_IN_FLIGHT: "payment is in transition",
 }
-START_S = 60.0  # for an attempt that got no answer to appear at the node
+UNKNOWN_PAYMENT = "payment isn't initiated"
+UNANSWERED = "the node has not answered, and may still send the payment; track it by its hash"
+
+_cancelling: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
 
 @serve(
     "routerrpc.Router.SendPaymentV2",
-    reads="""payment_request dest payment_hash dest_custom_records amt amt_msat fee_limit_sat fee_limit_msat
-    timeout_seconds cltv_limit max_parts outgoing_chan_id outgoing_chan_ids last_hop_pubkey allow_self_payment
-    no_inflight_updates""",
-    hints={
-        "time_pref": "the node weighs fees against reliability itself",
-        "cancelable": "the payment goes on until its timeout if the client leaves",
-        "dest_features": "every onion is TLV",
-    },
-    refuses={"amp": "the node does not send AMP payments"},
+    reads="""payment_request dest payment_hash payment_addr dest_custom_records dest_features final_cltv_delta amt
+    amt_msat fee_limit_sat fee_limit_msat timeout_seconds cltv_limit max_parts max_shard_size_msat outgoing_chan_id
+    outgoing_chan_ids last_hop_pubkey route_hints time_pref allow_self_payment no_inflight_updates cancelable""",
+    refuses={"amp": "the node does not send AMP payments", **terms.NO_FIRST_HOP_RECORDS},
 )
 async def send_payment(node: Node, request: router_pb2.SendPaymentRequest) -> AsyncIterator[ln.Payment]:
-    """Its end; before it, that it is under way, unless the client wants to hear no such thing.
+    async with aclosing(paying(node, request)) as views:
+        async for view in views:
+            if status(view) != "running" or not request.no_inflight_updates:
+                yield shown_payment(view)
 
-    What events say of this hash may be of another attempt that came first: whether ours has failed, its answer says.
-    If that takes long, as when the payee holds the payment, only what carries our `attempt_id` does.
-    """
-    _check(request)
-    order = await _order(node, request)
-    attempt_id = secrets.token_hex(8)
-    async with node.news.listen("payment") as events:
-        paying = asyncio.create_task(_pay(node, order, attempt_id), name="pay")
-        paying.add_done_callback(lambda _: events.end())
-        has_begun = False
+
+async def paying(node: Node, request: router_pb2.SendPaymentRequest) -> AsyncGenerator[View]:
+    """The payment at each change, until its end. Other payments of the same hash, before or after, have other indexes."""
+    payment_hash, arguments = _arguments(request)
+    async with node.news.listen("attempt", payment_hash=payment_hash) as events:
+        index = (await _start(node, request, arguments))["index"]
+        is_running = True
         try:
-            async for view in events:
-                if view["payment_hash"] == order.payment_hash:
-                    has_begun |= _is_attempt(view, attempt_id)
-                    if view["status"] == "running" and not request.no_inflight_updates:
-                        yield shown(view)
-            has_begun |= await paying
+            while is_running:
+                if (view := await anext(events))["index"] == index:
+                    is_running = status(view) == "running"
+                    yield view
         finally:
-            paying.cancel()
-        if not has_begun:
-            await _begun(events, order.payment_hash, attempt_id)
-        yield shown(await _ended(events, await node.ask("payment", payment_hash=order.payment_hash)))
+            if is_running and request.cancelable:  # in a task of its own: this one may be cancelled
+                task = asyncio.create_task(_cancel(node, payment_hash, index), name="cancel payment")
+                _cancelling.add(task)
+                task.add_done_callback(_cancelling.discard)
 
 
-def _is_attempt(view: View, attempt_id: str) -> bool:
-    return bool(view.get("attempt_id", attempt_id) == attempt_id)
+async def _cancel(node: Node, payment_hash: str, index: int) -> None:
+    with suppress(Failed):  # the client has left; the payment's timeout still holds
+        await node.ask("cancelpayment", payment_hash=payment_hash, index=index)
 
 
-async def _begun(events: Listener, payment_hash: str, attempt_id: str) -> None:
-    """The request may still wait in a queue, and the node's last word on this hash be an older failure. Raises Failed."""
-    try:
-        async with asyncio.timeout(START_S):
-            async for view in events:
-                is_known = _is_attempt(view, attempt_id) or view["status"] == "settled"
-                if view["payment_hash"] == payment_hash and is_known:
-                    return
-    except TimeoutError as error:
-        raise Failed(
-            Code.UNAVAILABLE,
-            "the node has not answered, and may still send the payment; track it by its hash",
-        ) from error
-
-
-async def _ended(events: Listener, view: View) -> View:
-    """The end of the attempt that `view` shows. Events lag behind answers: an older one is of an earlier attempt."""
-    while view["status"] == "running":
-        event = await anext(events)
-        if event["payment_hash"] == view["payment_hash"] and event["number"] >= view["number"]:
-            view = event
-    return view
-
-
-def _check(request: router_pb2.SendPaymentRequest) -> None:
-    """What the node can't promise is refused, never passed over."""
-    if 0 < request.cltv_limit < MOST_BLOCKS:
-        raise Failed(Code.UNIMPLEMENTED, f"cltv_limit: {MOST_BLOCKS} at least, or none")
-    if min(request.amt, request.amt_msat, request.fee_limit_sat, request.fee_limit_msat) < 0:
-        raise wrong("amounts and limits can't be negative")
-    if request.amt and request.amt_msat:
-        raise wrong("amt and amt_msat: only one of them")
-    if request.fee_limit_sat and request.fee_limit_msat:
-        raise wrong("fee_limit_sat and fee_limit_msat: only one of them")
+def _arguments(request: router_pb2.SendPaymentRequest) -> tuple[str, View]:
+    """The payment's hash, and the arguments of the node's `startpayment`. Raises Failed."""
     if request.timeout_seconds < 0:
-        raise wrong("timeout_seconds: can't be negative")
-
-
-class _Order(NamedTuple):
-    """A call of the node's."""
-
-    call: str
-    payment_hash: str
-    arguments: dict[str, Any]
-
-
-async def _order(node: Node, request: router_pb2.SendPaymentRequest) -> _Order:
-    """Raises Failed."""
-    arguments: dict[str, Any] = {
-        "max_fee_msat": request.fee_limit_sat * SAT + request.fee_limit_msat,
-        "timeout_s": float(request.timeout_seconds or DEFAULT_TIMEOUT_S),
-    }
-    if amount_msat := request.amt * SAT + request.amt_msat:
-        arguments["amount_msat"] = amount_msat
-    if not request.payment_request:
-        return _keysend(request, arguments)
-    terms = decoded(request.payment_request)
-    try:
-        arguments |= {"bolt11": request.payment_request, **await chosen(node, request, terms.node_id.hex())}
-    except Failed:  # the channel that an earlier attempt took may be gone by now
-        await _check_unpaid(node, terms.payment_hash.hex())
-        raise
-    if request.max_parts:
-        arguments["max_parts"] = request.max_parts
-    return _Order("pay", terms.payment_hash.hex(), arguments)
-
-
-def _keysend(request: router_pb2.SendPaymentRequest, arguments: dict[str, Any]) -> _Order:
-    """To a node that asked for nothing; the client brings the preimage along."""
-    preimage = request.dest_custom_records.get(KEYSEND_PREIMAGE, b"")
-    if not request.dest or sha256(preimage) != request.payment_hash:
         raise wrong(
-            "payment_request: is missing; or name dest, payment_hash, and its preimage in dest_custom_records"
+            f"timeout_seconds: {request.timeout_seconds} is negative; leave it out for {DEFAULT_TIMEOUT_S}"
         )
-    if len(request.dest_custom_records) > 1 or request.outgoing_chan_id or request.outgoing_chan_ids:
-        raise Failed(Code.UNIMPLEMENTED, "dest_custom_records: the preimage alone is sent, by any channel")
-    if "amount_msat" not in arguments:
-        raise wrong("amt: more than nothing is needed")
-    arguments |= {"node_id": request.dest.hex(), "preimage": preimage.hex()}
-    return _Order("keysend", request.payment_hash.hex(), arguments)
+    if request.outgoing_chan_id and request.outgoing_chan_ids:
+        raise wrong("outgoing_chan_id and outgoing_chan_ids are mutually exclusive")
+    time_preference = terms.time_preference(request.time_pref)
+    max_fee_msat = terms.fee_cap(terms.msat(request.fee_limit_sat, request.fee_limit_msat))
+    records = terms.payee_records(request.dest_custom_records)
+    if records["preimage"] is not None and request.max_shard_size_msat:
+        raise wrong(
+            "keysend payments cannot specify a max shard amount - MPP not supported with keysend payments"
+        )
+    payee = _of_invoice(request) if request.payment_request else _of_dest(request)
+    _check_shards(request, payee)
+    leaving = [request.outgoing_chan_id] if request.outgoing_chan_id else request.outgoing_chan_ids
+    constraints = {
+        "out_channels": [terms.channel_name(each) for each in leaving],
+        "last_hop": terms.vertex(request.last_hop_pubkey) if request.last_hop_pubkey else None,
+        "max_expiry_delta": terms.cltv_limit(request.cltv_limit, payee["final_expiry_delta"] + BLOCK_MARGIN),
+        "time_preference": time_preference,
+        "route_hints": terms.route_hints(request.route_hints),
+    }
+    stated = ("node_id", "payment_hash", "final_expiry_delta") if request.payment_request else ()
+    return payee["payment_hash"], {
+        **{name: value for name, value in payee.items() if name not in stated},
+        **records,
+        "max_fee_msat": max_fee_msat,
+        "max_part_msat": min(request.max_shard_size_msat, payee["amount_msat"]) or None,
+        "timeout_s": float(request.timeout_seconds or DEFAULT_TIMEOUT_S),
+        "constraints": constraints,
+        "circular": request.allow_self_payment,
+    }
 
 
-async def _check_unpaid(node: Node, payment_hash: str) -> None:
-    """Raises Failed unless the hash is certain to be neither paid nor in flight."""
+def _of_invoice(request: router_pb2.SendPaymentRequest) -> View:
+    amount_msat = terms.msat(request.amt, request.amt_msat)
+    stated = {
+        "dest": request.dest,
+        "payment_hash": request.payment_hash,
+        "final_cltv_delta": request.final_cltv_delta,
+    }
+    for name, value in stated.items():
+        if value:
+            raise wrong(f"{name} and payment_request cannot appear together")
+    invoice = terms.decoded(request.payment_request)
+    if request.payment_addr not in (b"", invoice.payment_secret):
+        raise wrong("payment_addr: differs from that of payment_request; leave it out")
+    if invoice.amount_msat and amount_msat:
+        raise wrong("amount must not be specified when paying a non-zero amount invoice")
+    if not invoice.amount_msat and not amount_msat:
+        raise wrong("amount must be specified when paying a zero amount invoice")
+    return {
+        "bolt11": request.payment_request,
+        "node_id": invoice.node_id.hex(),
+        "payment_hash": invoice.payment_hash.hex(),
+        "amount_msat": invoice.amount_msat or amount_msat,
+        "final_expiry_delta": invoice.min_final_cltv_expiry_delta,
+        "max_parts": request.max_parts or DEFAULT_MAX_PARTS,
+    }
+
+
+def _of_dest(request: router_pb2.SendPaymentRequest) -> View:
+    """A keysend, a probe, or the terms of an invoice one by one."""
+    amount_msat, node_id = terms.msat(request.amt, request.amt_msat), terms.vertex(request.dest)
+    if not amount_msat:
+        raise wrong("amount must be specified")
+    takes_parts = not {ln.MPP_OPT, ln.MPP_REQ}.isdisjoint(request.dest_features)
+    return {
+        "node_id": node_id,
+        "payment_hash": terms.sized(request.payment_hash),
+        "payment_secret": terms.sized(request.payment_addr, "payment_addr") if request.payment_addr else None,
+        "amount_msat": amount_msat,
+        "final_expiry_delta": terms.final_blocks(request.final_cltv_delta),
+        "max_parts": (request.max_parts or DEFAULT_MAX_PARTS)
+        if takes_parts or request.max_shard_size_msat
+        else 1,
+    }
+
+
+def _check_shards(request: router_pb2.SendPaymentRequest, payee: View) -> None:
+    size_msat, parts = request.max_shard_size_msat, payee["max_parts"]
+    if 0 < size_msat * parts < payee["amount_msat"]:
+        raise wrong(
+            f"payment amount {payee['amount_msat']} mSAT exceeds maximum possible amount {size_msat * parts} mSAT "
+            f"with max_parts={parts} and max_shard_size_msat={size_msat} mSAT"
+        )
+
+
+async def _start(node: Node, request: router_pb2.SendPaymentRequest, arguments: View) -> View:
+    """The node checks expiry and payee, since it first tells whether the hash is paid or in flight."""
     try:
-        status = (await node.ask("payment", payment_hash=payment_hash))["status"]
+        return await ask_to_pay(node, "startpayment", **arguments)
     except Failed as error:
-        if error.code is Code.NOT_FOUND:
-            return
+        invoice = terms.decoded(request.payment_request) if request.payment_request else None
+        if invoice is not None and error.error_code == ErrorCode.INVOICE_EXPIRED:
+            until = dt.datetime.fromtimestamp(invoice.expires_at_s, dt.UTC)
+            raise wrong(f"invoice expired. Valid until {until:%Y-%m-%d %H:%M:%S} +0000 UTC") from error
+        if error.error_code == ErrorCode.INVALID_ARGUMENT and not request.allow_self_payment:
+            payee = request.dest if invoice is None else invoice.node_id
+            if payee.hex() == (await node.ask("getinfo"))["node_id"]:
+                raise wrong("self-payments not allowed") from error
         raise
-    if status != "failed":
-        code = ErrorCode.ALREADY_PAID if status == "settled" else ErrorCode.PAYMENT_IN_FLIGHT
-        raise Failed(Code.ALREADY_EXISTS, DUPLICATES[code], code)
-
-
-async def _pay(node: Node, order: _Order, attempt_id: str) -> bool:
-    """Returns once it is over, or has gone on for long: whether the node has answered. Raises Failed."""
-    try:
-        await ask_to_pay(node, order.call, answer_s=ANSWER_S, attempt_id=attempt_id, **order.arguments)
-    except Failed as error:
-        if error.code is not Code.DEADLINE_EXCEEDED:
-            raise
-        return False
-    return True
 
 
 async def ask_to_pay(node: Node, call: str, **arguments: Any) -> View:
-    """Raises Failed: ALREADY_EXISTS says that this hash is paid or in flight, with the words that clients look for."""
+    """Raises Failed: ALREADY_EXISTS says that this hash is paid or in flight, and UNAVAILABLE that it may be."""
     try:
-        ended: View = await node.ask(call, **arguments)
+        begun: View = await node.ask(call, **arguments)
     except Failed as error:
         if error.error_code in DUPLICATES:
             raise Failed(Code.ALREADY_EXISTS, DUPLICATES[error.error_code], error.error_code) from error
+        if error.code in (Code.DEADLINE_EXCEEDED, Code.INTERNAL):
+            raise Failed(Code.UNAVAILABLE, UNANSWERED) from error
+        if error.code is Code.UNAVAILABLE:
+            raise Failed(Code.UNAVAILABLE, error.text, error.error_code) from error
         raise
-    return ended
+    return begun
+
+
+async def found_payment(node: Node, payment_hash: str) -> View:
+    try:
+        views: list[View] = await node.ask("paymentdetails", payment_hash=payment_hash)
+    except Failed as error:
+        if error.error_code == ErrorCode.NOT_FOUND:
+            raise Failed(Code.NOT_FOUND, UNKNOWN_PAYMENT) from error
+        raise
+    return views[0]
 
 
 @serve("routerrpc.Router.TrackPaymentV2", reads="payment_hash no_inflight_updates")
 async def track_payment(node: Node, request: router_pb2.TrackPaymentRequest) -> AsyncIterator[ln.Payment]:
-    """As it is, and as it ends."""
-    payment_hash = request.payment_hash.hex()
-    async with node.news.listen("payment") as events:
-        try:
-            view = await node.ask("payment", payment_hash=payment_hash)
-        except Failed as error:
-            if error.code is Code.NOT_FOUND:
-                raise Failed(Code.NOT_FOUND, "payment isn't initiated") from error
-            raise
-        if view["status"] != "running" or not request.no_inflight_updates:
-            yield shown(view)
-        if view["status"] == "running":
-            yield shown(await _ended(events, view))
+    """As it is, and at each change until its end."""
+    payment_hash = terms.sized(request.payment_hash)
+    async with node.news.listen("attempt", payment_hash=payment_hash) as events:
+        first = view = await found_payment(node, payment_hash)
+        while status(view) == "running":
+            if not request.no_inflight_updates:
+                yield shown_payment(view)
+            view = await _next(events, view)
+        yield shown_payment(view, is_live=view is not first)
+
+
+async def _next(events: Listener, view: View) -> View:
+    """Events lag behind answers: an older one tells of a state that has passed, or of an earlier payment."""
+    while (event := await anext(events))["number"] <= view["number"]:
+        pass
+    return event
 
 
 @serve("routerrpc.Router.TrackPayments", reads="no_inflight_updates")
 async def track_payments(node: Node, request: router_pb2.TrackPaymentsRequest) -> AsyncIterator[ln.Payment]:
-    async with node.news.listen("payment") as events:
+    """First the payments that are in flight, then every change of any."""
+    async with node.news.listen("attempt") as events:
+        for view in () if request.no_inflight_updates else await node.ask("paymentdetails", running=True):
+            yield shown_payment(view)
         async for view in events:
-            if view["status"] != "running" or not request.no_inflight_updates:
-                yield shown(view)
-
-
-@serve(
-    "lnrpc.Lightning.ListPayments",
-    reads="include_incomplete index_offset max_payments reversed creation_date_start creation_date_end",
-)
-async def list_payments(node: Node, request: ln.ListPaymentsRequest) -> ln.ListPaymentsResponse:
-    """By the index of their last change; `include_incomplete` has those too that run or failed."""
-    found = await listed(
-        *(node, "payments", request.index_offset, request.max_payments or MAX_LISTED),
-        newest=request.reversed,
-        since_s=request.creation_date_start,
-        until_s=request.creation_date_end,
-        wanted=lambda view: request.include_incomplete or view["status"] == "settled",
-    )
-    return ln.ListPaymentsResponse(
-        payments=tuple(map(shown, found)),
-        first_index_offset=found[0]["number"] if found else 0,
-        last_index_offset=found[-1]["number"] if found else 0,
-    )
-
-
-def shown(view: View) -> ln.Payment:
-    amount_msat, fee_msat, begun_s = view["amount_msat"], view["fee_msat"], view["begun_s"]
-    return ln.Payment(
-        payment_hash=view["payment_hash"],
-        value=amount_msat // SAT,
-        value_sat=amount_msat // SAT,
-        value_msat=amount_msat,
-        creation_date=int(begun_s),
-        creation_time_ns=int(begun_s * NS),
-        fee=fee_msat // SAT,
-        fee_sat=fee_msat // SAT,
-        fee_msat=fee_msat,
-        payment_preimage=view["preimage"] or NO_PREIMAGE,
-        status=STATUS[view["status"]],
-        payment_index=view["number"],
-        htlcs=_attempts(view),
-        failure_reason=_reason(view),
-    )
-
-
-def _attempts(view: View) -> tuple[ln.HTLCAttempt, ...]:
-    """What arrived, as one: clients look here for the payee. Which ways it took is not kept."""
-    if view["status"] != "settled":
-        return ()
-    amount_msat, fee_msat = view["amount_msat"], view["fee_msat"]
-    payee = ln.Hop(
-        pub_key=view["destination"],
-        amt_to_forward=amount_msat // SAT,
-        amt_to_forward_msat=amount_msat,
-        tlv_payload=True,
-    )
-    route = ln.Route(
-        hops=(payee,),
-        total_amt=(amount_msat + fee_msat) // SAT,
-        total_amt_msat=amount_msat + fee_msat,
-        total_fees=fee_msat // SAT,
-        total_fees_msat=fee_msat,
-    )
-    return (
-        ln.HTLCAttempt(
-            status=ln.HTLCAttempt.SUCCEEDED,
-            route=route,
-            attempt_time_ns=int(view["begun_s"] * NS),
-            resolve_time_ns=view["number"] * (NS // US),
-            preimage=bytes.fromhex(view["preimage"]),
-        ),
-    )
-
-
-def _reason(view: View) -> ln.PaymentFailureReason.ValueType:
-    if view["status"] != "failed":
-        return ln.FAILURE_REASON_NONE
-    return REASONS.get(view.get("failure_code"), ln.FAILURE_REASON_ERROR)
+            if status(view) != "running" or not request.no_inflight_updates:
+                yield shown_payment(view)

@@ -1,155 +1,283 @@
-"""Ways for a payment: asked for, and taken.
-
-LND tells of a hop what its node sends on, the node's own API what arrives there: amounts and expiries are one hop apart.
-"""
-
-from itertools import pairwise
-from typing import Any
+"""Finding and building routes, and sending HTLCs along them."""
 
 from lndapi.calls import serve
-from lndapi.errors import Code, Failed, wrong
-from lndapi.handlers.ends import numbered
-from lndapi.handlers.payments import ask_to_pay
-from lndapi.node import NS, SAT, Node, View, now_s, short_channel_id
+from lndapi.errors import Code, Failed, unsupported, wrong
+from lndapi.handlers import terms
+from lndapi.handlers.attempts import shown_attempt, shown_route
+from lndapi.handlers.payments import ask_to_pay, found_payment
+from lndapi.node import SAT, Node, View, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
+from node.crypto.keys import is_valid_point
 from node.errors import ErrorCode
+from node.payment.invoice import MAX_AMOUNT_MSAT
 
-PART_S = 3_600.0  # the payee waits for the other parts, and may hold them all; who hears nothing can still track it
-NO_ROUTE = "unable to find a path to destination"
-DERIVED_FIELDS = """route.total_amt route.total_fees route.total_fees_msat route.hops.chan_capacity route.hops.fee
-    route.hops.fee_msat route.hops.amt_to_forward route.hops.tlv_payload"""
+NO_ROUTE: dict[str, str] = {
+    ErrorCode.NO_ROUTE: "unable to find a path to destination",
+    ErrorCode.INSUFFICIENT_BALANCE: "insufficient local balance",
+}
+# LND's default fee limit: all of a small amount, and a share of a larger one
+SMALL_MSAT, DEFAULT_FEE_PERCENT = 1_000_000, 5
+DERIVED_FIELDS = """route.total_fees route.total_amt route.total_fees_msat route.first_hop_amount_msat
+route.hops.chan_capacity route.hops.amt_to_forward route.hops.fee route.hops.fee_msat route.hops.tlv_payload"""
+NOT_BLINDED = "the node does not pay blinded paths"
 
 
 @serve(
     "lnrpc.Lightning.QueryRoutes",
-    reads="pub_key amt amt_msat fee_limit final_cltv_delta",
-    hints={"use_mission_control": "the node always uses what it has learned"},
+    reads="""pub_key amt amt_msat final_cltv_delta fee_limit ignored_nodes ignored_edges ignored_pairs source_pub_key
+    use_mission_control cltv_limit dest_custom_records last_hop_pubkey route_hints time_pref outgoing_chan_ids""",
+    hints={"dest_features": "a route is the same for every payee, since every onion is TLV"},
+    refuses={"blinded_payment_paths": NOT_BLINDED},
 )
 async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRoutesResponse:
-    amount_msat = request.amt * SAT + request.amt_msat
-    if amount_msat <= 0:
-        raise wrong("amt: more than nothing is needed")
-    limit_msat = _limit_msat(request.fee_limit, amount_msat)
-    more = {} if limit_msat is None else {"max_fee_msat": limit_msat}
-    if request.final_cltv_delta > 0:
-        more["final_expiry_delta"] = request.final_cltv_delta
+    """Without mission control, as in LND, the cheapest route, and its success is taken for certain."""
+    source = terms.vertex(terms.unhexed(request.source_pub_key)) if request.source_pub_key else None
+    amount_msat, blocks = (
+        terms.msat(request.amt, request.amt_msat),
+        terms.final_blocks(request.final_cltv_delta),
+    )
+    payee = terms.vertex(terms.unhexed(request.pub_key))
+    terms.payee_records(request.dest_custom_records)
+    pairs = [(terms.vertex(getattr(pair, "from")), terms.vertex(pair.to)) for pair in request.ignored_pairs]
+    constraints = {
+        "max_expiry_delta": terms.cltv_limit(request.cltv_limit, blocks),
+        "excluded_nodes": [terms.vertex(each) for each in request.ignored_nodes],
+        "excluded_pairs": pairs + await _ignored_edges(node, request),
+        "out_channels": [terms.channel_name(each) for each in request.outgoing_chan_ids],
+        "last_hop": terms.vertex(request.last_hop_pubkey) if request.last_hop_pubkey else None,
+        "time_preference": terms.time_preference(request.time_pref),
+        "route_hints": terms.route_hints(request.route_hints),
+    }
+    found = await best_route(
+        *(node, payee, amount_msat),
+        max_fee_msat=terms.fee_cap(_limit_msat(request.fee_limit, amount_msat)),
+        final_expiry_delta=blocks,
+        constraints=constraints,
+        source=source,
+        by_fee_alone=not request.use_mission_control,
+        avoid_failed=request.use_mission_control,
+    )
+    route = shown_route(found)
+    route.hops[-1].custom_records.update(request.dest_custom_records)
+    return ln.QueryRoutesResponse(
+        routes=[route], success_prob=found["probability"] if request.use_mission_control else 1.0
+    )
+
+
+async def best_route(node: Node, payee: str, amount_msat: int, **more: object) -> View:
+    """Raises Failed."""
+    if not amount_msat:
+        raise wrong("amount must be greater than 0")
+    if not is_valid_point(bytes.fromhex(payee)):
+        raise wrong(NO_ROUTE[ErrorCode.NO_ROUTE])
     try:
-        found = await node.ask("routes", node_id=request.pub_key, amount_msat=amount_msat, **more)
+        found: list[View] = await node.ask(
+            "routes", node_id=payee, amount_msat=min(amount_msat, MAX_AMOUNT_MSAT), padding=0, **more
+        )
     except Failed as error:
-        if error.error_code in (ErrorCode.NO_ROUTE, ErrorCode.INSUFFICIENT_BALANCE):
-            raise Failed(Code.NOT_FOUND, NO_ROUTE) from error
+        if error.error_code in NO_ROUTE:
+            raise wrong(NO_ROUTE[error.error_code]) from error
         raise
-    return ln.QueryRoutesResponse(routes=tuple(map(_route, found)), success_prob=1.0)
+    return found[0]
 
 
-def _limit_msat(limit: ln.FeeLimit, amount_msat: int) -> int | None:
-    if limit.HasField("percent"):
-        return max(0, amount_msat * limit.percent // 100)
-    if limit.HasField("fixed_msat"):
-        return max(0, limit.fixed_msat)
-    return max(0, limit.fixed * SAT) if limit.HasField("fixed") else None
+def _limit_msat(limit: ln.FeeLimit, amount_msat: int) -> int:
+    if min(limit.fixed, limit.fixed_msat, limit.percent) < 0:
+        raise wrong("fee_limit: is negative; use 0 or more")
+    if limit.WhichOneof("limit") is not None:
+        return limit.fixed * SAT + limit.fixed_msat + amount_msat * limit.percent // 100
+    return amount_msat if amount_msat <= SMALL_MSAT else amount_msat * DEFAULT_FEE_PERCENT // 100
 
 
-def _route(view: View) -> ln.Route:
-    first, last = view["hops"][0], view["hops"][-1]
-    return ln.Route(
-        total_time_lock=first["cltv_expiry"],
-        total_amt=first["amount_msat"] // SAT,
-        total_amt_msat=first["amount_msat"],
-        total_fees=view["fee_msat"] // SAT,
-        total_fees_msat=view["fee_msat"],
-        hops=tuple(_hop(here, after) for here, after in pairwise([*view["hops"], last])),
-    )
+async def _ignored_edges(node: Node, request: ln.QueryRoutesRequest) -> list[tuple[str, str]]:
+    """As in LND, an edge stands for all channels between its nodes. One that is unknown is in no route anyway."""
+    found = [(await _ends(node, edge.channel_id), edge.direction_reverse) for edge in request.ignored_edges]
+    return [(ends[1], ends[0]) if is_reversed else ends for ends, is_reversed in found if ends is not None]
 
 
-def _hop(here: View, after: View) -> ln.Hop:
-    """`after`: what the node of this hop sends on; the last one keeps it."""
-    fee_msat = here["amount_msat"] - after["amount_msat"]
-    return ln.Hop(
-        chan_id=short_channel_id(here["short_channel_id"]),
-        pub_key=here["node_id"],
-        amt_to_forward=after["amount_msat"] // SAT,
-        amt_to_forward_msat=after["amount_msat"],
-        expiry=after["cltv_expiry"],
-        fee=fee_msat // SAT,
-        fee_msat=fee_msat,
-        tlv_payload=True,
-    )
+async def _ends(node: Node, chan_id: int) -> tuple[str, str] | None:
+    """The nodes of a public channel or one of ours, the lesser id first."""
+    try:
+        known = await node.ask("graphchannel", short_channel_id=terms.channel_name(chan_id))
+    except Failed as error:
+        if error.code is not Code.NOT_FOUND:
+            raise
+        if (ours := await _our_channel(node, chan_id)) is None:
+            return None
+        one, other = sorted((ours["node_id"], (await node.ask("getinfo"))["node_id"]))
+        return one, other
+    return known["node_1"], known["node_2"]
+
+
+async def _our_channel(node: Node, chan_id: int) -> View | None:
+    channels: list[View] = await node.ask("channels")
+    for view in channels:
+        if chan_id in (short_channel_id(view["short_channel_id"]), short_channel_id(view["alias"])):
+            return view
+    return None
 
 
 @serve(
-    "routerrpc.Router.BuildRoute", reads="amt_msat final_cltv_delta outgoing_chan_id hop_pubkeys payment_addr"
+    "routerrpc.Router.BuildRoute",
+    reads="amt_msat final_cltv_delta outgoing_chan_id hop_pubkeys payment_addr",
+    refuses=terms.NO_FIRST_HOP_RECORDS,
 )
 async def build_route(node: Node, request: router_pb2.BuildRouteRequest) -> router_pb2.BuildRouteResponse:
-    """Over the nodes that the client names, by whichever of their channels."""
-    if request.amt_msat <= 0:
-        raise wrong("amt_msat: more than nothing is needed")
-    more: dict[str, Any] = {}
-    if request.final_cltv_delta > 0:
-        more["final_expiry_delta"] = request.final_cltv_delta
+    """Over the nodes that the client names; without an amount, for the least that they forward."""
+    if not request.hop_pubkeys:
+        raise wrong("no hops specified")
+    nodes = [terms.vertex(each) for each in request.hop_pubkeys]
+    asked = {
+        "amount_msat": terms.msat(0, request.amt_msat) or None,
+        "final_expiry_delta": terms.final_blocks(request.final_cltv_delta),
+        "padding": 0,
+        "out_channel": None,
+    }
     if request.outgoing_chan_id:
-        leaving = numbered(await node.ask("channels"), request.outgoing_chan_id)
-        more["out_channel"] = leaving["channel_id"]
-    nodes = [each.hex() for each in request.hop_pubkeys]
-    route = _route(await node.ask("buildroute", node_ids=nodes, amount_msat=request.amt_msat, **more))
+        if (leaving := await _our_channel(node, request.outgoing_chan_id)) is None:
+            raise _no_channel(0)
+        asked["out_channel"] = leaving["channel_id"]
+    if (found := await _built(node, nodes, asked)) is None:
+        reached = 0
+        while reached < len(nodes) - 1 and await _built(node, nodes[: reached + 1], asked):
+            reached += 1
+        raise _no_channel(reached)
+    route = shown_route(found)
     if request.payment_addr:
-        record = ln.MPPRecord(payment_addr=request.payment_addr, total_amt_msat=request.amt_msat)
-        route.hops[-1].mpp_record.CopyFrom(record)
+        terms.sized(request.payment_addr, "payment_addr")
+        route.hops[-1].mpp_record.payment_addr = request.payment_addr
+        route.hops[-1].mpp_record.total_amt_msat = found["amount_msat"]
     return router_pb2.BuildRouteResponse(route=route)
+
+
+async def _built(node: Node, nodes: list[str], asked: View) -> View | None:
+    if not all(is_valid_point(bytes.fromhex(each)) for each in nodes):
+        return None
+    try:
+        found: View = await node.ask("buildroute", node_ids=nodes, **asked)
+    except Failed as error:
+        if error.error_code != ErrorCode.NO_ROUTE:
+            raise
+        return None
+    return found
+
+
+def _no_channel(position: int) -> Failed:
+    return wrong(f"no matching outgoing channel available for node index {position}")
 
 
 @serve(
     "routerrpc.Router.SendToRouteV2",
-    reads="""payment_hash route.total_amt_msat route.total_time_lock route.hops.chan_id route.hops.pub_key
-    route.hops.amt_to_forward_msat route.hops.expiry route.hops.mpp_record""",
+    reads="""payment_hash skip_temp_err route.total_time_lock route.total_amt_msat route.hops.chan_id route.hops.pub_key
+    route.hops.expiry route.hops.amt_to_forward_msat route.hops.mpp_record route.hops.custom_records route.hops.metadata""",
     hints=dict.fromkeys(DERIVED_FIELDS.split(), "it follows from the other fields of the route"),
+    refuses={
+        **terms.NO_FIRST_HOP_RECORDS,
+        "route.hops.amp_record": "the node does not send AMP payments",
+        "route.hops.blinding_point": NOT_BLINDED,
+        "route.hops.encrypted_data": NOT_BLINDED,
+    },
 )
 async def send_to_route(node: Node, request: router_pb2.SendToRouteRequest) -> ln.HTLCAttempt:
-    """One part, by this route alone; the payee's `mpp_record` says of which sum."""
+    """One HTLC, and its end. Calls with the same hash and `mpp_record` are the parts of one payment."""
+    if not request.HasField("route"):
+        raise wrong("unable to send, no routes provided")
     if not request.route.hops:
-        raise wrong("route: names no hops")
-    begun_s, record = now_s(), request.route.hops[-1].mpp_record
-    more: dict[str, Any] = {}
-    if request.route.hops[-1].HasField("mpp_record"):
-        more = {"payment_secret": record.payment_addr.hex(), "total_msat": record.total_amt_msat}
-    ended = await ask_to_pay(
-        node,
-        "sendtoroute",
-        answer_s=PART_S,
-        payment_hash=request.payment_hash.hex(),
-        hops=_given(request.route),
-        **more,
-    )
-    settled = ended["status"] == "settled"
-    return ln.HTLCAttempt(
-        status=ln.HTLCAttempt.SUCCEEDED if settled else ln.HTLCAttempt.FAILED,
-        route=request.route,
-        attempt_time_ns=int(begun_s * NS),
-        resolve_time_ns=int(now_s() * NS),
-        preimage=bytes.fromhex(ended["preimage"] or ""),
-        failure=None if settled else _failure(ended),
-    )
+        raise wrong("empty route hops provided")
+    arguments = {**_for_payee(request.route), "hops": await _hops(node, request.route)}
+    payment_hash = terms.sized(request.payment_hash)
+    if request.skip_temp_err and "total_msat" not in arguments:
+        raise wrong("cannot skip temp error for non-MPP")
+    async with node.news.listen("attempt", payment_hash=payment_hash) as events:
+        try:
+            begun = await ask_to_pay(
+                node, "startpart", payment_hash=payment_hash, replaceable=request.skip_temp_err, **arguments
+            )
+        except Failed as error:
+            if error.error_code == ErrorCode.PAYMENT_IN_FLIGHT and "total_msat" in arguments:
+                _check_part(arguments, await found_payment(node, payment_hash))
+            raise
+        while True:
+            view = await anext(events)
+            for attempt in view["attempts"]:
+                if attempt["number"] == begun["attempt_number"] and attempt["status"] != "running":
+                    return shown_attempt(attempt, view)
+            if view["index"] == begun["index"] and view["status"] == "failed":  # before any HTLC was made
+                raise wrong(view["reason"])
 
 
-def _given(route: ln.Route) -> list[View]:
-    arriving = [(route.total_amt_msat, route.total_time_lock)]
-    arriving += [(hop.amt_to_forward_msat, hop.expiry) for hop in route.hops[:-1]]
-    return [
-        {
-            "node_id": hop.pub_key,
-            "short_channel_id": f"{hop.chan_id >> 40}x{hop.chan_id >> 16 & 0xFFFFFF}x{hop.chan_id & 0xFFFF}",
-            "amount_msat": amount_msat,
-            "cltv_expiry": expiry,
-        }
-        for hop, (amount_msat, expiry) in zip(route.hops, arriving, strict=True)
+def _for_payee(route: ln.Route) -> View:
+    """The node's arguments for the last hop's payload. Raises Failed."""
+    *others, last = route.hops
+    if any(hop.HasField("mpp_record") for hop in others):
+        raise wrong("cannot send MPP to intermediate")
+    if any(hop.custom_records or hop.metadata for hop in others):
+        raise unsupported(
+            "route.hops.custom_records", "the node sends records and metadata to the last hop only"
+        )
+    found = {**terms.payee_records(last.custom_records), "payment_metadata": last.metadata.hex() or None}
+    if not last.HasField("mpp_record"):
+        return found
+    record = last.mpp_record
+    missing = [
+        name
+        for name, value in (("total_msat", record.total_amt_msat), ("payment_addr", record.payment_addr))
+        if not value
     ]
+    if missing:
+        raise wrong(f"missing {' and '.join(missing)}")
+    if last.amt_to_forward_msat > record.total_amt_msat:
+        raise _exceeds(last.amt_to_forward_msat, record.total_amt_msat)
+    secret = terms.sized(record.payment_addr, "payment_addr")
+    return {**found, "payment_secret": secret, "total_msat": record.total_amt_msat}
 
 
-def _failure(ended: View) -> ln.Failure:
-    if ended["onion_failure"] is None:  # our own channel, mostly
-        return ln.Failure(code=ln.Failure.TEMPORARY_CHANNEL_FAILURE)
-    code = dict(ln.Failure.FailureCode.items()).get(
-        ended["onion_failure"].upper(), ln.Failure.UNKNOWN_FAILURE
+async def _hops(node: Node, route: ln.Route) -> list[View]:
+    """What arrives at each node. Raises Failed."""
+    *arriving, kept = [(route.total_amt_msat, route.total_time_lock)] + [
+        (hop.amt_to_forward_msat, hop.expiry) for hop in route.hops
+    ]
+    if kept != arriving[-1]:
+        raise wrong(
+            f"route: {arriving[-1][0]} msat with expiry {arriving[-1][1]} reach the last hop, and its "
+            f"amt_to_forward_msat and expiry are {kept[0]} and {kept[1]}; make them equal"
+        )
+    found: list[View] = []
+    for hop, (amount_msat, expiry) in zip(route.hops, arriving, strict=True):
+        node_id = hop.pub_key or await _far_end(node, hop.chan_id, found[-1]["node_id"] if found else None)
+        name = terms.channel_name(hop.chan_id)
+        found.append(
+            {"node_id": node_id, "short_channel_id": name, "amount_msat": amount_msat, "cltv_expiry": expiry}
+        )
+    return found
+
+
+async def _far_end(node: Node, chan_id: int, sender: str | None) -> str:
+    if (ends := await _ends(node, chan_id)) is None:
+        raise wrong(f"unable to fetch channel edges by channel ID {chan_id}: edge not found")
+    sender = (sender or (await node.ask("getinfo"))["node_id"]).lower()
+    if sender not in ends:
+        raise wrong("channel edge does not match expected node")
+    return ends[1] if sender == ends[0] else ends[0]
+
+
+def _check_part(arguments: View, payment: View) -> None:
+    """Raises Failed with LND's reason why the payment in flight did not take this part."""
+    if not payment["given_routes"] or payment["status"] != "running":
+        return
+    if payment["payment_secret"] != arguments["payment_secret"]:
+        raise wrong(
+            "payment address mismatch" if payment["payment_secret"] else "payment has non-MPP attempts"
+        )
+    if payment["total_msat"] != arguments["total_msat"]:
+        raise wrong("mp payment total amount mismatch")
+    sent_msat = sum(each["amount_msat"] for each in payment["attempts"] if each["status"] != "failed")
+    if (attempted_msat := sent_msat + arguments["hops"][-1]["amount_msat"]) > payment["total_msat"]:
+        raise _exceeds(attempted_msat, payment["total_msat"])
+
+
+def _exceeds(attempted_msat: int, total_msat: int) -> Failed:
+    return wrong(
+        f"attempted value exceeds payment amount: attempted={attempted_msat} mSAT, payment amount={total_msat} mSAT"
     )
-    return ln.Failure(code=code, failure_source_index=ended["failed_hop"])

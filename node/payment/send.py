@@ -21,7 +21,7 @@ from node.payment.custom_records import CustomRecords
 from node.payment.htlc import HtlcKey
 from node.payment.invoice import HintHop
 from node.payment.route import FinalPayload, Route
-from node.wire.bolt4 import FAILURES, TemporaryChannelFailure
+from node.wire.bolt4 import FAILURES, TemporaryChannelFailure, UnknownNextPeer
 
 MAX_SHORTFALLS = 4  # of one channel, each for less than the one before; then it is avoided
 MAX_SENT_PARTS = 60  # over a payment's life: bounds retries whatever failures say
@@ -224,6 +224,7 @@ class LocalRefusal(Struct, frozen=True):
 
     reason: str
     closed_htlc: HtlcKey | None = None  # or it was force-closed with this HTLC in it
+    is_unknown_channel: bool = False
 
 
 class PartFailed(Struct, frozen=True):
@@ -572,8 +573,11 @@ def _attempt_failure(event: PartFailed, verdict: Verdict) -> AttemptFailure:
     if isinstance(event.failure, MalformedOnion):
         known = FAILURES.get(event.failure.failure_code)
         return AttemptFailure("unknown" if known is None else known.name, 0)
-    is_local = isinstance(event.failure, LocalRefusal)
-    return AttemptFailure(TemporaryChannelFailure.name if is_local else UNREADABLE, 0)
+    if isinstance(event.failure, LocalRefusal):
+        return AttemptFailure(
+            (UnknownNextPeer if event.failure.is_unknown_channel else TemporaryChannelFailure).name, 0
+        )
+    return AttemptFailure(UNREADABLE, 0)
 
 
 def _record(payment: Payment, attempt: Attempt) -> Payment:

@@ -1,11 +1,12 @@
 """Whoever reads too slowly costs a bounded memory, and is told of the gap: no event is left out in silence."""
 
 import asyncio
+from contextlib import AsyncExitStack
 
 import pytest
 
 from lndapi.errors import Code, Failed
-from lndapi.news import MAX_UNREAD, News
+from lndapi.news import MAX_LISTENERS, MAX_UNREAD, News
 
 
 class Backend:
@@ -53,3 +54,17 @@ async def test_a_gap_ends_all_and_the_next_one_begins_anew():
         async with news.listen("block") as second:
             backend.events.put_nowait({"kind": "block", "height": 2})
             assert (await anext(second))["height"] == 2
+
+
+async def test_followers_of_one_hash_hear_of_no_other_and_take_no_subscribers_place():
+    backend = Backend()
+    news = News(backend)
+    async with AsyncExitStack() as stack:
+        hashes = [str(number) for number in range(MAX_LISTENERS + 1)]
+        *_, last = [
+            await stack.enter_async_context(news.listen("invoice", payment_hash=each)) for each in hashes
+        ]
+        everything = await stack.enter_async_context(news.listen("invoice"))
+        for each in (hashes[0], hashes[-1]):
+            backend.events.put_nowait({"kind": "invoice", "payment_hash": each})
+        assert [(await anext(each))["payment_hash"] for each in (everything, last)] == [hashes[0], hashes[-1]]

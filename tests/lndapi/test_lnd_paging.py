@@ -1,10 +1,12 @@
 """Lists as LND pages them, over entries that the node pages otherwise."""
 
 import pytest
+from test_lnd_paying import view
 
-from lndapi.handlers import fees, paging
-from lndapi.handlers.fees import forwarding_history
-from lndapi.handlers.payments import list_payments
+from lndapi.handlers import forwarding_history as forwards
+from lndapi.handlers import paging
+from lndapi.handlers.forwarding_history import forwarding_history
+from lndapi.handlers.payment_history import list_payments
 from lndapi.node import Node
 from lndapi.protos.lightning_pb2 import ForwardingHistoryRequest, ListPaymentsRequest
 
@@ -12,37 +14,37 @@ US = 1_000_000
 
 
 def entry(second: int) -> dict:
+    """Both a payment and a forward. Every third came in by channel 3."""
     forward = {
-        "in_channel": "1x1x1",
+        "in_channel": "0x0x1" if second % 3 else "0x0x3",
         "out_channel": "2x2x2",
         "in_msat": 2_000,
         "out_msat": 1_000,
-        "fee_msat": 1_000,
     }
-    payment = {
-        "payment_hash": "00",
-        "amount_msat": 1_000,
-        "destination": "02",
-        "preimage": "00" * 32,
-        "reason": "",
+    payment = view("failed" if second % 2 else "settled", second * US, second * US)
+    return {
+        **payment,
+        **forward,
+        "in_htlc_id": 0,
+        "out_htlc_id": None,
+        "ended_s": float(second),
+        "begun_s": float(second),
     }
-    times = {"number": second * US, "ended_s": float(second), "begun_s": float(second)}
-    return {**forward, **payment, **times, "status": "failed" if second % 2 else "settled"}
 
 
 ENTRIES = [entry(second) for second in range(1, 31)]
 
 
-async def ask(name, *, after=None, before=None, count):
+async def ask(name, *, after=None, before=None, count, skip=0):
     """As the node answers: the newest first, or what comes after a number, in order."""
     found = [each for each in ENTRIES if (after or 0) < each["number"] < (before or 1 << 62)]
-    return found[:count] if after is not None else found[::-1][:count]
+    return found[skip:][:count] if after is not None else found[::-1][:count]
 
 
 @pytest.fixture
 def node(monkeypatch):
     monkeypatch.setattr(paging, "MAX_LISTED", 4)
-    monkeypatch.setattr(fees, "PAGE", 4)
+    monkeypatch.setattr(forwards, "PAGE", 4)
     return Node(ask, None)
 
 
@@ -74,3 +76,15 @@ async def test_forwards_of_a_time_in_several_answers(node):
         seen += [event.timestamp for event in answer.forwarding_events]
         offset = answer.last_offset_index
     assert seen == list(range(5, 20 + 1))
+
+
+async def test_pages_of_one_channels_forwards_have_each_once(node):
+    seen, offset = [], 0
+    while True:
+        request = ForwardingHistoryRequest(incoming_chan_ids=[3], index_offset=offset, num_max_events=3)
+        answer = await forwarding_history(node, request)
+        if not answer.forwarding_events:
+            break
+        seen += [event.timestamp for event in answer.forwarding_events]
+        offset = answer.last_offset_index
+    assert seen == list(range(3, 30 + 1, 3))

@@ -5,39 +5,45 @@ import asyncio
 import pytest
 
 from lndapi.errors import Code, Failed
-from lndapi.handlers import payments
 from lndapi.handlers.payments import send_payment, track_payment
 from lndapi.news import News
 from lndapi.node import Node
 from lndapi.protos.lightning_pb2 import Payment
 from lndapi.protos.router_pb2 import SendPaymentRequest, TrackPaymentRequest
+from node.backend.api.htlc_views import payment_details
 from node.crypto.hashes import sha256
+from node.payment import send
 
 PREIMAGE = b"\7" * 32
-HASH = sha256(PREIMAGE).hex()
-ORDER = SendPaymentRequest(
-    dest=b"\2" * 33, amt=5, payment_hash=sha256(PREIMAGE), dest_custom_records={5482373484: PREIMAGE}
-)
+HASH = sha256(PREIMAGE)
+ORDER = {"dest": b"\2" * 33, "amt": 5, "payment_hash": HASH, "dest_custom_records": {5482373484: PREIMAGE}}
+OURS, ANOTHER = 20, 10  # indexes
+
+
+def view(status, index=OURS, number=100, **changes):
+    limits = {"max_fee_msat": 0, "max_parts": 1, "deadline_s": 9.0, "final_expiry_delta": 40}
+    payment = send.Payment(
+        payment_hash=HASH,
+        source=b"\3" * 33,
+        destination=b"\2" * 33,
+        amount_msat=5_000,
+        phase=send.Phase(status),
+        preimage=PREIMAGE if status == "settled" else None,
+        index=index,
+        **limits,
+    )
+    return payment_details(payment, number) | changes
 
 
 class Backend:
-    """Tells what it is given to tell, and answers `keysend` when it is let."""
+    """Tells what it is given to tell, and answers `startpayment` when it is let."""
 
     def __init__(self):
         self.events, self.answer = asyncio.Queue(), asyncio.get_running_loop().create_future()
-        self.asked, self.status, self.attempt_id = asyncio.Event(), "running", ""
+        self.asked = asyncio.Queue()
 
-    def tell(self, status, **changes):
-        self.status = status
-        self.events.put_nowait({"kind": "payment", **self.view(), **changes})
-
-    def view(self):
-        amounts = {"amount_msat": 5_000, "fee_msat": 0, "begun_s": 1.0, "number": 1}
-        preimage = PREIMAGE.hex() if self.status == "settled" else None
-        return {
-            **amounts, "payment_hash": HASH, "status": self.status, "destination": "02", "preimage": preimage, "failure_code": "no_route",
-            "attempt_id": self.attempt_id,
-        }  # fmt: skip
+    def tell(self, *about, **more):
+        self.events.put_nowait({"kind": "attempt", **view(*about, **more)})
 
     async def lines(self, name, **_):
         yield {"kind": "missed", "events": 0}
@@ -46,10 +52,9 @@ class Backend:
             self.events.task_done()
 
     async def __call__(self, name, **arguments):
-        if name == "payment":
-            return self.view()
-        self.attempt_id = arguments["attempt_id"]
-        self.asked.set()
+        if name == "paymentdetails":
+            return [view("running")]
+        self.asked.put_nowait((name, arguments))
         return await self.answer
 
 
@@ -58,54 +63,44 @@ async def backend():
     return Backend()
 
 
-async def paid(backend):
-    return [each.status async for each in send_payment(Node(backend, News(backend)), ORDER)]
+async def paid(backend, **more):
+    updates = send_payment(Node(backend, News(backend)), SendPaymentRequest(**ORDER, **more))
+    return [each.status async for each in updates]
 
 
 async def test_another_attempt_fails_first(backend):
     paying = asyncio.create_task(paid(backend))
-    await backend.asked.wait()
-    for status in ("failed", "running", "settled"):
-        backend.tell(status)
-    await backend.events.join()
-    assert not paying.done()
-    backend.answer.set_result({"status": "settled"})
-    assert await paying == [Payment.IN_FLIGHT, Payment.SUCCEEDED]
-
-
-async def test_one_that_the_payee_holds(backend):
-    paying = asyncio.create_task(paid(backend))
-    await backend.asked.wait()
+    await backend.asked.get()
+    backend.tell("failed", ANOTHER)
     backend.tell("running")
-    backend.answer.set_exception(Failed(Code.DEADLINE_EXCEEDED, "not yet"))
+    backend.tell("settled", pending_parts=1)
+    backend.answer.set_result(view("running"))
     await backend.events.join()
     assert not paying.done()
-    backend.tell("failed")
-    assert await paying == [Payment.IN_FLIGHT, Payment.FAILED]
+    backend.tell("settled")
+    assert await paying == [Payment.IN_FLIGHT, Payment.IN_FLIGHT, Payment.SUCCEEDED]
 
 
-async def test_a_backend_that_goes_away_has_not_failed_it(backend):
-    backend.answer.set_exception(Failed(Code.UNAVAILABLE, "gone"))
+@pytest.mark.parametrize("code", [Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.INTERNAL])
+async def test_a_backend_that_does_not_answer_has_not_failed_it(backend, code):
+    backend.tell("failed", ANOTHER)
+    backend.answer.set_exception(Failed(code, "gone"))
     with pytest.raises(Failed) as failed:
         await paid(backend)
     assert failed.value.code is Code.UNAVAILABLE
 
 
-async def test_a_request_that_waits_in_a_queue_is_not_answered_with_an_older_failure(backend, monkeypatch):
-    monkeypatch.setattr(payments, "START_S", 0.05)
-    paying = asyncio.create_task(paid(backend))
-    await backend.asked.wait()
-    for status in ("running", "failed"):
-        backend.tell(status, attempt_id="another")
-    backend.answer.set_exception(Failed(Code.DEADLINE_EXCEEDED, "not yet"))
-    with pytest.raises(Failed) as failed:
-        await paying
-    assert failed.value.code is Code.UNAVAILABLE
+async def test_a_cancelable_payment_is_cancelled_when_its_client_leaves(backend):
+    backend.answer.set_result(view("running"))
+    paying = asyncio.create_task(paid(backend, cancelable=True))
+    await backend.asked.get()
+    paying.cancel()
+    assert await backend.asked.get() == ("cancelpayment", {"payment_hash": HASH.hex(), "index": OURS})
 
 
 async def test_tracking_ignores_the_late_event_of_an_earlier_attempt(backend):
-    updates = track_payment(Node(backend, News(backend)), TrackPaymentRequest(payment_hash=sha256(PREIMAGE)))
+    updates = track_payment(Node(backend, News(backend)), TrackPaymentRequest(payment_hash=HASH))
     assert (await anext(updates)).status == Payment.IN_FLIGHT
-    backend.tell("failed", number=0)
-    backend.tell("settled", number=2)
+    backend.tell("failed", ANOTHER, number=99)
+    backend.tell("settled", number=101)
     assert [each.status async for each in updates] == [Payment.SUCCEEDED]

@@ -91,7 +91,9 @@ async def test_an_invoice_is_made_paid_and_told(stage):
     async def told():
         """Paid invoices: those since an index, and then as they come."""
         async with stage.ask("GET", "/v1/invoices/subscribe?settle_index=1") as stream:
-            return json.loads(await stream.content.readline())["result"]
+            while not (invoice := json.loads(await stream.content.readline())["result"])["settled"]:
+                pass  # the subscription may be in time to hear that it was made
+            return invoice
 
     telling = asyncio.create_task(told())
     made = await stage.post(
@@ -106,7 +108,8 @@ async def test_an_invoice_is_made_paid_and_told(stage):
     path = f"/v1/invoice/{PAYMENT_HASH.hex()}"
     waiting = await stage.get(path)
     assert (waiting["state"], waiting["memo"], waiting["expiry"]) == ("OPEN", "tea", "600")
-    assert waiting["r_preimage"] == ""  # nobody learns it before it is paid for
+    assert waiting["r_preimage"] == b64(PREIMAGE)
+    assert (await stage.get(path, role="readonly"))["r_preimage"] == ""  # not before it is paid for
 
     paid = await stage.alice.call("pay", bolt11=made["payment_request"], timeout_s=30)
     assert paid["status"] == "settled"
@@ -160,15 +163,18 @@ async def test_a_channel_to_leave_by(stage):
     asked = await stage.alice.call("invoice", amount_msat=1_000)
     order = {"payment_request": asked["bolt11"], "no_inflight_updates": True}
     async with stage.ask("POST", "/v2/router/send", json={**order, "outgoing_chan_id": "5"}) as response:
-        assert "outgoing_chan_id" in (await lines(response))[0]["error"]["message"]
+        assert (await lines(response))[0]["result"]["failure_reason"] == "FAILURE_REASON_INSUFFICIENT_BALANCE"
     order["outgoing_chan_id"] = channel["chan_id"]
     async with stage.ask("POST", "/v2/router/send", json=order) as response:
         assert (await lines(response))[0]["result"]["status"] == "SUCCEEDED"
 
     ours = (await stage.post("/v1/invoices", value=5))["payment_request"]
-    for more, says in (({}, "own"), ({"allow_self_payment": True, **order}, "no other channel")):
-        async with stage.ask("POST", "/v2/router/send", json={**more, "payment_request": ours}) as response:
-            assert says in (await lines(response))[0]["error"]["message"]
+    refused = await stage.post("/v2/router/send", payment_request=ours)
+    assert refused["error"]["message"] == "self-payments not allowed"
+    order |= {"payment_request": ours, "allow_self_payment": True}
+    assert (await stage.post("/v2/router/send", **order))["result"][
+        "failure_reason"
+    ] == "FAILURE_REASON_NO_ROUTE"
 
 
 async def test_paying_a_node_that_asked_for_nothing(stage):
@@ -216,7 +222,7 @@ async def test_by_a_route_of_ones_own(stage):
     assert (await sent(read["payment_addr"]))["status"] == "SUCCEEDED"
     assert (await stage.alice.call("received", payment_hash=asked["payment_hash"]))["paid"]
     nowhere = await stage.get(f"/v1/graph/routes/{stage.alice.node_id}/1999999")
-    assert nowhere["message"] == "unable to find a path to destination"
+    assert nowhere["message"] == "insufficient local balance"
 
 
 async def test_over_nodes_of_ones_own_choice(stage):
@@ -228,7 +234,7 @@ async def test_over_nodes_of_ones_own_choice(stage):
     assert (hop["pub_key"], hop["amt_to_forward_msat"]) == (stage.alice.node_id, "3000000")
     assert hop["mpp_record"] == {"payment_addr": secret, "total_amt_msat": "3000000"}
     nowhere = await stage.post("/v2/router/route", hop_pubkeys=[*nodes, b64(b"\2" * 33)], **asked)
-    assert "no channel from" in nowhere["message"]
+    assert nowhere["message"] == "no matching outgoing channel available for node index 1"
 
 
 async def test_a_channel_takes_no_forwards_for_a_while(stage):

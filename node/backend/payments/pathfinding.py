@@ -89,7 +89,7 @@ class Pathfinding:
 
     def failure_code(self, request: send.FindRoutes) -> ErrorCode:
         """Why `find` found nothing."""
-        most_msat = sum(channel.spendable_msat for channel in self._first_hops(request))
+        most_msat = sum(each.spendable_msat for each in self._local_channels(request.first_channels, set()))
         return ErrorCode.INSUFFICIENT_BALANCE if request.amount_msat > most_msat else ErrorCode.NO_ROUTE
 
     def _first_hops(self, request: send.FindRoutes) -> tuple[routes.LocalChannel, ...]:

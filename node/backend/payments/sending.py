@@ -520,7 +520,8 @@ class Sending:
         key = self._htlcs.offer(channel_id, add) if channel_id is not None else "no such channel"
         if isinstance(key, str):
             self._tell_htlc("refused", outgoing, part.part_id, channel_id)
-            refused = send.PartFailed(part.part_id, send.LocalRefusal(key), self._runtime.now())
+            refusal = send.LocalRefusal(key, is_unknown_channel=channel_id is None)
+            refused = send.PartFailed(part.part_id, refusal, self._runtime.now())
             self._channels.tell(partial(self._advance, outgoing, refused))
             return
         self._parts[key] = (outgoing, part.part_id)

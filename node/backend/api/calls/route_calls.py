@@ -202,7 +202,13 @@ class RouteCalls(Calls):
         """Make one payment attempt over this route. With `total_msat`, it is one MPP part of that total."""
         wanted = given.hexed(payment_hash, "payment_hash")
         async with self._paying(wanted):
-            return await self._run(self._along(wanted, hops, payment_secret, total_msat, timeout_s))
+            payment = self._along(wanted, hops, payment_secret, total_msat, timeout_s)
+            if self._node.announcer.channel_of(payment.route[0].short_channel_id) is None:
+                raise Refused(
+                    f"hops: the first hop, {hops[0].short_channel_id}, is not a channel of this node; see `channels`",
+                    error_code=ErrorCode.CHANNEL_NOT_FOUND,
+                )
+            return await self._run(payment)
 
     async def startpart(
         self,
@@ -254,11 +260,6 @@ class RouteCalls(Calls):
         node, now_s = self._node, self._node.runtime.now()
         route = _given_route(hops, node.chain.height)
         (alias,) = self._aliases([hops[0].short_channel_id])
-        if node.announcer.channel_of(alias) is None:
-            raise Refused(
-                f"hops: the first hop, {hops[0].short_channel_id}, is not a channel of this node; see `channels`",
-                error_code=ErrorCode.CHANNEL_NOT_FOUND,
-            )
         if total_msat is not None and total_msat < route[-1].amount_msat:
             raise Invalid(
                 f"total_msat: {total_msat} is less than the route delivers; use at least {route[-1].amount_msat}"

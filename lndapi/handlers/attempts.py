@@ -1,0 +1,170 @@
+"""Payments, their HTLC attempts and routes, as LND shows them.
+
+LND tells of a hop what its node sends on, the node's own API what arrives there: amounts and expiries are one hop apart.
+"""
+
+from itertools import pairwise
+
+from lndapi.handlers.terms import shown_records
+from lndapi.node import NS, SAT, View, short_channel_id
+from lndapi.protos import lightning_pb2 as ln
+from node.errors import ErrorCode, MalformedMessage
+from node.payment.attempts import UNREADABLE
+from node.wire import bolt4, bolt7
+from node.wire.codec import decode
+
+NO_PREIMAGE = "0" * 64
+UPDATE_TYPE = bolt7.ChannelUpdate.number.to_bytes(2, "big")
+UPDATE_SIZE = 138  # with its type, and without extensions
+
+STATUS = {"running": ln.Payment.IN_FLIGHT, "settled": ln.Payment.SUCCEEDED, "failed": ln.Payment.FAILED}
+ATTEMPT_STATUS = {
+    "running": ln.HTLCAttempt.IN_FLIGHT,
+    "settled": ln.HTLCAttempt.SUCCEEDED,
+    "failed": ln.HTLCAttempt.FAILED,
+}
+REASONS: dict[str | None, ln.PaymentFailureReason.ValueType] = {
+    None: ln.FAILURE_REASON_NONE,
+    ErrorCode.TIMEOUT: ln.FAILURE_REASON_TIMEOUT,
+    ErrorCode.INCORRECT_PAYMENT_DETAILS: ln.FAILURE_REASON_INCORRECT_PAYMENT_DETAILS,
+    ErrorCode.INSUFFICIENT_BALANCE: ln.FAILURE_REASON_INSUFFICIENT_BALANCE,
+    ErrorCode.NO_ROUTE: ln.FAILURE_REASON_NO_ROUTE,
+    ErrorCode.CANCELLED: ln.FAILURE_REASON_CANCELED,
+}
+FAILURE_CODES = {name.lower(): code for name, code in ln.Failure.FailureCode.items()} | {
+    UNREADABLE: ln.Failure.UNREADABLE_FAILURE
+}
+
+
+def status(view: View) -> str:
+    """To LND a payment is in flight until its last HTLC is resolved, also after the first preimage."""
+    return "running" if view["pending_parts"] else str(view["status"])
+
+
+def shown_payment(view: View, *, is_live: bool = True) -> ln.Payment:
+    """Like LND, history lacks the failed attempts of an ended payment, unless the client chose its routes."""
+    amount_msat, fee_msat, begun_s = view["total_msat"], view["settled_fee_msat"], view["begun_s"]
+    has_failures = is_live or view["given_routes"] or status(view) == "running"
+    attempts = [each for each in view["attempts"] if has_failures or each["status"] != "failed"]
+    return ln.Payment(
+        payment_hash=view["payment_hash"],
+        value=amount_msat // SAT,
+        value_sat=amount_msat // SAT,
+        value_msat=amount_msat,
+        creation_date=int(begun_s),
+        creation_time_ns=int(begun_s * NS),
+        fee=fee_msat // SAT,
+        fee_sat=fee_msat // SAT,
+        fee_msat=fee_msat,
+        payment_preimage=view["preimage"] or NO_PREIMAGE,
+        payment_request=view["bolt11"],
+        status=STATUS[status(view)],
+        payment_index=view["index"],
+        htlcs=[shown_attempt(each, view) for each in attempts or _unrecorded(view)],
+        failure_reason=REASONS.get(view["failure_code"], ln.FAILURE_REASON_ERROR),
+    )
+
+
+def _unrecorded(view: View) -> list[View]:
+    """Releases before 0.3.0 stored no routes. Clients look here for the payee, so what arrived is shown as one HTLC."""
+    if view["status"] != "settled":
+        return []
+    payee = {"node_id": view["destination"], "short_channel_id": None, "cltv_expiry": 0}
+    hops = [{**payee, "amount_msat": view["amount_msat"]}]
+    return [{**view, "number": view["index"], "ended_s": view["begun_s"], "hops": hops}]
+
+
+def shown_attempt(attempt: View, payment: View) -> ln.HTLCAttempt:
+    route = shown_route(attempt)
+    route.first_hop_amount_msat = route.total_amt_msat
+    last = route.hops[-1]
+    if payment["payment_secret"]:
+        last.mpp_record.payment_addr = bytes.fromhex(payment["payment_secret"])
+        last.mpp_record.total_amt_msat = payment["total_msat"]
+    last.metadata = bytes.fromhex(payment["payment_metadata"] or "")
+    last.custom_records.update(
+        shown_records(payment["custom_records"], payment["keysend"] and payment["preimage"])
+    )
+    return ln.HTLCAttempt(
+        attempt_id=attempt["number"],
+        status=ATTEMPT_STATUS[attempt["status"]],
+        route=route,
+        attempt_time_ns=int(attempt["begun_s"] * NS),
+        resolve_time_ns=int((attempt["ended_s"] or 0) * NS),
+        failure=_failure(attempt) if attempt["status"] == "failed" else None,
+        preimage=bytes.fromhex(payment["preimage"]) if attempt["status"] == "settled" else b"",
+    )
+
+
+def shown_route(view: View) -> ln.Route:
+    hops, total_msat = view["hops"], view["amount_msat"] + view["fee_msat"]
+    return ln.Route(
+        total_time_lock=hops[0]["cltv_expiry"],
+        total_amt=total_msat // SAT,
+        total_amt_msat=total_msat,
+        total_fees=view["fee_msat"] // SAT,
+        total_fees_msat=view["fee_msat"],
+        hops=[_hop(here, after) for here, after in pairwise([*hops, hops[-1]])],
+    )
+
+
+def _hop(here: View, after: View) -> ln.Hop:
+    """`after`: what the node of this hop sends on; the last one keeps it."""
+    fee_msat = here["amount_msat"] - after["amount_msat"]
+    return ln.Hop(
+        chan_id=short_channel_id(here["short_channel_id"]),
+        chan_capacity=here["amount_msat"] // SAT,  # deprecated: LND too gives only this lower bound
+        pub_key=here["node_id"],
+        amt_to_forward=after["amount_msat"] // SAT,
+        amt_to_forward_msat=after["amount_msat"],
+        expiry=after["cltv_expiry"],
+        fee=fee_msat // SAT,
+        fee_msat=fee_msat,
+        tlv_payload=True,
+    )
+
+
+def _failure(attempt: View) -> ln.Failure:
+    """A stranger wrote the message: what cannot be read of it is left out."""
+    code = FAILURE_CODES.get(attempt["onion_failure"], ln.Failure.UNKNOWN_FAILURE)
+    try:
+        said: object = bolt4.decode_failure(bytes.fromhex(attempt["failure_message"]))
+    except MalformedMessage:
+        said = None
+    is_unknown_payment = isinstance(said, bolt4.IncorrectOrUnknownPaymentDetails)
+    return ln.Failure(
+        code=code,
+        failure_source_index=attempt["failed_hop"],
+        channel_update=_channel_update(getattr(said, "channel_update", b"")),
+        htlc_msat=0
+        if is_unknown_payment
+        else getattr(said, "htlc_msat", getattr(said, "incoming_htlc_amt", 0)),
+        onion_sha_256=getattr(said, "sha256_of_onion", b""),
+        cltv_expiry=getattr(said, "cltv_expiry", 0),
+        flags=getattr(said, "disabled_flags", 0),
+        height=getattr(said, "height", 0),
+    )
+
+
+def _channel_update(raw: bytes) -> ln.ChannelUpdate | None:
+    """BOLT 4: nodes send it with or without its type."""
+    raw = raw if raw.startswith(UPDATE_TYPE) and len(raw) >= UPDATE_SIZE else UPDATE_TYPE + raw
+    try:
+        update = decode(raw[:UPDATE_SIZE])
+    except MalformedMessage:
+        return None
+    assert isinstance(update, bolt7.ChannelUpdate)
+    return ln.ChannelUpdate(
+        signature=update.signature,
+        chain_hash=update.chain_hash,
+        chan_id=update.short_channel_id,
+        timestamp=update.timestamp,
+        message_flags=update.message_flags,
+        channel_flags=update.channel_flags,
+        time_lock_delta=update.cltv_expiry_delta,
+        htlc_minimum_msat=update.htlc_minimum_msat,
+        base_fee=update.fee_base_msat,
+        fee_rate=update.fee_proportional_millionths,
+        htlc_maximum_msat=update.htlc_maximum_msat,
+        extra_opaque_data=raw[UPDATE_SIZE:],
+    )

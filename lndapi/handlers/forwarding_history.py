@@ -1,0 +1,93 @@
+"""Forwards that have settled."""
+
+from lndapi.calls import serve
+from lndapi.errors import Code, Failed
+from lndapi.handlers.paging import MAX_INDEX, US
+from lndapi.node import NS, SAT, Node, View, short_channel_id
+from lndapi.protos import lightning_pb2 as ln
+
+DEFAULT_EVENTS, MAX_EVENTS = 100, 50_000  # of an answer, as LND has it
+PAGE = 10_000
+NO_ALIAS = "unable to lookup peer alias: edge not found"  # LND's text, in place of the alias
+
+
+@serve(
+    "lnrpc.Lightning.ForwardingHistory",
+    reads="start_time end_time index_offset num_max_events peer_alias_lookup incoming_chan_ids outgoing_chan_ids",
+)
+async def forwarding_history(
+    node: Node, request: ln.ForwardingHistoryRequest
+) -> ln.ForwardingHistoryResponse:
+    """Of those in a span of time that use the named channels, `index_offset` are passed over."""
+    found = await _forwards(node, request)
+    events = [_event(view) for view in found]
+    if request.peer_alias_lookup:
+        aliases = await _aliases(node, {view[end] for view in found for end in ("in_channel", "out_channel")})
+        for event, view in zip(events, found, strict=True):
+            event.peer_alias_in = aliases.get(view["in_channel"], NO_ALIAS)
+            event.peer_alias_out = aliases.get(view["out_channel"], NO_ALIAS)
+    return ln.ForwardingHistoryResponse(
+        forwarding_events=events, last_offset_index=request.index_offset + len(events)
+    )
+
+
+async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[View]:
+    after = min(max(0, request.start_time * US - 1), MAX_INDEX)
+    before = min(request.end_time * US + 1, MAX_INDEX) if request.end_time else None
+    most, skip = min(request.num_max_events or DEFAULT_EVENTS, MAX_EVENTS), request.index_offset
+    incoming, outgoing = set(request.incoming_chan_ids), set(request.outgoing_chan_ids)
+    is_filtered, found = bool(incoming or outgoing), list[View]()
+    while len(found) < most:
+        count = PAGE if is_filtered else min(PAGE, most - len(found))
+        page = await node.ask(
+            "forwards", after=after, before=before, count=count, skip=0 if is_filtered else skip
+        )
+        wanted = [
+            view
+            for view in page
+            if _is_in(view["in_channel"], incoming) and _is_in(view["out_channel"], outgoing)
+        ]
+        found += wanted[skip:] if is_filtered else wanted
+        if len(page) < count:
+            break
+        after, skip = page[-1]["number"], max(0, skip - len(wanted)) if is_filtered else 0
+    return found[:most]
+
+
+def _is_in(channel: str | None, wanted: set[int]) -> bool:
+    return not wanted or short_channel_id(channel) in wanted
+
+
+async def _aliases(node: Node, channels: set[str | None]) -> dict[str | None, str]:
+    """Of the peers of those that are still open."""
+    peers = {view["short_channel_id"]: view["node_id"] for view in await node.ask("channels")}
+    names = {
+        node_id: await _alias(node, node_id) for node_id in {peers[each] for each in channels & peers.keys()}
+    }
+    return {channel: names[node_id] for channel, node_id in peers.items() if node_id in names}
+
+
+async def _alias(node: Node, node_id: str) -> str:
+    try:
+        return str((await node.ask("graphnode", node_id=node_id))["alias"])
+    except Failed as error:
+        if error.code is not Code.NOT_FOUND:
+            raise
+        return ""
+
+
+def _event(view: View) -> ln.ForwardingEvent:
+    return ln.ForwardingEvent(
+        timestamp=int(view["ended_s"]),
+        timestamp_ns=int(view["ended_s"] * NS),
+        chan_id_in=short_channel_id(view["in_channel"]),
+        chan_id_out=short_channel_id(view["out_channel"]),
+        amt_in=view["in_msat"] // SAT,
+        amt_out=view["out_msat"] // SAT,
+        amt_in_msat=view["in_msat"],
+        amt_out_msat=view["out_msat"],
+        fee=view["fee_msat"] // SAT,
+        fee_msat=view["fee_msat"],
+        incoming_htlc_id=view["in_htlc_id"],
+        outgoing_htlc_id=view["out_htlc_id"],
+    )

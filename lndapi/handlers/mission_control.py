@@ -1,0 +1,97 @@
+"""What past payments showed about pairs of nodes: read, imported and reset."""
+
+from lndapi.calls import serve
+from lndapi.errors import wrong
+from lndapi.handlers import terms
+from lndapi.node import SAT, Node, View
+from lndapi.protos import router_pb2
+
+IMPORTED_AT_ONCE = 200  # pairs: a request to the node has a size limit
+
+
+@serve("routerrpc.Router.QueryMissionControl")
+async def query_mission_control(
+    node: Node, _: router_pb2.QueryMissionControlRequest
+) -> router_pb2.QueryMissionControlResponse:
+    return router_pb2.QueryMissionControlResponse(
+        pairs=[
+            router_pb2.PairHistory(
+                node_from=bytes.fromhex(view["source"]),
+                node_to=bytes.fromhex(view["target"]),
+                history=_history(view),
+            )
+            for view in await node.ask("pairs")
+        ]
+    )
+
+
+def _history(view: View) -> router_pb2.PairData:
+    return router_pb2.PairData(
+        fail_time=int(view["failure_s"]),
+        fail_amt_sat=view["failure_msat"] // SAT,
+        fail_amt_msat=view["failure_msat"],
+        success_time=int(view["success_s"]),
+        success_amt_sat=view["success_msat"] // SAT,
+        success_amt_msat=view["success_msat"],
+    )
+
+
+@serve("routerrpc.Router.ResetMissionControl")
+async def reset_mission_control(
+    node: Node, _: router_pb2.ResetMissionControlRequest
+) -> router_pb2.ResetMissionControlResponse:
+    await node.ask("resetpairs")
+    return router_pb2.ResetMissionControlResponse()
+
+
+@serve("routerrpc.Router.QueryProbability", reads="from_node to_node amt_msat")
+async def query_probability(
+    node: Node, request: router_pb2.QueryProbabilityRequest
+) -> router_pb2.QueryProbabilityResponse:
+    source, target = terms.vertex(request.from_node), terms.vertex(request.to_node)
+    view = await node.ask(
+        "probability", source=source, target=target, amount_msat=terms.msat(0, request.amt_msat)
+    )
+    return router_pb2.QueryProbabilityResponse(probability=view["probability"], history=_history(view))
+
+
+@serve("routerrpc.Router.XImportMissionControl", reads="pairs force")
+async def import_mission_control(
+    node: Node, request: router_pb2.XImportMissionControlRequest
+) -> router_pb2.XImportMissionControlResponse:
+    if not request.pairs:
+        raise wrong("at least one pair required for import")
+    pairs = [_pair(each) for each in request.pairs]
+    for start in range(0, len(pairs), IMPORTED_AT_ONCE):
+        await node.ask("importpairs", pairs=pairs[start : start + IMPORTED_AT_ONCE], force=request.force)
+    return router_pb2.XImportMissionControlResponse()
+
+
+def _pair(pair: router_pb2.PairHistory) -> View:
+    """Raises Failed."""
+    source, target, seen = terms.vertex(pair.node_from), terms.vertex(pair.node_to), pair.history
+    about = f"pair: {source} -> {target}:"
+    if source == target:
+        raise wrong(f"{about} source and destination node must differ")
+    failure_msat = _msat(seen.fail_amt_sat, seen.fail_amt_msat, f"{about} invalid failure")
+    success_msat = _msat(seen.success_amt_sat, seen.success_amt_msat, f"{about} invalid success")
+    if seen.success_time and not success_msat:
+        raise wrong(f"{about} invalid success: non-zero timestamp requires non-zero amount for success pairs")
+    if success_msat and not seen.success_time:
+        raise wrong(f"{about} invalid success: non-zero amount for success pairs requires non-zero timestamp")
+    if not success_msat and not seen.fail_time:
+        raise wrong(f"{about}: either success or failure result required")
+    return {
+        "source": source,
+        "target": target,
+        "success_msat": success_msat,
+        "success_s": seen.success_time,
+        "failure_msat": failure_msat if seen.fail_time else 0,
+        "failure_s": seen.fail_time,
+    }
+
+
+def _msat(sat: int, msat: int, about: str) -> int:
+    if sat and msat and msat // SAT != sat:
+        raise wrong(f"{about}: msat: {msat} mSAT and sat: {sat / 1e8:.8f} BTC values not equal")
+    return msat or sat * SAT

@@ -1,0 +1,125 @@
+"""Request fields that payments, routes and invoices share, checked with LND's error texts. Each function raises Failed."""
+
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+
+from lndapi.errors import wrong
+from lndapi.node import SAT, View
+from lndapi.protos import lightning_pb2 as ln
+from node.channel.deadlines import MAX_EXPIRY_BLOCKS
+from node.errors import Invalid
+from node.payment.custom_records import FIRST_CUSTOM_TYPE, KEYSEND_PREIMAGE
+from node.payment.invoice import MAX_AMOUNT_MSAT, HintHop, Invoice
+from node.payment.request import parse_invoice
+
+DEFAULT_FINAL_BLOCKS = 80  # LND's, for its invoices and for a route to a payee whose own is unknown
+MAX_DECODED = 4_000  # invoices kept decoded: consoles list the same ones again and again
+NO_FIRST_HOP_RECORDS = {"first_hop_custom_records": "the node adds no records to update_add_htlc"}
+
+
+def msat(sat: int, millisat: int) -> int:
+    """An amount that has a field for either unit."""
+    if sat and millisat:
+        raise wrong("sat and msat arguments are mutually exclusive")
+    if sat < 0 or millisat < 0:
+        raise wrong("amount cannot be negative")
+    return sat * SAT + millisat
+
+
+def fee_cap(limit_msat: int) -> int:
+    """Clients say "no limit" with a huge one."""
+    return min(limit_msat, MAX_AMOUNT_MSAT)
+
+
+def sized(data: bytes, what: str = "hash", size: int = 32) -> str:
+    """In hex."""
+    if len(data) != size:
+        raise wrong(f"invalid {what} length of {len(data)}, want {size}")
+    return data.hex()
+
+
+def vertex(key: bytes) -> str:
+    return sized(key, "vertex", 33)
+
+
+def unhexed(text: str) -> bytes:
+    if (odd := next((each for each in text if each not in "0123456789abcdefABCDEF"), None)) is not None:
+        raise wrong(f"encoding/hex: invalid byte: U+{ord(odd):04X} {odd!r}")
+    if len(text) % 2:
+        raise wrong("encoding/hex: odd length hex string")
+    return bytes.fromhex(text)
+
+
+def channel_name(number: int) -> str:
+    """BLOCKxTXxOUTPUT."""
+    return f"{number >> 40}x{number >> 16 & 0xFFFFFF}x{number & 0xFFFF}"
+
+
+def cltv_limit(limit: int, least: int) -> int:
+    """`least`: what the payee alone needs."""
+    if not 0 <= limit <= MAX_EXPIRY_BLOCKS:
+        raise wrong(f"total time lock of {limit % (1 << 32)} exceeds max allowed {MAX_EXPIRY_BLOCKS}")
+    if (limit or MAX_EXPIRY_BLOCKS) <= least:
+        raise wrong(f"cltv limit {limit or MAX_EXPIRY_BLOCKS} should be greater than {least}")
+    return limit or MAX_EXPIRY_BLOCKS
+
+
+def final_blocks(delta: int) -> int:
+    if delta < 0:
+        raise wrong(f"final_cltv_delta: {delta} is negative; leave it out for {DEFAULT_FINAL_BLOCKS}")
+    return delta or DEFAULT_FINAL_BLOCKS
+
+
+def time_preference(value: float) -> float:
+    if not -1 <= value <= 1:
+        raise wrong("time preference out of range")
+    return value
+
+
+def payee_records(records: Mapping[int, bytes]) -> View:
+    """The node's arguments for the custom records of the last hop, one of which may be a keysend's preimage."""
+    if any(number < FIRST_CUSTOM_TYPE for number in records):
+        raise wrong(f"no custom records with types below {FIRST_CUSTOM_TYPE} allowed")
+    found = {str(number): value.hex() for number, value in records.items()}
+    return {"preimage": found.pop(str(KEYSEND_PREIMAGE), None), "custom_records": found}
+
+
+def shown_records(records: Mapping[str, str], keysend_preimage: str | None) -> dict[int, bytes]:
+    found = {int(number): bytes.fromhex(value) for number, value in records.items()}
+    return found | ({KEYSEND_PREIMAGE: bytes.fromhex(keysend_preimage)} if keysend_preimage else {})
+
+
+def route_hints(hints: Iterable[ln.RouteHint]) -> list[list[View]]:
+    return [[_hint_hop(hop) for hop in hint.hop_hints] for hint in hints]
+
+
+def _hint_hop(hop: ln.HopHint) -> View:
+    return {
+        "node_id": unhexed(hop.node_id).hex(),
+        "short_channel_id": channel_name(hop.chan_id),
+        "base_msat": hop.fee_base_msat,
+        "ppm": hop.fee_proportional_millionths,
+        "cltv_delta": hop.cltv_expiry_delta,
+    }
+
+
+def shown_hints(hints: Iterable[Iterable[HintHop]]) -> list[ln.RouteHint]:
+    return [ln.RouteHint(hop_hints=map(_shown_hint_hop, hint)) for hint in hints]
+
+
+def _shown_hint_hop(hop: HintHop) -> ln.HopHint:
+    return ln.HopHint(
+        node_id=hop.node_id.hex(),
+        chan_id=hop.short_channel_id,
+        fee_base_msat=hop.fee_base_msat,
+        fee_proportional_millionths=hop.fee_proportional_millionths,
+        cltv_expiry_delta=hop.cltv_expiry_delta,
+    )
+
+
+@lru_cache(maxsize=MAX_DECODED)
+def decoded(text: str) -> Invoice:
+    try:
+        return parse_invoice(text, "invalid payment request")
+    except Invalid as error:
+        raise wrong(str(error)) from error
