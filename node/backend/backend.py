@@ -38,6 +38,7 @@ from node.backend.peers.placing import dialling
 from node.backend.peers.switchboard import Switchboard
 from node.backend.recovery.recovery import Recovery
 from node.backend.store import identity
+from node.backend.store.damage import loading
 from node.backend.store.engine import check_engine, engine_of
 from node.backend.store.journal import MAX_AWAY_S, Journal
 from node.backend.store.store import COPY, Store
@@ -248,8 +249,9 @@ class Backend:
             self.config.channels.feerate_per_kw,
             self.htlcs.tied_to,
         )
-        self._load()
-        self.chain.fundings.load(self.store, is_older=self._restored)
+        with loading("database" if self.config.database else self.config.directory):
+            self._load()
+            self.chain.fundings.load(self.store, is_older=self._restored)
         if self._restored:
             parts = (self.channels, self.checkpoints, self.sending, self.recovery.backups)
             self.store.commit([statement for part in parts for statement in part.restored()])

@@ -123,7 +123,7 @@ class _Loader(yaml.SafeLoader):
     def root(self) -> yaml.Node | None:
         """The one document that is not empty."""
         found = None
-        while self.check_node():  # type: ignore[no-untyped-call]  # PyYAML's stubs
+        while self.check_node():
             node = self.get_node()
             if node is None or node.tag == _TAG + "null":
                 continue

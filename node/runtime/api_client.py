@@ -4,6 +4,7 @@ import base64
 import http.client
 import json
 import os
+import re
 import socket
 import ssl
 from collections.abc import Mapping
@@ -12,12 +13,13 @@ from typing import Any
 
 from msgspec import Struct
 
-from node.errors import ErrorCode, Refused
-from node.inputs.addresses import parse_address
+from node.errors import ErrorCode, Invalid, Refused
+from node.inputs.addresses import check_address, parse_address
 from node.inputs.yaml_files import read_yaml
 from node.runtime.config import ENVIRONMENT_PREFIX, BackendConfig, load_backend
 
 ANSWER_S = 60.0
+MAX_ANSWER_S = 1e6  # a socket's timeout overflows not far above
 
 
 class Api(Struct, frozen=True):
@@ -66,7 +68,11 @@ def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> Api:
 
 def call(api: Api, name: str, /, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
     """The answer. Raises NobodyAnswers, and Refused where the node says no."""
-    connection = connection_to(api, answer_s)
+    check_address(api.address.strip(), "--api")
+    for field, value in (arguments | {"password": api.password}).items():
+        if isinstance(value, str) and re.search(r"[\ud800-\udfff]", value):
+            raise Invalid(f"{field}: is not UTF-8; set the terminal's encoding and LANG to UTF-8")
+    connection = connection_to(api, min(answer_s, MAX_ANSWER_S))
     headers = {}
     if api.password:
         headers["Authorization"] = "Basic " + base64.b64encode(f":{api.password}".encode()).decode()

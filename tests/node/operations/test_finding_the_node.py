@@ -6,8 +6,9 @@ import pytest
 from typer.testing import CliRunner
 
 from node.cli import app
+from node.errors import Invalid
 from node.inputs.console import reporting
-from node.runtime.api_client import NobodyAnswers, api_in
+from node.runtime.api_client import Api, NobodyAnswers, api_in, call
 
 
 @pytest.fixture(params=["backend", "standalone"])
@@ -37,6 +38,18 @@ def test_the_environment_gives_only_a_password_that_the_file_lacks(tmp_path):
     for line, password in (("", "outside"), ("api_password: inside", "inside")):
         path.write_text(f"bitcoind: {{user: u}}\n{line}")
         assert api_in(path, environment).password == password
+
+
+def test_what_a_socket_cannot_take_is_refused(tmp_path):
+    address = f"unix:{tmp_path}/api.sock"
+    with pytest.raises(NobodyAnswers):
+        call(Api(address), "getinfo", answer_s=float("inf"))
+    for api, says in (
+        (Api(address, "\udcff"), "password: is not UTF-8"),
+        (Api(address + "x" * 99), "107 bytes"),
+    ):
+        with pytest.raises(Invalid, match=says):
+            call(api, "getinfo")
 
 
 def test_a_wrong_path_ends_with_one_line(tmp_path, capsys):
