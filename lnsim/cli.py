@@ -26,6 +26,7 @@ from lnsim.demo.options import (
 )
 from lnsim.demo.place import NoDemo, tell
 from lnsim.explore.command import explore
+from lnsim.importer.command import import_network
 from lnsim.record.command import record
 from lnsim.report.command import compare
 from lnsim.run.command import run as run_scenario
@@ -64,6 +65,7 @@ app.command()(scenarios)
 app.command()(new)
 app.command()(schema)
 app.command()(record)
+app.command("import")(import_network)
 
 
 def _show_version(wanted: bool) -> None:

@@ -139,8 +139,11 @@ class Hub:
         return [(await self.wallet(name).call("getnewaddress"), amount) for _ in range(purse.coins)]
 
     async def start_backend(self, more: Mapping[str, Any], argv: Sequence[str] = ()) -> None:
-        """`more` is added to its configuration; `argv` runs it, in place of `lnnode backend`."""
-        argv = [*(argv or [*command("lnnode"), "backend"]), self.write("backend", self.backend_config(more))]
+        """`more` is added to its configuration; `argv` runs it, in place of `lnnode backend` or `standalone`."""
+        kind, config = "backend", self.backend_config(more)
+        if not self.frontends:
+            kind, config = "standalone", {"listen": self.address, "backend": config}
+        argv = [*(argv or [*command("lnnode"), kind]), self.write("backend", config)]
         child = await self.supervisor.start("backend", argv, restart=True)
         self.node_id = child.ready["node_id"]
 

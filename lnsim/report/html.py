@@ -1,7 +1,7 @@
 """The page of a run: one file with everything in it, that asks no network for anything."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from html import escape
 from importlib.resources import files
@@ -10,6 +10,7 @@ from importlib.util import find_spec
 import msgspec
 
 from lnsim.metrics.recorder import Mark, failures
+from lnsim.report import forwards
 from lnsim.report.panels import Panel, Row, distributions, over_time
 from lnsim.report.parts import COLUMNS, parts
 from lnsim.report.quantity import seconds, told
@@ -33,6 +34,7 @@ HEADLINES = {
     "generator.machine_share.mean": "load generator CPU",
 }
 MAX_HEADLINES = 6
+MAX_ROWS = 50  # of a table of forwards
 
 
 def render(result: RunResult) -> str:
@@ -45,6 +47,7 @@ def render(result: RunResult) -> str:
         _warnings(result.warnings),
         _parts(result),
         _failures(result.metrics),
+        _forwards(result.metrics),
         missing_plotly(),
         _over_time(panels, result.marks),
         _distributions(shapes, len(panels)),
@@ -188,6 +191,24 @@ def _failures(metrics: Mapping[str, float]) -> str:
         for reason, count in failures(metrics).items()
     )
     return f'<h2>Failed payments by reason</h2><div class="wide"><table>{rows}</table></div>' if rows else ""
+
+
+def _forwards(metrics: Mapping[str, float]) -> str:
+    nodes = list(forwards.by_node(metrics))
+    if all(count == "0" for _, count, *_ in nodes):
+        return ""
+    return _table("Forwards by node", forwards.OF_NODES, nodes) + _table(
+        "Forwards by channel of the hub", forwards.OF_CHANNELS, list(forwards.by_channel(metrics))
+    )
+
+
+def _table(title: str, head: Iterable[str], rows: Sequence[Iterable[str]]) -> str:
+    if not rows:
+        return ""
+    body = "".join(f"<tr>{_cells(row, 'td')}</tr>" for row in rows[:MAX_ROWS])
+    more = f'<p class="note">The other {len(rows) - MAX_ROWS} are under "All metrics".</p>'
+    table = f'<div class="wide"><table><tr>{_cells(head, "th")}</tr>{body}</table></div>'
+    return f"<h2>{title}</h2>{table}{more if len(rows) > MAX_ROWS else ''}"
 
 
 def _complaints(complaints: Iterable[str]) -> str:

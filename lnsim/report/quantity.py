@@ -20,6 +20,8 @@ class Direction(Enum):
 
 
 def direction(metric: str) -> Direction:
+    if metric.startswith("forwards."):  # names of nodes are in it, and one node's gain is another's loss
+        return Direction.UP if metric == "forwards.hub.fees_msat" else Direction.NEITHER
     if BETTER_LESS.search(metric):
         return Direction.DOWN
     if BETTER_MORE.search(metric):

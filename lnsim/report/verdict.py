@@ -8,6 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from lnsim.metrics.recorder import failures
+from lnsim.report.forwards import earnings
 from lnsim.report.parts import COLUMNS, tally
 from lnsim.report.parts import parts as by_name
 from lnsim.report.quantity import seconds, told
@@ -35,6 +36,7 @@ def render(result: RunResult) -> RenderableType:
     parts += [Text(f"! {complaint}", BAD) for complaint in result.complaints]
     parts += [Text(f"! {warning}", ODD) for warning in result.warnings]
     parts += [Text(f"   {counts}", DIM)] if (counts := tally(result)) else []
+    parts += [Text(f"   {earned}", DIM)] if (earned := earnings(result.metrics)) else []
     parts += _parts(result)
     parts += _failures(result)
     parts += _generator(result)

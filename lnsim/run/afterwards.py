@@ -8,6 +8,8 @@ from typing import Any
 
 from lnsim.api_client import CallFailed
 from lnsim.run.ledger import Ledger
+from lnsim.scenario.policies import End
+from node.backend.api.given import fee_limit
 
 AMOUNT_MSAT = 3_000_000  # an output of its own in the commitments of every kind of channel
 SPARE = 2  # times as much has to be there: for fees, and for what an opener keeps back
@@ -15,9 +17,31 @@ MAX_PAIRS = 20  # all of five nodes; of more, so many are drawn
 PAY_TIMEOUT_S = 30.0
 PATIENCE_S = 90.0  # until a payer has found its way: what failed during the faults is avoided for a while
 RETRY_S = 1.0
+MAX_HOPS = 5  # that share a payer's fee limit
+MAX_CLTV_DELTA = 288
 INVOICE_EXPIRY_S = 3_600
 
 Channels = Mapping[str, list[dict[str, Any]]]  # by name of the node
+
+
+def within_policies(channels: Channels, opened: Mapping[tuple[str, str], End]) -> Channels:
+    """Without room in the directions whose policy rightly turns these payments away."""
+    barred = {key for key, end in opened.items() if _turns_away(end.policy)}
+    return {
+        name: [each | {"spendable_msat": 0} if (name, each["channel_id"]) in barred else each for each in own]
+        for name, own in channels.items()
+    }
+
+
+def _turns_away(policy: Mapping[str, int]) -> bool:
+    fee_msat = policy.get("base_msat", 0) + AMOUNT_MSAT * policy.get("ppm", 0) // 1_000_000
+    return (
+        bool(policy.get("disabled"))
+        or policy.get("htlc_minimum_msat", 0) > AMOUNT_MSAT
+        or policy.get("htlc_maximum_msat", SPARE * AMOUNT_MSAT) < SPARE * AMOUNT_MSAT
+        or policy.get("cltv_delta", 0) > MAX_CLTV_DELTA
+        or fee_msat > fee_limit(AMOUNT_MSAT) // MAX_HOPS
+    )
 
 
 async def pay_all(ledger: Ledger, channels: Channels, draw: random.Random) -> list[str]:

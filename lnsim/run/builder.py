@@ -16,6 +16,7 @@ from lnsim.cluster.cluster import DEPTH, all_of, wait_until
 from lnsim.scenario.foreign import for_leaf, leaves
 from lnsim.scenario.model import ONION, OURS, BetweenSpec, ChannelsSpec
 from lnsim.scenario.network import edges
+from lnsim.scenario.policies import End, ends
 from lnsim.scenario.workloads import HUB
 from lnsim.stage import Group, Stage, chain_of, onion_of
 from node.runtime.config import ChannelConfig
@@ -50,6 +51,9 @@ class Builder:
     """Builds what a scenario's topology asks for; `say` hears what a person may want to read."""
 
     def __init__(self, stage: Stage, say: Say) -> None:
+        self.opened: dict[tuple[str, str], End] = {}  # by node and channel id
+        self._ends = {(end.node, end.peer, end.number): end for end in ends(stage.scenario.topology)}
+        self._of_pair: Counter[frozenset[str]] = Counter()
         self._stage = stage
         self._say = say
         groups = stage.groups.values()
@@ -125,13 +129,31 @@ class Builder:
         for part in self._batches(todo):
             if self._has_strangers:
                 for tie, spec in part:
-                    await _open_one(tie, spec)
+                    await self._open_one(tie, spec)
             else:
-                await all_of(*(_open_one(tie, spec) for tie, spec in part))
+                await all_of(*(self._open_one(tie, spec) for tie, spec in part))
             self._opened.update(name for tie, _ in part for name in (tie.name, tie.other))
             height = await self._confirm()
             funded += len(part)
             self._say("info", f"{funded} of {len(todo)} channels funded, block {height}")
+
+    async def _open_one(self, tie: Tie, spec: ChannelsSpec | BetweenSpec) -> None:
+        """Policies are set before it confirms, so that its first channel_update has them."""
+        self._of_pair[pair := frozenset((tie.name, tie.other))] += 1
+        number = self._of_pair[pair]
+        made = await _again(
+            tie,
+            "open",
+            node_id=tie.node_id,
+            funding_sat=spec.capacity_sat,
+            push_msat=round(spec.capacity_sat * 1_000 * spec.balance),
+            announce=spec.announce,
+            channel_type=spec.type,
+        )
+        for node, peer in ((tie.name, tie.other), (tie.other, tie.name)):
+            end = self.opened[node, made["channel_id"]] = self._ends[node, peer, number]
+            if end.policy:
+                await self._everyone[node].call("setfees", channel_id=made["channel_id"], **end.policy)
 
     def _batches(self, todo: list[Opening]) -> Iterator[list[Opening]]:
         """In order, and each within what any node of the run lets be pending."""
@@ -283,26 +305,13 @@ async def _reconnect(tie: Tie) -> None:
     await _connect(tie)
 
 
-async def _open_one(tie: Tie, spec: ChannelsSpec | BetweenSpec) -> None:
-    await _again(
-        tie,
-        "open",
-        node_id=tie.node_id,
-        funding_sat=spec.capacity_sat,
-        push_msat=round(spec.capacity_sat * 1_000 * spec.balance),
-        announce=spec.announce,
-        channel_type=spec.type,
-    )
-
-
-async def _again(tie: Tie, name: str, **arguments: Any) -> None:
+async def _again(tie: Tie, name: str, **arguments: Any) -> Any:
     """A few tries: peers that all come at once meet limits that are meant for strangers."""
-    for turn in range(TRIES):
-        try:
-            await tie.node.call(name, **arguments)
-        except CallFailed as error:
-            if turn == TRIES - 1:
-                raise CallFailed(f"{tie.name}: {error}") from error
-            await asyncio.sleep(RETRY_S * 2**turn)
-        else:
-            return
+    for turn in range(TRIES - 1):
+        with contextlib.suppress(CallFailed):
+            return await tie.node.call(name, **arguments)
+        await asyncio.sleep(RETRY_S * 2**turn)
+    try:
+        return await tie.node.call(name, **arguments)
+    except CallFailed as error:
+        raise CallFailed(f"{tie.name}: {error}") from error

@@ -19,6 +19,7 @@ UNSENT = {
     ),
     "storm.held": "gossip updates were not sent, because no peer of the storm could write (storm.held)",
     "rude.skipped": "misbehaving connections were not opened, because max_open were open (rude.skipped)",
+    "swarm.churn_skipped": "reconnections of a churn were skipped, because no peer was connected",
     "payments.short_of_count": "payments of a `count` were never offered, because their workload ended first",
     "payments.pending": "payments were still pending when the run ended; see payments.pending_age.max_s",
 }

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import platform
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from importlib.metadata import PackageNotFoundError, version
 from typing import Any, assert_never
 
@@ -14,7 +14,7 @@ from lnsim.cluster.generator import limit
 from lnsim.cluster.process import ProcessFailed
 from lnsim.report.result import Check, RunResult
 from lnsim.run import books, totals
-from lnsim.run.afterwards import pay_all
+from lnsim.run.afterwards import pay_all, within_policies
 from lnsim.run.bitcoind_faults import BitcoindFault
 from lnsim.run.blocks import ChainEvent, Miner
 from lnsim.run.builder import Builder
@@ -26,6 +26,7 @@ from lnsim.run.context import Context, Tasks
 from lnsim.run.data_loss import Recovering
 from lnsim.run.faults import Fault, Offline, Rolling
 from lnsim.run.figures import SAMPLE_S, Rates
+from lnsim.run.forwards import count_forwards
 from lnsim.run.hodl import Holding
 from lnsim.run.host import Hosted
 from lnsim.run.invalid_htlcs import InvalidOffers
@@ -43,6 +44,7 @@ from lnsim.run.timing import Clock
 from lnsim.run.withdrawals import Withdrawing
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import TAKEOVERS
+from lnsim.scenario.policies import End
 from lnsim.scenario.scopes import scopes
 from lnsim.scenario.workloads import HUB
 from lnsim.stage import Stage, chain_of
@@ -91,8 +93,9 @@ class Run:
         try:
             await self.stage.start()
             self.phase = "building"
-            await Builder(self.stage, self._say).build()
-            await self._middle()
+            builder = Builder(self.stage, self._say)
+            await builder.build()
+            await self._middle(builder.opened)
         except (CallFailed, ProcessFailed, ScriptFailed, TimeoutError) as failure:
             self._complaints.append(f"{self.phase}: {failure or type(failure).__name__}")
             self._say("bad", self._complaints[-1])
@@ -121,7 +124,7 @@ class Run:
         self._lasted_s = min(self._lasted_s, self._clock.now_s())
         return self._result(self._clock.now_s())
 
-    async def _middle(self) -> None:
+    async def _middle(self, opened: Mapping[tuple[str, str], End]) -> None:
         stage, tasks = self.stage, Tasks()
         whole: dict[str, Any] = {n.name: n for group in stage.groups.values() for n in group.nodes}
         nodes: dict[str, Node] = whole if stage.hub is None else {HUB: stage.hub, **whole}
@@ -143,9 +146,14 @@ class Run:
             await stage.chain.mine(BURY_BLOCKS)
         after = await books.read(nodes, stage.chain, ledger)
         stuck, left = list[str](), list[str]()
+        if (
+            ledger.recoverable_msat is None and not after.complaints
+        ):  # a lost database takes its history along
+            await count_forwards(stage.scenario.topology, nodes, opened, before.channels, stage.recorder)
         if stage.hub is not None and not after.complaints:
-            stuck = await pay_all(ledger, after.channels, stage.random("afterwards"))
-            left = await leaks(stage, ledger, after.channels)
+            usable = within_policies(after.channels, opened)
+            stuck = await pay_all(ledger, usable, stage.random("afterwards"))
+            left = await leaks(stage, ledger, usable)
             if stage.chain is not None and ledger.touched_the_chain:
                 await stage.chain.mine(1)  # for what was swept since: by LDK, or as fees have fallen
             after = await books.read(nodes, stage.chain, ledger)

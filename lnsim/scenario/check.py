@@ -11,7 +11,7 @@ import msgspec
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import cluster_complaints, clustered, other_processes
 from lnsim.scenario.expectation import parse
-from lnsim.scenario.metrics import closest, is_metric
+from lnsim.scenario.metrics import FORWARDS, closest, is_metric
 from lnsim.scenario.model import (
     DIRECT,
     HOLDING,
@@ -23,8 +23,10 @@ from lnsim.scenario.model import (
     ChannelsSpec,
     PeersSpec,
     Scenario,
+    Topology,
 )
-from lnsim.scenario.network import SHAPES, edges, mortals, pairs_of
+from lnsim.scenario.network import SHAPES, edges, mortals, pairs_of, wallets
+from lnsim.scenario.policies import policy_complaints
 from lnsim.scenario.scopes import WARMUP, end_s, name_of
 from lnsim.scenario.script import load_script
 from node.bitcoin.fees import opener_cost_sat
@@ -37,6 +39,7 @@ from tor.config import Check, Service
 
 # Of all channels: wallets get up to ten times that, of a chain that pays half as much for a block after every 150.
 MAX_TOTAL_SAT = 70_000_000_000
+MAX_COINS_SAT = 10 * MAX_TOTAL_SAT  # of all wallets: the coinbases of the first 140 blocks
 MAX_WALLET_SAT = 2_000_000_000
 MAX_COMPLAINTS = 10  # of one file: what is mended may mend others
 MODES = ("cluster", "world")
@@ -88,6 +91,8 @@ def _expectation(line: str, scenario: Scenario) -> str:
     metric, window = wanted.metric, wanted.window
     if window is not None and not window.from_s < window.until_s <= scenario.duration_s:
         return f"between: two moments in order, within the scenario's {scenario.duration_s:g} s"
+    if window is not None and metric.startswith(FORWARDS):
+        return f"between: {metric} is counted for the whole run only; leave it out"
     if is_metric(metric, scenario):
         return wanted.misfit()
     meant = closest(metric, scenario)
@@ -123,10 +128,8 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
         yield from _peer_settings(path, spec)
     yield from cluster_complaints(scenario)
     yield from _balances(scenario)
-    funded = [spec for spec in topology.peers.values() if spec.channels is not None]
-    between_sat = sum(edge.spec.capacity_sat for edge in edges(topology))
-    if sum(_funding_sat(spec) for spec in funded) + between_sat > MAX_TOTAL_SAT:
-        yield "topology.peers", f"at most {MAX_TOTAL_SAT:,} sat in all channels: a regtest chain has no more"
+    yield from supply_complaints(topology)
+    yield from policy_complaints(topology)
     if topology.graph is not None and bool(topology.graph.file) == bool(topology.graph.channels):
         yield "topology.graph", "either channels (to generate) or file"
     if topology.chain.bitcoind:
@@ -140,6 +143,18 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
             yield "modes", "[cluster] where topology.cluster.tor is set: world mode has no Tor"
         yield from _settings("topology.cluster.tor.service", cluster.tor.service, Service, OURS_OF_TOR)
         yield from _settings("topology.cluster.tor.check", cluster.tor.check, Check)
+
+
+def supply_complaints(topology: Topology) -> Iterator[tuple[str, str]]:
+    """A regtest chain has only so many coins."""
+    funded = [spec for spec in topology.peers.values() if spec.channels is not None]
+    between_sat = sum(edge.spec.capacity_sat for edge in edges(topology))
+    if sum(_funding_sat(spec) for spec in funded) + between_sat > MAX_TOTAL_SAT:
+        yield "topology.peers", f"at most {MAX_TOTAL_SAT:,} sat in all channels: a regtest chain has no more"
+    needed_sat = sum(coins * sat for coins, sat in wallets(topology).values())
+    if needed_sat > MAX_COINS_SAT:
+        too_much = f"the openers' wallets need {needed_sat:,} sat, and a regtest chain has {MAX_COINS_SAT:,}"
+        yield "topology.channels", f"{too_much}; use fewer or smaller channels"
 
 
 def _balances(scenario: Scenario) -> Iterator[tuple[str, str]]:
@@ -163,6 +178,8 @@ def _balances(scenario: Scenario) -> Iterator[tuple[str, str]]:
 
 
 def _peer_settings(path: str, spec: PeersSpec) -> Iterator[tuple[str, str]]:
+    if spec.latency_s and (spec.implementation != OURS or spec.frontends):
+        yield f"{path}.latency_s", f"only for peers that run {OURS} without frontends; leave it out"
     for field, settings, kind in (
         ("channel_config", spec.channel_config, ChannelConfig),
         ("fees", spec.fees, FeeConfig),

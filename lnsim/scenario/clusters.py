@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.model import DIRECT, OURS, PeersSpec, Scenario, Topology
+from lnsim.scenario.model import DIRECT, OURS, ClusterSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import node_names
 
 MAX_CLUSTERS = 16  # beside the node under test: each is several processes of a hundred megabytes
@@ -35,6 +35,8 @@ def other_processes(topology: Topology) -> list[str]:
 
 def cluster_complaints(scenario: Scenario) -> Iterator[tuple[str, str]]:
     """Paths of fields, each with what it should be."""
+    if not scenario.topology.cluster.frontends:
+        yield from _standalone(scenario)
     groups, has_standby = clustered(scenario.topology), scenario.topology.cluster.standby
     for name, spec in groups.items():
         path = f"topology.peers.{name}"
@@ -55,3 +57,21 @@ def cluster_complaints(scenario: Scenario) -> Iterator[tuple[str, str]]:
                 yield "modes", f"{IN_THE_WORLD} is away for both backends or for none"
             if isinstance(workload, wl.SlowDisk):
                 yield "modes", f"{IN_THE_WORLD} can't be given a slow disk"
+
+
+def _standalone(scenario: Scenario) -> Iterator[tuple[str, str]]:
+    """With `frontends: 0` the node is one process, called backend."""
+    cluster, remedy = (
+        scenario.topology.cluster,
+        "needs frontends; set topology.cluster.frontends to 1 or more",
+    )
+    if scenario.modes != ("cluster",):
+        yield "modes", "[cluster] where topology.cluster.frontends is 0: world mode has no standalone hub"
+    for field in ("standby", "tor", "max_connections"):
+        if getattr(cluster, field) != getattr(ClusterSpec(), field):
+            yield f"topology.cluster.{field}", remedy
+    for number, workload in enumerate(scenario.workloads):
+        if isinstance(workload, wl.LinkFault | wl.RollingRestart | wl.SlowDisk | wl.DatabaseAway):
+            yield f"workloads[{number}].run", f"{workload.__struct_config__.tag} {remedy}"
+        if isinstance(workload, wl.Kill | wl.Restart | wl.Pause) and workload.what == wl.ANY_FRONTEND:
+            yield f"workloads[{number}].what", f"{workload.what} {remedy}"

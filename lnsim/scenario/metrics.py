@@ -8,6 +8,7 @@ from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import other_processes
 from lnsim.scenario.model import OURS, Scenario
 from lnsim.scenario.network import node_names
+from lnsim.scenario.policies import forwarders
 from lnsim.scenario.scopes import name_of, scopes
 
 OF_A_GAUGE = ("last", "max", "mean", "min")
@@ -17,6 +18,9 @@ OF_A_FRONTEND = (
     *OF_A_PROCESS, "sessions", "link_delay_ms", "kib_per_session",
     "messages_in_per_s", "messages_out_per_s", "bytes_in_per_s", "bytes_out_per_s",
 )  # fmt: skip
+FORWARDS = "forwards."  # then a node, and for the figures of a channel its name
+OF_A_FORWARDER = ("count", "volume_msat", "fees_msat", "failed")
+OF_A_CHANNEL = ("count", "volume_msat", "fees_msat", "incoming_msat")
 ALL_FRONTENDS = "frontend"
 PROCESSES = (wl.BACKEND, "chain", "links", "workers", "tor", "lntor")
 
@@ -45,7 +49,7 @@ COUNTS = {
     "withdrawals": ("sent", "refused"),
     "bitcoind": ("failed_calls",),
     "ping": ("answered", "late", "wrong"),
-    "swarm": ("lost", "refused", "errors", "warnings"),
+    "swarm": ("lost", "refused", "errors", "warnings", "churn_skipped"),
     "sync": ("incomplete", "messages", "bytes"),
     "storm": ("fresh", "duplicate", "invalid", "held"),
     "gossip": ("invalid_received",),
@@ -106,6 +110,9 @@ def _names(scenario: Scenario) -> Iterator[str]:
     yield from (f"{kind}.{name}" for kind, names in COUNTS.items() for name in names)
     yield from (f"{name}.{figure}" for name in TIMES for figure in OF_TIMES)
     yield from (f"{name}.{figure}" for name in _gauges(scenario) for figure in OF_A_GAUGE)
+    for node, ends in forwarders(scenario.topology).items():
+        yield from (f"{FORWARDS}{node}.{figure}" for figure in OF_A_FORWARDER)
+        yield from (f"{FORWARDS}{node}.{end.name}.{figure}" for end in ends for figure in OF_A_CHANNEL)
     for scope in scopes(scenario):
         yield from (f"{scope}payments.{name}" for name in COUNTS["payments"])
         yield from (f"{scope}{name}.{figure}" for name in PAYMENT_TIMES for figure in OF_TIMES)

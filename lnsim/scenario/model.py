@@ -3,6 +3,7 @@
 from typing import Annotated, Any
 
 from msgspec import Meta, Struct
+from msgspec.structs import asdict
 
 from lnsim.scenario.workloads import Workload
 
@@ -11,6 +12,7 @@ MAX_PEERS_WITH_CHANNELS = 500  # each is a whole node
 MAX_LIGHT_PEERS = 50_000  # of a group; a port has as many numbers for connections
 MAX_CAPACITY_SAT = 1_000_000_000  # of a channel: no node of ours takes a larger one
 MAX_UTXOS = 200  # of a wallet at the start
+MAX_LATENCY_S = 1.0  # one way
 MAX_DURATION_S = 24 * 3_600.0
 
 OURS = "ours"  # what a peer with channels runs; the others are `lnsim.foreign`
@@ -46,7 +48,7 @@ class WalletSpec(Section, frozen=True, kw_only=True):
 class ClusterSpec(Section, frozen=True, kw_only=True):
     """The node under test: one backend and its frontends."""
 
-    frontends: Annotated[int, Meta(ge=1, le=MAX_FRONTENDS)] = 2
+    frontends: Annotated[int, Meta(ge=0, le=MAX_FRONTENDS)] = 2  # 0: a standalone node, all in one process
     standby: bool = False  # a second backend, which shares a database with the first and waits for its lease
     max_connections: Positive = 20_000  # of one frontend
     backend: dict[str, Any] = {}  # node.runtime.config.BackendConfig, by field
@@ -79,6 +81,35 @@ class PeersSpec(Section, frozen=True, kw_only=True):
     # node.runtime.config.ChannelConfig, by field: where these peers differ from topology.cluster.channels
     channel_config: dict[str, int] = {}
     fees: dict[str, int] = {}  # node.runtime.config.FeeConfig, by field: their forwarding fees and CLTV delta
+    latency_s: Annotated[float, Meta(ge=0, le=MAX_LATENCY_S)] = (
+        0.0  # added to all that each sends or receives
+    )
+
+
+class Policy(Section, frozen=True, kw_only=True):
+    """The routing policy of one direction of a channel. What is left out stays as it was."""
+
+    base_msat: Count | None = None
+    ppm: Count | None = None
+    cltv_delta: Positive | None = None
+    htlc_minimum_msat: Count | None = None
+    htlc_maximum_msat: Positive | None = None
+    disabled: bool | None = None
+
+    @property
+    def given(self) -> dict[str, int]:
+        fields = asdict(self).items()
+        return {
+            name: value for name, value in fields if name in Policy.__struct_fields__ and value is not None
+        }
+
+
+class FeeRule(Policy, frozen=True, kw_only=True):
+    """Sets the policy of `at` for payments that leave it: on all its channels, those with `to`, or one `channel`."""
+
+    at: str  # hub, a group, or a node
+    to: str = ""  # the same
+    channel: str = ""  # its name in metrics
 
 
 class BetweenSpec(Section, frozen=True, kw_only=True):
@@ -90,6 +121,11 @@ class BetweenSpec(Section, frozen=True, kw_only=True):
     balance: Share = 0.5  # of the capacity that the later one of the two has at the start
     type: str = "anchors"
     announce: bool = True
+    name: Annotated[str, Meta(pattern=r"^[A-Za-z0-9_]{0,40}$")] = (
+        ""  # of a single channel, in metrics and fee rules
+    )
+    opener_fees: Policy = Policy()
+    acceptor_fees: Policy = Policy()
 
 
 class GraphSpec(Section, frozen=True, kw_only=True):
@@ -114,6 +150,7 @@ class Topology(Section, frozen=True, kw_only=True):
     channels: tuple[BetweenSpec, ...] = ()
     graph: GraphSpec | None = None
     chain: ChainSpec = ChainSpec()
+    fees: tuple[FeeRule, ...] = ()  # later ones win
 
 
 class Scenario(Section, frozen=True, kw_only=True):

@@ -67,15 +67,17 @@ def mortals(topology: Topology, modes: Sequence[str] = ()) -> list[str]:
 
 def wallets(topology: Topology) -> dict[str, tuple[int, int]]:
     """Of all whole nodes by name: how many coins of how many sat; enough for what each will fund, and some to spare."""
-    opens = Counter(edge.opener for edge in edges(topology))
-    largest_sat = max((between.capacity_sat for between in topology.channels), default=0)
-    found = {HUB: (opens[HUB] + SPARE_COINS, max(LEAST_COIN_SAT, 2 * largest_sat))}
+    opens, largest_sat = Counter[str](), Counter[str]()
+    for edge in edges(topology):
+        opens[edge.opener] += 1
+        largest_sat[edge.opener] = max(largest_sat[edge.opener], edge.spec.capacity_sat)
+    found = {HUB: (opens[HUB] + SPARE_COINS, max(LEAST_COIN_SAT, 2 * largest_sat[HUB]))}
     if (wallet := topology.cluster.wallet) is not None:
         found[HUB] = wallet.utxos, wallet.utxo_sat
     for group, spec in topology.peers.items():
         if spec.channels is not None:
-            coin_sat = max(LEAST_COIN_SAT, 2 * spec.channels.capacity_sat, 2 * largest_sat)
             for name in node_names(group, spec):
+                coin_sat = max(LEAST_COIN_SAT, 2 * spec.channels.capacity_sat, 2 * largest_sat[name])
                 found[name] = spec.channels.each + opens[name] + SPARE_COINS, coin_sat
     return found
 

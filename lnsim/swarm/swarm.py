@@ -120,7 +120,10 @@ class Swarm:
         replaced = 0
         async for due in pace(per_s, duration_s, ramp_s):
             for _ in range(due):
-                replaced += self._crowd.replace_one()
+                if self._crowd.replace_one():
+                    replaced += 1
+                else:
+                    self._recorder.count("swarm.churn_skipped")
         return {"replaced": replaced}
 
     async def sync(self, queries: float, messages: int | None = None, timeout_s: float = 120.0) -> Result:

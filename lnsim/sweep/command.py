@@ -15,7 +15,7 @@ from rich.console import Console
 from lnsim.report.directory import write_page
 from lnsim.report.outputs import writable
 from lnsim.report.result import RunResult
-from lnsim.run.command import FALLS_SHORT, MAX_SEED, WRONG_FILE
+from lnsim.run.command import FALLS_SHORT, MAX_SEED, WRONG_FILE, ChainCookie, ChainUrl, TargetNode
 from lnsim.run.execute import Where, execute
 from lnsim.run.runner import STOPPED
 from lnsim.run.show import Quiet
@@ -23,12 +23,14 @@ from lnsim.scenario.library import ScenarioFile, find
 from lnsim.scenario.load import dump
 from lnsim.sweep import page, store, summary
 from lnsim.sweep.plan import Plan, Variant, plan
+from lnsim.target.target import check as check_target
 from lnsim.view.time_left import spoken
 from node.errors import Refused
 
 INTERRUPTED = 130
 MAX_REPEAT = 100
 PAGE = "sweep.html"
+SHARED = "topology.cluster.channels"  # simulated peers have these settings too
 
 
 class _Sweep(Struct, frozen=True):
@@ -61,39 +63,46 @@ def sweep(
     set_: Annotated[
         list[str] | None, typer.Option("--set", help="Override a field in every run: PATH=VALUE. Repeatable.")
     ] = None,
+    target: TargetNode = "",
+    chain: ChainUrl = "",
+    chain_cookie: ChainCookie = None,
 ) -> None:
     """Run a scenario with several values of one field. The same command resumes an interrupted sweep."""
     if len(vary) > 1:
         _fail("--vary: a sweep varies one field; fix the others with --set", WRONG_FILE)
-    overrides, where = set_ or [], Where(world=world)
+    overrides = set_ or []
     arguments = [
         str(file),
         *(["--world"] if world else []),
+        *(["--target", target] if target else []),
+        *(["--chain", "..."] if chain else []),  # it holds a password
         *(word for each in overrides for word in ("--set", each)),
     ]
     try:
+        where = Where.of(
+            world=world, target=target, chain=chain, chain_cookie=chain_cookie, ray="", listen="", web=False
+        )
         planned = plan(find(file), vary[0], overrides)
         first = planned.variants[0].scenario
-        if where.mode not in first.modes:
+        if where.target is not None:
+            if planned.path.startswith("topology.cluster.") and not planned.path.startswith(SHARED):
+                _fail(
+                    f"--vary {planned.path}: a target is not started here; vary its load or peers", WRONG_FILE
+                )
+            for variant in planned.variants:
+                check_target(variant.scenario, has_chain=where.chain is not None)
+        elif where.mode not in first.modes:
             _fail(f"{first.name}: runs in {' and '.join(first.modes)} mode only (modes)", WRONG_FILE)
         directory = report or Path(f"{first.name}-sweep")
         writable(directory, "--report")
+        mode = where.mode if where.target is None else f"target {where.target.node_id}"
         seed = store.begin(
-            directory, planned, where.mode, first.seed if seed is None else seed, secrets.randbelow(MAX_SEED)
+            directory, planned, mode, first.seed if seed is None else seed, secrets.randbelow(MAX_SEED)
         )
         results = _run_all(_Sweep(planned, directory, where, seed, arguments), repeat, metric or ())
         found = summary.summarise(planned.path, results, metric or ())
-        again = [
-            "lnsim",
-            "sweep",
-            *arguments,
-            "--vary",
-            vary[0],
-            "--repeat",
-            str(repeat),
-            "--seed",
-            str(seed),
-        ]
+        again = ["lnsim", "sweep", *arguments, "--vary", vary[0]]
+        again += ["--repeat", str(repeat), "--seed", str(seed)]
         write_page(page.render(found, shlex.join(again)), directory / PAGE)
     except Refused as error:
         _fail(str(error), WRONG_FILE)

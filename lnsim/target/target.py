@@ -11,6 +11,7 @@ from msgspec import Struct
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.model import DIRECT, OURS, Scenario
+from lnsim.scenario.policies import ends
 from lnsim.swarm.crowd import FEATURES, SECRET_SIZE
 from node.backend.store.identity import CHAIN_HASHES
 from node.crypto.keys import is_valid_point
@@ -28,7 +29,7 @@ ANSWER_TIMEOUT_S = 10.0
 READ_BYTES = 65_536
 CHAIN_HASH_SIZE = 32
 NETWORKS = ("regtest", "signet", "testnet", "testnet4")  # load and rude peers are for test networks
-OF_OUR_PROCESSES = re.compile(r"(f[1-9]\d*|frontend|backend|links|chain|tor|lntor|onion)\..+")
+OF_OUR_PROCESSES = re.compile(r"(f[1-9]\d*|forwards\.hub|frontend|backend|links|chain|tor|lntor|onion)\..+")
 HEIGHT = "chain.height"
 
 FAULTS = (
@@ -132,6 +133,8 @@ def _complaints(scenario: Scenario, *, has_chain: bool) -> Iterator[tuple[str, s
                 f"topology.channels[{number}].of",
                 f"{wl.HUB} is a target here, and lnsim cannot make it open channels; name it last, in layers",
             )
+    if any(end.node == wl.HUB and end.policy for end in ends(scenario.topology)):
+        yield "topology", f"sets fees of {wl.HUB}, which is a target here; set them on the target itself"
     if scenario.topology.chain.min_feerate_per_kw is not None:
         yield "topology.chain.min_feerate_per_kw", "cannot be set on a target's chain; leave it out"
     if scenario.topology.chain.bitcoind:

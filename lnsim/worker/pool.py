@@ -71,7 +71,11 @@ async def populate(
     """Start everybody, each crew in the worker beside it. Raises CallFailed."""
     homes = list(zip(workers, crew, strict=True))
     started = await asyncio.gather(
-        *(_node(worker, name, node_config(name)) for worker, each in homes for _, name in each.nodes)
+        *(
+            _node(worker, name, node_config(name), peers[group].latency_s)
+            for worker, each in homes
+            for group, name in each.nodes
+        )
     )
     nodes = {node.name: node for node in started}
     groups = {}
@@ -80,18 +84,20 @@ async def populate(
             groups[group] = HostedGroup(group, spec, tuple(nodes[name] for name in node_names(group, spec)))
         else:
             parts = [Part(worker, each.light[group]) for worker, each in homes if group in each.light]
-            await _swarm(group, parts, seed, swarm_config(spec))
+            await _swarm(group, parts, seed, swarm_config(spec), spec.latency_s)
             groups[group] = HostedGroup(group, spec, swarm=SwarmHandle(group, parts))
     return groups
 
 
-async def _node(worker: Commanded, name: str, config: Mapping[str, Any]) -> HostedNode:
-    begun = await worker.call("", "start_node", {"name": name, "config": config})
+async def _node(worker: Commanded, name: str, config: Mapping[str, Any], latency_s: float) -> HostedNode:
+    begun = await worker.call("", "start_node", {"name": name, "config": config, "latency_s": latency_s})
     return HostedNode(worker, name, begun["node_id"], begun["listen"])
 
 
-async def _swarm(group: str, parts: Sequence[Part], seed: int, config: Mapping[str, Any]) -> None:
+async def _swarm(
+    group: str, parts: Sequence[Part], seed: int, config: Mapping[str, Any], latency_s: float
+) -> None:
     for number, part in enumerate(parts):
         own = {**config, "count": part.count, "part": number, "parts": len(parts)}
-        start = {"group": group, "seed": f"{seed}/{group}/{number}", "config": own}
+        start = {"group": group, "seed": f"{seed}/{group}/{number}", "config": own, "latency_s": latency_s}
         await part.worker.call("", "start_swarm", start)

@@ -20,6 +20,7 @@ from lnsim.swarm.swarm import Swarm, SwarmConfig
 from lnsim.worker.cheater import Cheater
 from lnsim.worker.courier import Courier
 from lnsim.worker.express import Express
+from lnsim.worker.latency import with_latency
 from lnsim.worker.rival import Contest, Rival
 from node.backend.chain.chain_client import ChainClient
 from node.backend.chain.chain_watcher import Hints
@@ -48,12 +49,14 @@ ChainFactory = Callable[[str], tuple[ChainClient, Hints | None]]
 class StartNode(Struct, frozen=True, forbid_unknown_fields=True):
     name: str
     config: StandaloneConfig
+    latency_s: float = 0.0
 
 
 class StartSwarm(Struct, frozen=True, forbid_unknown_fields=True):
     group: str
     seed: str  # of this part of the group: no two parts draw the same
     config: SwarmConfig
+    latency_s: float = 0.0
 
 
 class Worker:
@@ -146,7 +149,8 @@ class Worker:
 
     async def _begin(self, start: StartNode) -> Standalone:
         client, hints = self._chain(start.name) if self._chain else (None, None)
-        node = Standalone(start.config, self._runtime(start.name), client, hints, opened=self._store)
+        runtime = with_latency(self._runtime(start.name), start.latency_s)
+        node = Standalone(start.config, runtime, client, hints, opened=self._store)
         self._nodes[start.name] = node
         self._couriers[start.name] = Courier(node.backend)
         await node.start()
@@ -154,7 +158,7 @@ class Worker:
 
     def _start_swarm(self, start: StartSwarm) -> None:
         self._check_name(start.group)
-        runtime = self._runtime(start.group)
+        runtime = with_latency(self._runtime(start.group), start.latency_s)
         runtime.random.seed(start.seed)
         self._swarms[start.group] = Swarm(runtime, start.group, start.config, self._recorder)
 

@@ -1,7 +1,7 @@
 """A cluster in a world: its backend, where it has one a standby, and its frontends, each a process under a supervisor."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from msgspec import Struct
@@ -57,8 +57,15 @@ class WorldCluster:
     """Mutable: `start`, use, `stop`."""
 
     def __init__(
-        self, ground: Ground, name: str, address: str, spec: ClusterSpec, config: BackendConfig
+        self,
+        ground: Ground,
+        name: str,
+        address: str,
+        spec: ClusterSpec,
+        config: BackendConfig,
+        policies: Sequence[Mapping[str, int]] = (),
     ) -> None:
+        """`policies`: those of its channels that differ from the configuration."""
         world = self._world = ground.world
         self.address = address
         self.node_id = ""
@@ -81,7 +88,12 @@ class WorldCluster:
         self._disk_delay_s = 0.0
         self._is_database_away = False
         fees = self.first_fees = config.fees
-        forwards = Forwards(Asked(fees.base_msat, fees.ppm, fees.cltv_delta), self._is_over)
+        self.has_policies = bool(policies)
+        least = (
+            min([getattr(fees, field), *(each[field] for each in policies if field in each)])
+            for field in Asked.__struct_fields__
+        )
+        forwards = Forwards(Asked(*least), self._is_over)
         self.neighbour = Neighbour(world.complain, forwards)
 
     async def start(self) -> None:

@@ -22,6 +22,7 @@ from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, node_settings, wallets
+from lnsim.scenario.policies import ends
 from lnsim.scenario.workloads import STANDBY, InvalidHtlcs, Rude
 from lnsim.stage import Chain, Group, LinkState, fill_blocks
 from lnsim.worker.pool import Crew, populate
@@ -160,7 +161,7 @@ class WorldStage:
             *(() if self.host.has_lost_data else remnants(hub)),  # a stale payment stays pending for good
             *(
                 ()
-                if needs(self.scenario, InvalidHtlcs)
+                if needs(self.scenario, InvalidHtlcs) or self._hub.has_policies
                 else unjust_refusals(hub, self._hub.first_fees.base_msat)
             ),
             *unforgotten(hub, self._hub.fronts),
@@ -270,7 +271,9 @@ class WorldStage:
         for port, (name, spec) in enumerate(specs.items(), PORT):
             address = f"127.0.0.1:{port}"
             own = {**msgspec.to_builtins(self._config(name)), "announce_addresses": [address], **spec.backend}
-            clusters[name] = WorldCluster(ground, name, address, spec, msgspec.convert(own, BackendConfig))
+            policies = [end.policy for end in ends(topology) if end.node == name and end.policy]
+            config = msgspec.convert(own, BackendConfig)
+            clusters[name] = WorldCluster(ground, name, address, spec, config, policies)
         return clusters
 
     def _config(self, name: str) -> BackendConfig:

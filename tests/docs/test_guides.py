@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -68,3 +69,15 @@ def test_the_scenario_tutorial(tmp_path):
     assert (tmp_path / "out" / "report.html").is_file()
     assert (tmp_path / "junit.xml").is_file()
     assert "visit passed" in printed
+
+
+def test_the_fee_tutorial(tmp_path):
+    shutil.copy(ROOT / "docs" / "simulate" / "graph.json", tmp_path)
+    page = (ROOT / "docs" / "simulate" / "fees.md").read_text().replace("--repeat 3", "--repeat 1 --seed 1")
+    follow(page.replace("duration_s=60", "duration_s=20"), tmp_path)
+    today, higher = (
+        json.loads((tmp_path / "mine-sweep" / fee / "1" / "result.json").read_text())["metrics"]
+        for fee in ("null", "350")
+    )
+    assert higher["forwards.hub.fees_msat"] > 2 * today["forwards.hub.fees_msat"] > 0
+    assert "Forwards by channel" in (tmp_path / "out" / "report.html").read_text()

@@ -15,6 +15,20 @@ LIBRARY = sorted((Path(__file__).parents[2] / "scenarios").glob("*.yaml"))
 RUNS = [(path, mode) for path in LIBRARY for mode in load(path).modes]
 ELECTRUM = Path(__file__).parents[2] / ".peers/electrum/electrum"  # of `make peers`
 TIMEOUT_S = 600
+STANDALONE = """# One process forwards between peers that are 50 ms away.
+duration_s: 2
+modes: [cluster]
+topology:
+  cluster: {frontends: 0}
+  peers:
+    shops: {count: 2, channels: {}, latency_s: 0.05}
+  fees: [{at: hub, base_msat: 7, ppm: 0}]
+workloads:
+  - {run: payments, payers: [shops], payees: [shops], rate_per_s: 3, arrivals: fixed}
+expect:
+  - forwards.hub.fees_msat == 42
+  - payments.service.p50_s > 400ms
+"""
 TWO_CLUSTERS = """# A standby takes over from a leader that stands still, beside another cluster that loses its backend.
 duration_s: 8
 topology:
@@ -60,6 +74,12 @@ def test_the_smoke_scenario_holds(mode, tmp_path):
 def test_a_standby_and_a_second_cluster_are_real_processes(tmp_path):
     postgres_server.require()
     (path := tmp_path / "two.yaml").write_text(TWO_CLUSTERS)
+    run(path, "cluster")
+
+
+@pytest.mark.e2e
+def test_a_standalone_hub_serves_distant_peers(tmp_path):
+    (path := tmp_path / "alone.yaml").write_text(STANDALONE)
     run(path, "cluster")
 
 

@@ -1,0 +1,1 @@
+"""`lnsim import`: the neighbourhood of one node of a real or simulated network, as a scenario."""
