@@ -39,7 +39,7 @@ from node.backend.peers.switchboard import Switchboard
 from node.backend.recovery.recovery import Recovery
 from node.backend.store import identity
 from node.backend.store.damage import loading
-from node.backend.store.engine import check_engine, engine_of
+from node.backend.store.engine import check_engine, check_migration, engine_of
 from node.backend.store.journal import MAX_AWAY_S, Journal
 from node.backend.store.store import COPY, Store
 from node.backend.store.tables import LIVE_CHANNELS
@@ -101,6 +101,7 @@ class Backend:
         self.node_id = NodeId(public_key(self._secret))
         identity.check_owner(known, self.node_id)
         self._watermark = Watermark(config.directory, engine_of(config))
+        check_migration(config, store)
         check_engine(config, self._watermark.last_engine(), is_empty=known is None)
         is_copy = store.meta(COPY) is not None
         self._restored = accept_older and (is_copy or not self._watermark.vouches(store.found))

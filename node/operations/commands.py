@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from node.errors import Refused
-from node.operations import care, daily, history, members, routing, wallet
+from node.operations import care, daily, database, history, members, routing, wallet
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
 from node.operations.doctor_command import doctor
@@ -34,6 +34,7 @@ def register(app: typer.Typer) -> None:
         app.command(rich_help_panel="Cluster")(asks(asking))
     for command in (doctor, recover):
         app.command(rich_help_panel="Monitoring and maintenance")(command)
+    app.add_typer(database.app, name="db", rich_help_panel="Monitoring and maintenance")
     bundles = typer.Typer(no_args_is_help=True, help="Build a deployment bundle for a cloud platform.")
     bundles.command()(beanstalk)
     bundles.callback()(_bundles)

@@ -10,6 +10,7 @@ from scene import ALICE, CLOSE_STOPS_S, HALF_WAY_S, secret
 from town import TODAY, elapse
 
 from lnsim.world.loop import run
+from node.runtime.config import BackendConfig
 
 pytestmark = pytest.mark.exploration
 
@@ -118,12 +119,18 @@ class Return:
             assert paid == (payment["status"] == "settled"), payment
 
 
-async def go_on(found, opened=None, peers=TODAY):
+async def go_on(found, opened=None, peers=TODAY, moved_to=""):
     """`peers`: their program. Alice's is today's."""
     town = await found.town(seed=2)
     try:
         for citizen in town.citizens.values():
             citizen.program = TODAY if citizen.name == ALICE else peers
+        if moved_to:
+            from node.backend.store import transfer
+
+            config = BackendConfig(data_dir=str(town[ALICE].directory))
+            transfer.to_postgres(config, moved_to, lambda _: None)
+            town[ALICE].database, opened = moved_to, PostgresPlace(moved_to).open
         back = Return(town)
         await back.start(opened() if opened else None)
         await back.decide()
@@ -145,6 +152,11 @@ def test_on_postgresql(release, postgres):
     """Alice's is there, her peers' are on SQLite."""
     found = kept(release)
     run(go_on(found, PostgresPlace(found.on_postgres(postgres)).open))
+
+
+def test_after_a_move_from_sqlite_to_postgresql(postgres):
+    """With HTLCs at every stage."""
+    run(go_on(kept("0.2.0"), moved_to=postgres.database()))
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -33,6 +33,7 @@ class Citizen:
         self.directory = town.world.directory / name
         self.runtime: WorldRuntime | None = None
         self.program = TODAY
+        self.database = ""  # the URL, after a move to PostgreSQL
         self.backend: Any
 
     async def start(self, store: Store | None = None, *, accept_older: bool = False) -> None:
@@ -45,6 +46,7 @@ class Citizen:
         runtime.process.detach.append(store.close)
         config = use.BackendConfig(
             data_dir=str(self.directory),
+            database=self.database,
             alias=self.name,
             link=link,
             announce_addresses=(self.address,),

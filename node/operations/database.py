@@ -1,0 +1,80 @@
+"""`lnnode db migrate`: from SQLite to PostgreSQL and back."""
+
+import os
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from node.errors import Refused
+from node.runtime.config import BackendConfig, load_backend
+from node.runtime.default_config import find_node_configs
+
+SQLITE = "sqlite"
+POSTGRES_SCHEMES = ("postgresql://", "postgres://")
+
+app = typer.Typer(no_args_is_help=True, help="Manage the backend's database.")
+
+
+@app.callback()
+def _group() -> None:
+    """With one command alone, typer would leave its name out."""
+
+
+@app.command()
+def migrate(
+    config: Annotated[
+        Path | None, typer.Argument(help="The backend's configuration. Default: this host's.")
+    ] = None,
+    to: Annotated[
+        str,
+        typer.Option(
+            metavar="URL|sqlite", help="Where to move the node. Default: the configuration's `database`."
+        ),
+    ] = "",
+) -> None:
+    """Move a stopped node from SQLite to PostgreSQL, or back. If it is interrupted, run it again."""
+    config = config or next(iter(find_node_configs()), None)
+    settings = load_backend(config)
+    url = _url(settings, to)
+    from node.backend.store import transfer  # noqa: PLC0415 - of an extra
+
+    _become_owner(settings.directory)
+    (transfer.to_sqlite if to == SQLITE else transfer.to_postgres)(settings, url, typer.echo)
+    file = config or "the configuration"
+    if to == SQLITE:
+        typer.echo(f"Done. Remove `database` from {file}, and start the backend without --standby.")
+    elif settings.database:
+        typer.echo("Done. Start the backend.")
+    else:
+        typer.echo(f"Done. Set `database` in {file} to that URL, and start the backend.")
+
+
+def _url(settings: BackendConfig, to: str) -> str:
+    """Of the PostgreSQL database at either end. No message repeats it: it may hold a password."""
+    if to in ("", SQLITE):
+        if not settings.database:
+            remedy = (
+                "the node is on SQLite already" if to else "set it to the PostgreSQL URL, or give --to URL"
+            )
+            raise Refused(f"database: is not set; {remedy}")
+        return settings.database
+    if not to.startswith(POSTGRES_SCHEMES):
+        raise Refused(f"--to: give {SQLITE}, or a URL such as postgresql://USER@HOST/DATABASE")
+    if settings.database not in ("", to):
+        raise Refused(
+            "--to: `database` names another PostgreSQL database; move between two by way of --to sqlite"
+        )
+    return to
+
+
+def _become_owner(directory: Path) -> None:
+    """Files that root wrote there would be unreadable for the backend."""
+    try:
+        owner = directory.stat()
+    except OSError as error:
+        raise Refused(f"data_dir: {directory}: {error.strerror}; run this on the backend's host") from error
+    if os.geteuid() == 0 and owner.st_uid != 0:
+        os.setgroups([])
+        os.setgid(owner.st_gid)
+        os.setuid(owner.st_uid)
