@@ -1,6 +1,7 @@
 """Makes payments between nodes of a run: every outcome is counted, and booked for the invariants."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Iterable, Mapping
 from typing import Any
 
@@ -90,6 +91,7 @@ class Cashier:
         self._context = context
         self._recorder = context.stage.recorder
         self._name = name
+        self._names = {node_id: each for each, node_id in context.ledger.node_ids.items()}
         self._timeout_s = timeout_s
         scenario = context.stage.scenario
         self._scopes = (ALL, f"{name}.") if name else (ALL,)
@@ -124,7 +126,7 @@ class Cashier:
 
     async def make(self, payment: Payment, due_s: float | None = None) -> Outcome:
         """Never raises for what becomes of it. `due_s` is its intended start, where that is not now."""
-        clock = self._context.clock
+        clock, result = self._context.clock, dict[str, Any]()
         tale = self._tale(clock.now_s() if due_s is None else due_s)
         tale.count("attempted")
         self.in_flight += 1
@@ -150,15 +152,31 @@ class Cashier:
         now_s = clock.now_s()
         outcome = replace(outcome, latency_s=now_s - tale.at_s)
         tale.ended(outcome)
-        self._log(tale.at_s, payment, outcome)
         if outcome.settled:
             self._context.rates.settled(outcome.latency_s)
             # throughput belongs to the moment of settling, and all else to the intended start
             current = tuple(scope for scope, window in self._windows.items() if now_s in window)
             Tale(self._recorder, current, now_s).count("settled_in_window")
+        route = ""
+        try:
+            if outcome.settled and self._context.payment_log is not None:
+                route = await self._route(payment.payer, result)
+        finally:
+            self._log(tale.at_s, payment, outcome, route)
         return outcome
 
-    def _log(self, due_s: float, payment: Payment, outcome: Outcome) -> None:
+    async def _route(self, payer: str, result: Mapping[str, Any]) -> str:
+        """Asked for after the payment was timed. Empty where the payer cannot say, as other implementations."""
+        paths = [result["path"]] if "path" in result else []
+        if not paths:
+            with contextlib.suppress(CallFailed):
+                node = self._context.node(payer)
+                (details,) = await node.call("paymentdetails", payment_hash=result["payment_hash"])
+                settled = (each for each in details["attempts"] if each["status"] == "settled")
+                paths = [[hop["node_id"] for hop in each["hops"]] for each in settled]
+        return "|".join(">".join([payer, *(self._names.get(hop, hop) for hop in path)]) for path in paths)
+
+    def _log(self, due_s: float, payment: Payment, outcome: Outcome, route: str = "") -> None:
         if (log := self._context.payment_log) is None:
             return
         log(
@@ -174,6 +192,7 @@ class Cashier:
                 latency_s=round(outcome.latency_s, DIGITS),
                 service_s=round(outcome.service_s, DIGITS) if outcome.settled else None,
                 reason=outcome.reason,
+                route=route,
             )
         )
 

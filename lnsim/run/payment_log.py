@@ -27,6 +27,7 @@ class Line(Struct, frozen=True, kw_only=True):
     latency_s: float | None = None
     service_s: float | None = None
     reason: str = ""
+    route: str = ""  # the nodes of a settled payment: "a>hub>b", and "|" between MPP parts
 
 
 PaymentLog = Callable[[Line], None]

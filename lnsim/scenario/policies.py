@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import chain
 
-from msgspec import Struct
+from msgspec import Struct, convert
 
-from lnsim.scenario.model import OURS, BetweenSpec, ChannelsSpec, FeeRule, Topology
+from lnsim.scenario.model import OURS, BetweenSpec, FeeRule, Topology
 from lnsim.scenario.network import edges, node_names, pairs_of
 from lnsim.scenario.workloads import HUB
 from node.errors import Refused
@@ -57,7 +57,6 @@ def _declared(topology: Topology) -> Iterator[End]:
     )
     between = ((edge.opener, edge.acceptor, edge.spec) for edge in edges(topology))
     seen: Counter[frozenset[str]] = Counter()
-    spec: ChannelsSpec | BetweenSpec
     for opener, acceptor, spec in chain(star, between):
         seen[pair := frozenset((opener, acceptor))] += 1
         number = seen[pair]
@@ -105,7 +104,7 @@ def policy_complaints(topology: Topology) -> Complaints:
         if end.policy and end.node not in ours:
             yield where, "cannot be set on another implementation; leave it out"
         try:
-            terms.check(terms.Setting(**{k: v for k, v in end.policy.items() if k != "disabled"}))
+            terms.check(convert(end.policy, terms.Setting))
         except Refused as error:
             yield where, str(error)
 

@@ -297,4 +297,5 @@ def _result(letter: Letter, reason: str) -> Result:
         "payment_hash": letter.payment_hash.hex(),
         "fee_msat": 0 if reason else fee_msat(letter.route),
         "reason": reason,
+        "path": [hop.node_id.hex() for hop in letter.route],
     }

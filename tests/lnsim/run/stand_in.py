@@ -34,6 +34,8 @@ class Server:
         self._hashes = itertools.count()
 
     async def call(self, name, **_arguments):
+        if name == "paymentdetails":
+            return [{"attempts": []}]
         done_s = self.clock.now_s() if name == "invoice" else max(self.clock.now_s(), self._free_s)
         if self._stall[0] <= done_s < self._stall[1]:
             done_s = self._stall[1]

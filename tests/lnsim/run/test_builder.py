@@ -42,6 +42,7 @@ class Visitor:
     async def call(self, name: str, **_arguments: object):
         if name == "open":
             await self._stranger.open_from(self.name)
+            return {"channel_id": self.name}
         if name == "channels":
             funded = self._stranger.funded_at.get(self.name)
             deep = funded is not None and self._stranger.height - funded >= self._stranger.blocks
@@ -52,7 +53,7 @@ class Visitor:
 def test_a_stranger_is_asked_for_one_channel_at_a_time_and_given_the_blocks_that_it_wants():
     async def story() -> tuple[int, float]:
         stranger = Stranger(blocks=8)
-        visitors = [Visitor(f"visitor {n}", stranger) for n in range(10)]
+        visitors = [Visitor(f"visitors{n}", stranger) for n in range(1, 11)]
         spec = PeersSpec(count=len(visitors), channels=ChannelsSpec(announce=False))
         group = SimpleNamespace(name="visitors", spec=spec, nodes=visitors, swarm=None)
         stage = SimpleNamespace(

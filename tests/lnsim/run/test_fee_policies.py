@@ -60,7 +60,9 @@ def test_the_cheaper_route_earns_its_fee_to_the_msat(loaded):
 
 
 def test_a_higher_fee_loses_the_traffic_to_the_rival(loaded):
-    metrics = run(loaded("topology.fees[1].ppm=9000")).metrics
+    lines = []
+    metrics = run(loaded("topology.fees[1].ppm=9000"), lines.append).metrics
+    assert [line.route for line in lines] == ["payer1>rival1>shop1"] * 5
     assert (metrics["forwards.hub.fees_msat"], metrics["forwards.rival1.detour.fees_msat"]) == (0, 150_000)
 
 

@@ -55,7 +55,7 @@ def test_who_opens_channels_has_coins_for_them():
     assert wallets(topology) == {
         "hub": (2 + 4, 100_000_000),
         **dict.fromkeys(("shops1", "shops2"), (1 + 4, 100_000_000)),
-        **dict.fromkeys(("relays1", "relays2"), (4, 100_000_000)),
+        **dict.fromkeys(("relays1", "relays2"), (4, 10_000_000)),
     }
 
 

@@ -113,6 +113,7 @@ async def test_a_topology_is_started_where_it_was_dealt():
                 "group": "idle",
                 "seed": f"7/idle/{part}",
                 "config": {"listens": True, "count": 1_500, "part": part, "parts": 2},
+                "latency_s": 0.0,
             },
         )
         for part in (0, 1)
