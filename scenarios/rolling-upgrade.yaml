@@ -10,4 +10,4 @@ workloads:
   - {run: restart, what: backend, start_s: 13}
 expect:
   - payments.success_ratio >= 0.5
-  - payments.dropped_ratio < 70%  # max_in_flight is reached while payments wait
+  - payments.dropped_ratio < 25%  # max_in_flight is reached while payments wait
