@@ -62,6 +62,7 @@ TITLES = {
     "AttemptCalls": "Payment attempts", "PairCalls": "Mission control",
     "RouteCalls": "Routes", "FeeCalls": "Routing policy", "BookCalls": "History and events",
     "WalletCalls": "Wallet and message signing", "CoinCalls": "UTXOs and transactions", "LookupCalls": "Lookups",
+    "SigningCalls": "Signed messages",
     "DetailCalls": "Details for dashboards", "BackupCalls": "Channel backups", "MessageCalls": "Custom messages",
     "ForwardCalls": "HTLC interceptor", "LedgerCalls": "Accounts",
 }  # fmt: skip

@@ -16,6 +16,7 @@ import api_page
 import cli_page
 import code_pages
 import field_pages
+import lnd_page
 import telemetry_pages
 from inline_numbers import with_current_numbers
 from markup import ROOT
@@ -29,6 +30,7 @@ PAGES = {
     "configuration.md": field_pages.configuration,
     "error-codes.md": code_pages.error_codes,
     "log-events.md": telemetry_pages.log_events,
+    "lnd-api-calls.md": lnd_page.calls,
     "python-api.md": code_pages.python_api,
     "scenario-fields.md": field_pages.scenario_fields,
 }

@@ -1,0 +1,45 @@
+"""The calls that lnd-api serves, with the request fields that it accepts without effect or refuses."""
+
+from markup import codes, page, table
+
+from lndapi.codec.declaration import slots
+from lndapi.fields import Rule
+from lndapi.table import CALLS
+
+
+def _refused(call):
+    fields = call.fields
+    whole = [
+        slot.word
+        for slot in slots(call.request)
+        if fields.rule(slot.word)[0] is Rule.REFUSE
+        and not any(name.startswith(f"{slot.word}.") for name in (*fields.reads, *fields.hints))
+    ]
+    return dict.fromkeys([*whole, *fields.refuses])
+
+
+def _hints():
+    for call in CALLS:
+        by_reason = {}
+        for name, reason in {**call.fields.hints, **call.fields.unknown_keys}.items():
+            by_reason.setdefault(reason, []).append(name)
+        yield from ((f"`{call.name}`", codes(names), reason) for reason, names in by_reason.items())
+
+
+def calls() -> str:
+    rows = (
+        (
+            f"`{call.service}.{call.name}`",
+            codes(map(" ".join, call.places)),
+            codes(call.permissions),
+            codes(_refused(call)),
+        )
+        for call in CALLS
+    )
+    return page(
+        "Calls of lnd-api",
+        "[`lnd-api`](../operate/lnd-api.md) serves these calls. A refused field is an error when it is set.",
+        table(("Call", "REST", "Permissions", "Refused fields"), rows),
+        "## Fields without effect",
+        table(("Call", "Fields", "Why"), _hints()),
+    )
