@@ -10,6 +10,8 @@ ACCOUNTABLE = "LND adds an experimental record to update_add_htlc, which this no
 DIFFERENCES = {
     "*custom_records.106823": ACCOUNTABLE,
     "*htlcs.0.custom_channel_data": ACCOUNTABLE,
+    "intercepted: 0.auto_fail_height": "the node's own deadline",
+    "intercepted: 0.onion_blob": "the node does not hand out onions",
     "*features.25": "the node does not support route blinding",
     "events of a payment: *.incoming_htlc_id": "attempt ids are unique, but do not count from 0",
     "probability: probability": "another estimator: a balance is as likely anywhere between its bounds",
@@ -31,7 +33,7 @@ async def tell(story):
             await story.until(node, "GetChanInfo", _has_the_policy, chan_id=channel["chan_id"])
     for part in (_routes, _payments, _refused_payments, _given_routes, _mission_control, _history):
         await part(story)
-    for part in (_invoices, _hold_invoices, _forwards, _private_channel):
+    for part in (_invoices, _hold_invoices, _forwards, _interceptor, _private_channel):
         await part(story)
 
 
@@ -408,6 +410,18 @@ async def _forwards(story):
         "long ago": {"start_time": 5, "end_time": 6},
     }.items():
         await story.step(f"forwards, {label}", "ForwardingHistory", **fields)
+
+
+async def _interceptor(story):
+    me, alice, bob = story.nodes
+    forwards = story.stream("HtlcInterceptor")
+    await forwards.take(1, wait_s=2)  # nothing comes: the stream has no greeting to wait for
+    story.record("a second interceptor", await story.stream("HtlcInterceptor").take(1, wait_s=5))
+    built = (await alice.call("BuildRoute", amt_msat=4_000_000, hop_pubkeys=[me.key, bob.key]))["route"]
+    sending = alice.stream("SendToRouteV2", payment_hash=story.secret("intercepted")[1], route=built)
+    (held,) = story.record("intercepted", await forwards.take(1))
+    await forwards.write(incoming_circuit_key=held["incoming_circuit_key"], action="FAIL")
+    story.record("intercepted and failed", (await sending.take())[0]["failure"]["code"])
 
 
 async def _private_channel(story):
