@@ -37,6 +37,9 @@ CODES = {
 REFUSALS = frozenset({Code.INVALID_ARGUMENT, Code.NOT_FOUND, Code.ALREADY_EXISTS})
 # Whatever the status: these say nothing against the request, and a client must not take them for a failed payment.
 UNCERTAIN = frozenset({ErrorCode.OUTCOME_UNKNOWN, ErrorCode.DATABASE_UNAVAILABLE, ErrorCode.STOPPING})
+UNREACHABLE = "the node does not answer; ask again soon"
+# LND's calls have no idempotency key: a repeated SendCoins or OpenChannel spends again.
+ANSWER_LOST = "the node's answer was lost, and the call may have been carried out; check before you repeat it"
 
 
 class Backend:
@@ -125,7 +128,8 @@ class Backend:
         except TimeoutError as error:
             raise Failed(Code.DEADLINE_EXCEEDED, "the node has not answered yet") from error
         except (aiohttp.ClientError, OSError, msgspec.DecodeError) as error:
-            raise Failed(Code.UNAVAILABLE, "the node does not answer; ask again soon") from error
+            is_harmless = session is self._streams or isinstance(error, aiohttp.ClientConnectorError)
+            raise Failed(Code.UNAVAILABLE, UNREACHABLE if is_harmless else ANSWER_LOST) from error
 
 
 def _context(authority: str) -> ssl.SSLContext:

@@ -91,6 +91,20 @@ async def test_streams_are_limited_and_take_no_connection_from_calls(place, monk
 async def test_nobody_is_there(tmp_path):
     async with Backend(f"unix:{tmp_path / 'nobody'}") as backend:
         assert await code(backend, "getinfo") is Code.UNAVAILABLE
+        with pytest.raises(Failed, match="ask again"):
+            await backend("withdraw")
+
+
+async def test_a_call_whose_answer_is_lost_is_not_to_be_repeated_blindly(tmp_path):
+    async def dies(reader, writer):
+        await reader.readuntil(b"{}")
+        writer.close()
+
+    path = tmp_path / "api.sock"
+    async with await asyncio.start_unix_server(dies, path), Backend(f"unix:{path}") as backend:
+        with pytest.raises(Failed, match="may have been carried out") as failed:
+            await backend("withdraw")
+    assert failed.value.code is Code.UNAVAILABLE
 
 
 def test_an_authority_that_is_not_there(tmp_path):
