@@ -64,7 +64,9 @@ class WalletHealth:
         if (data := store.meta(KEY)) is not None:
             self._known = msgpack.decode(data, type=KnownAddress)
         if not self.script:
-            older = (record.channel.shutdown_script for record in reversed(self._channels.by_id.values()))
+            channels = (record.channel for record in reversed(self._channels.by_id.values()))
+            # an upfront script is the operator's `close_address`, which need not be the wallet's
+            older = (each.shutdown_script for each in channels if not each.local.upfront_shutdown_script)
             self._pay_to(self._known.script if self._known else next(filter(None, older), b""))
             self._doubt(may_be_lost=True)  # until the first look
 

@@ -43,6 +43,9 @@ class DetailCalls(Calls):
         for record in records.values():
             found.append(details(record, self._node))
             await asyncio.sleep(0)  # each rebuilds a commitment
+        if any(each["close"] and each["close"]["kind"] == "local" for each in found):
+            # it shows our signed commitment: if a crash undid the force close, we would go on and revoke that
+            await self._node.journal.stored()
         return found
 
     async def _closed_rows(self) -> list[ChannelRow]:
