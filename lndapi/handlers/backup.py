@@ -9,6 +9,7 @@ from lndapi.handlers.channel_events import channel_events
 from lndapi.handlers.channel_stages import point_name, point_of
 from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
+from node.errors import ErrorCode
 
 IN_THE_BACKUP = "the backup itself names its channels, and LND ignores this too"
 LINK_EVENTS = (ln.ChannelEventUpdate.ACTIVE_CHANNEL, ln.ChannelEventUpdate.INACTIVE_CHANNEL)
@@ -60,7 +61,9 @@ async def verify_chan_backup(node: Node, request: ln.ChanBackupSnapshot) -> ln.V
     try:
         found = await node.ask("verifybackup", backup=sealed.hex())
     except NodeRefused as error:
-        raise wrong(f"invalid {'single' if is_single else 'multi'} channel backup: {error.text}") from error
+        raise wrong(
+            f"invalid {'single' if is_single else 'multi'} channel backup: {_cause(error)}"
+        ) from error
     return ln.VerifyChanBackupResponse(chan_points=[each["funding_outpoint"] for each in found["channels"]])
 
 
@@ -83,7 +86,7 @@ async def restore_channel_backups(
         found = await node.ask("restorebackup", backups=[each.hex() for each in sealed])
     except NodeRefused as error:
         raise wrong(
-            f"unable to unpack {'chan backup' if is_multi else 'single backups'}: {error.text}"
+            f"unable to unpack {'chan backup' if is_multi else 'single backups'}: {_cause(error)}"
         ) from error
     return ln.RestoreBackupResponse(num_restored=len(found["restored"]))
 
@@ -96,3 +99,9 @@ async def subscribe_channel_backups(
         async for update in updates:
             if update.type not in LINK_EVENTS:
                 yield await export_all_channel_backups(node, ln.ChanBackupExportRequest())
+
+
+def _cause(error: NodeRefused) -> str:
+    """For a backup that does not open, clients look for LND's words."""
+    is_unreadable = error.error_code == ErrorCode.INVALID_ARGUMENT
+    return "chacha20poly1305: message authentication failed" if is_unreadable else error.text

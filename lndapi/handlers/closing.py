@@ -89,7 +89,8 @@ async def _shut_down(node: Node, view: View, request: ln.CloseChannelRequest) ->
         if address:
             await spending.check_addresses(node, [address], "invalid delivery address: ")
         if address and view["close_address"] not in (None, address):
-            raise wrong("shutdown script does not match upfront shutdown script") from error
+            why = "shutdown script does not match upfront shutdown script"
+            raise wrong(f"cannot close channel {view['funding_outpoint']}: {why}") from error
         raise
 
 

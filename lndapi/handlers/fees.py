@@ -141,7 +141,7 @@ async def update_chan_status(
     """Whatever is enabled is announced as disabled all the same while its peer is away."""
     view = await stages.channel_at(node, request.chan_point)
     if view is None or stages.stage(view) > Stage.WAITING_CLOSE:
-        raise wrong("edge not found")
+        raise wrong(f"edge not found: op={stages.point_name(request.chan_point)}")
     is_disabled = request.action == router_pb2.DISABLE
     await node.ask("setfees", channel_id=view["channel_id"], disabled=is_disabled)
     return router_pb2.UpdateChanStatusResponse()

@@ -4,6 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterable
 from statistics import median
+from typing import Any
 
 import wallycore
 
@@ -19,6 +20,7 @@ NO_COLOR = "#000000"
 UNKNOWN_TXID = "0" * 64  # of a channel that is assumed valid
 KEY_DIGITS = 66
 AT_ONCE = 500  # edges, before other calls have a turn
+INBOUND_FEES = "55555"  # bLIP 18; they have fields of their own
 MAX_INT64 = (1 << 63) - 1
 
 
@@ -64,7 +66,7 @@ async def get_node_info(node: Node, request: ln.NodeInfoRequest) -> ln.NodeInfo:
     )
 
 
-async def _found(node: Node, call: str, **arguments: str) -> View | None:
+async def _found(node: Node, call: str, **arguments: Any) -> View | None:
     try:
         found: View = await node.ask(call, details=True, **arguments)
     except NodeRefused as error:
@@ -215,7 +217,11 @@ def _policy(terms: View | None) -> ln.RoutingPolicy | None:
         fee_rate_milli_msat=terms["ppm"],
         disabled=terms["disabled"],
         last_update=terms["updated_s"],
-        custom_records={int(kind): bytes.fromhex(value) for kind, value in terms.get("records", {}).items()},
+        custom_records={
+            int(kind): bytes.fromhex(value)
+            for kind, value in terms.get("records", {}).items()
+            if kind != INBOUND_FEES
+        },
         inbound_fee_base_msat=terms.get("inbound_base_msat", -terms.get("inbound_discount_base_msat", 0)),
         inbound_fee_rate_milli_msat=terms.get("inbound_ppm", -terms.get("inbound_discount_ppm", 0)),
     )

@@ -79,6 +79,7 @@ def _peer(view: View, *, latest_error: bool) -> ln.Peer:
         sat_sent=view["sent_msat"] // SAT,
         sat_recv=view["received_msat"] // SAT,
         inbound=view["incoming"],
+        ping_time=-1,  # LND's "not measured": frontends do the pinging
         sync_type=ln.Peer.ACTIVE_SYNC,
         features=feature_map(int(view["features"] or "0", 16)),
         errors=[ln.TimestampedError(timestamp=int(each["time_s"]), error=each["text"]) for each in errors],
@@ -102,7 +103,7 @@ async def send_custom_message(
     if len(request.peer) != KEY_SIZE:
         raise wrong(f"invalid vertex length of {len(request.peer)}, want {KEY_SIZE}")
     if request.type < FIRST_CUSTOM_TYPE:
-        raise wrong(f"msg type: {request.type} not in custom range: {FIRST_CUSTOM_TYPE} and not overridden")
+        raise wrong(f"msg type: {request.type} not in custom range: <unknown> and not overridden")
     try:
         await node.ask(
             "sendmessage", node_id=request.peer.hex(), message_type=request.type, data=request.data.hex()

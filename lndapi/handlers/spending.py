@@ -1,5 +1,6 @@
 """What a client says of a transaction's inputs and its fee, in the node's words."""
 
+import re
 from collections.abc import Iterable
 from typing import Any
 
@@ -13,6 +14,7 @@ KW_PER_VBYTE = 250  # thousandths of a weight unit: a rate in sat/kw is so many 
 MAX_TARGET_BLOCKS = 1_008  # LND too uses this estimate for longer targets
 MAX_CONFIRMATIONS = 9_999_999
 MAX_LABEL_BYTES = 500
+BASE58 = re.compile(r"[1-9A-HJ-NP-Za-km-z]{7,}")  # long enough for a version and a checksum
 ACCOUNT = "default"
 SELECTION_HINT = {
     "coin_selection_strategy": "bitcoind's wallet selects the inputs; amount and feerate are as asked"
@@ -84,7 +86,10 @@ async def check_addresses(node: Node, addresses: Iterable[str], prefix: str = ""
     network = (await node.ask("getinfo"))["network"]
     for address in addresses:
         if not (networks := networks_of(address)):
-            raise wrong(f"{prefix}decoded address is of unknown format")
+            is_base58 = BASE58.fullmatch(address)
+            raise wrong(
+                prefix + ("checksum mismatch" if is_base58 else "decoded address is of unknown format")
+            )
         if network not in networks:
             raise wrong(f"{prefix}address: {address} is not valid for this network: {network}")
 

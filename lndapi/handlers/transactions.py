@@ -54,7 +54,7 @@ async def get_transaction(node: Node, request: kit.GetTransactionRequest) -> ln.
         raise wrong("must provide a transaction hash")
     found = await _transaction(node, request.txid.lower())
     if found is None:
-        raise wrong(f"transaction not found: txid {request.txid}")
+        raise wrong(f"can not find transaction: txid {request.txid}")
     return found
 
 

@@ -6,7 +6,7 @@ import wallycore
 
 from node.bitcoin.scripts import is_witness_program
 
-PREFIXES = {"mainnet": "bc", "testnet": "tb", "signet": "tb", "regtest": "bcrt"}
+PREFIXES = {"mainnet": "bc", "testnet": "tb", "testnet4": "tb", "signet": "tb", "regtest": "bcrt"}
 
 
 def address_of(script: bytes, network: str) -> str | None:

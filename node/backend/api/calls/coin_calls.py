@@ -57,7 +57,8 @@ class CoinCalls(Calls):
         name, label = given.hexed(txid, "txid")[::-1], checked_label(label)
         if not await self._node.client.raw_wallet_transactions([name]):
             raise Missing(f"txid: the wallet has no such transaction: {txid}; see `transactions`")
-        if not overwrite and await self._read(lambda store: LABEL_OF_TXID.read(store, name)):
+        known = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
+        if known and not overwrite:
             raise Already("txid: the transaction has a label; pass overwrite to replace it")
         self._node.journal.write(LABELS.put, *LabelRow(name, label))
         await self._node.journal.stored()
