@@ -113,7 +113,8 @@ class PrivateTor(TorNetwork):
         self.__enter__()
         self.service.stop()
         self.client.stop()
-        self._machine.put("/etc/tor/torrc", f"{BASE}\n{self._authority_line}\nLog notice stdout\n")
+        base = BASE.replace("OutboundBindAddress 127.0.0.1", "")  # its targets are on other hosts
+        self._machine.put("/etc/tor/torrc", f"{base}\n{self._authority_line}\nLog notice stdout\n")
         self._machine.run(
             "install -d -m 2700 -o debian-tor -g debian-tor /var/lib/tor; systemctl start tor@default"
         )
