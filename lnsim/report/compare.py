@@ -275,7 +275,7 @@ def _conditions(one: RunResult, two: RunResult) -> Iterator[Condition]:
         path for path in sorted({*before_all, *after_all}) if before_all.get(path) != after_all.get(path)
     ]
     for path in changed[:MAX_SETTINGS]:
-        yield Condition(path, before_all.get(path, "-"), after_all.get(path, "-"))
+        yield Condition(path, before_all.get(path, "default"), after_all.get(path, "default"))
     for kind, before_all, after_all in (
         ("version of", one.versions, two.versions),
         ("machine:", one.machine, two.machine),

@@ -84,15 +84,7 @@ def sweep(
         )
         planned = plan(find(file), vary[0], overrides)
         first = planned.variants[0].scenario
-        if where.target is not None:
-            if planned.path.startswith("topology.cluster.") and not planned.path.startswith(SHARED):
-                _fail(
-                    f"--vary {planned.path}: a target is not started here; vary its load or peers", WRONG_FILE
-                )
-            for variant in planned.variants:
-                check_target(variant.scenario, has_chain=where.chain is not None)
-        elif where.mode not in first.modes:
-            _fail(f"{first.name}: runs in {' and '.join(first.modes)} mode only (modes)", WRONG_FILE)
+        _check_mode(planned, where)
         directory = report or Path(f"{first.name}-sweep")
         writable(directory, "--report")
         mode = where.mode if where.target is None else f"target {where.target.node_id}"
@@ -112,6 +104,18 @@ def sweep(
     typer.echo(f"report: {directory / PAGE}")
     if any(row.passed < row.runs for row in found.rows):
         raise typer.Exit(FALLS_SHORT)
+
+
+def _check_mode(planned: Plan, where: Where) -> None:
+    """Raises Refused."""
+    first = planned.variants[0].scenario
+    if where.target is not None:
+        if planned.path.startswith("topology.cluster.") and not planned.path.startswith(SHARED):
+            _fail(f"--vary {planned.path}: a target is not started here; vary its load or peers", WRONG_FILE)
+        for variant in planned.variants:
+            check_target(variant.scenario, has_chain=where.chain is not None)
+    elif where.mode not in first.modes:
+        _fail(f"{first.name}: runs in {' and '.join(first.modes)} mode only (modes)", WRONG_FILE)
 
 
 def _run_all(job: _Sweep, repeat: int, metrics: Sequence[str]) -> dict[str, list[RunResult]]:
