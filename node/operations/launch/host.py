@@ -54,9 +54,7 @@ class Host:
         is_new = not path.is_dir()
         path.mkdir(mode=0o700, exist_ok=True)
         if self.is_system and user:
-            entry = pwd.getpwnam(user)
-            os.chown(path, entry.pw_uid, entry.pw_gid)
-            path.chmod(0o700)
+            _give(path, pwd.getpwnam(user))
         elif self.is_system and is_new:
             path.chmod(0o755)  # whatever root's umask is
 
@@ -118,6 +116,19 @@ class Host:
             return subprocess.run(argv, check=False, capture_output=True, **options).returncode == 0  # noqa: S603 - our own words
         except OSError:
             return False
+
+
+def _give(directory: Path, user: pwd.struct_passwd) -> None:
+    """A link that the user could have made is not followed: it would win whatever it points to."""
+    is_exposed = directory.parent.stat().st_uid == user.pw_uid
+    if is_exposed and directory.is_symlink():
+        raise Refused(f"{directory}: is a symbolic link that {user.pw_name} could have made; remove it")
+    handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | (os.O_NOFOLLOW if is_exposed else 0))
+    try:
+        os.fchown(handle, user.pw_uid, user.pw_gid)
+        os.fchmod(handle, 0o700)
+    finally:
+        os.close(handle)
 
 
 def run(program: str, *arguments: str) -> None:
