@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import psycopg
 
+from node.backend.store.engine import HANDOVER
 from node.backend.store.postgres_session import END_SESSIONS, session_on
 from node.backend.store.store import COPY, Position
 from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
@@ -62,6 +63,7 @@ FIRST_SCHEMA = 2  # on PostgreSQL
 TAKEN, ROLLED_BACK, RUN_OUT = "LN001", "LN002", "LN003"
 
 READ = "SELECT epoch, commits, holder, extract(epoch FROM until - clock_timestamp())::float8 FROM lease"
+LOOK = f"SELECT *, EXISTS (SELECT FROM meta WHERE key = %s) FROM ({READ}) AS term"  # noqa: S608 - constants
 # Of a predecessor that hangs in the middle of a transaction: it would keep the row locked.
 END_OTHERS = END_SESSIONS + "application_name = %s"
 TAKE = (
@@ -123,8 +125,10 @@ class Lease(Term):
         """
         with self._session.use(self.write_timeout_s) as db:
             asked_s = since_boot_s()
-            self.found_epoch, commits, self.holder, left_s = db.execute(READ).fetchall()[0]
-            self.seen = Position(self.found_epoch, commits)
+            (row,) = db.execute(LOOK, (HANDOVER,)).fetchall()
+            self.found_epoch, commits, self.holder, left_s, is_in_migration = row
+            # The counts of an unfinished or retired copy would put the watermark ahead of the live SQLite file.
+            self.seen = Position(0, 0) if is_in_migration else Position(self.found_epoch, commits)
             if left_s > 0:
                 return float(left_s)
             db.execute(END_OTHERS, (STORE_NAME,))

@@ -92,7 +92,7 @@ class _Move:
         else:
             self._checked(self._postgres)
         self._commit(self._postgres, [(META.delete, [(HANDOVER,)])], "PostgreSQL has the node")
-        Watermark(self._config.directory, POSTGRES).note(self._node_id, self._postgres.position)
+        Watermark(self._config.directory, POSTGRES).witness(self._node_id, self._postgres.position)
 
     def to_sqlite(self) -> None:
         sqlite, postgres = self._sqlite, self._postgres
@@ -112,7 +112,7 @@ class _Move:
         else:
             self._checked(sqlite)
         position = Position(sqlite.found.epoch, sqlite.position.commits)
-        Watermark(self._config.directory, SQLITE).note(self._node_id, position)
+        Watermark(self._config.directory, SQLITE).witness(self._node_id, position)
 
     def _live_engine(self) -> str:
         sqlite, postgres = self._sqlite, self._postgres
@@ -138,10 +138,14 @@ class _Move:
                 "the database is a backup; start the backend on it first (docs/operate/backup-recovery.md)"
             )
         watermark = Watermark(self._config.directory)
+        if source is self._sqlite and watermark.last_engine() == POSTGRES:
+            raise Refused(
+                f"this node last ran on PostgreSQL, so {self._config.directory / DATABASE} is obsolete; "
+                "name the database that it ran on"
+            )
         watermark.check(source.found)
-        watermark.note(
-            self._node_id, source.found
-        )  # without an engine: the marks in the databases decide now
+        # Without an engine: the marks in the databases decide now. Only a leader's note vouches for a database.
+        watermark.witness(self._node_id, source.found)
         return source.found
 
     def _copy(self, source: Store, target: Store) -> None:
@@ -152,6 +156,7 @@ class _Move:
                 copied.add(rows)
             stored = _Digest()
             for rows in _batches(target, table):
+                self._postgres.leads()  # also while only SQLite is read
                 stored.add(rows)
             if stored != copied:
                 raise Refused(

@@ -7,14 +7,16 @@ from contextlib import closing, suppress
 from itertools import count
 
 import pytest
-from backend_bench import Bench, FastStore
+from backend_bench import Bench, BenchRuntime, FastStore
 from databases import PostgresPlace
+from msgspec.structs import replace
 
-from node.backend.store import transfer
+from node.backend.store import leadership, transfer
 from node.backend.store.lease import connect
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import SCHEMA
 from node.backend.store.tables import GOSSIP, META, TABLES
+from node.backend.store.watermark import FILE, Watermark
 from node.channel.model import Phase
 from node.errors import Refused
 from node.runtime.config import BackendConfig
@@ -61,9 +63,13 @@ class Place:
             PostgresPlace(self.url).open() if engine == "postgres" else FastStore(self.directory / DATABASE)
         )
 
+    async def lead(self):
+        """As `lnnode backend` does, which may write the watermark before it is refused."""
+        return await leadership.lead(replace(self.config, database=self.url), BenchRuntime(), standby=False)
+
     async def starts(self, engine, **options):
         """If it does, its channel goes on, and frontends see a higher epoch."""
-        bench, store = self.bench, self.open(engine)
+        bench, store = self.bench, await self.lead() if engine == "postgres" else self.open(engine)
         bench.changes["database"] = self.url if engine == "postgres" else ""
         try:
             await bench.start(store, **options)
@@ -160,6 +166,22 @@ async def test_a_stale_source_is_refused(place):
     (place.directory / DATABASE).write_bytes(old)
     with pytest.raises(Refused, match="older copy"):
         place.move("postgres")
+
+
+async def test_a_file_from_before_the_node_ran_on_postgresql_is_refused(place):
+    with closing(place.open("sqlite")) as store:
+        Watermark(place.directory, "postgres").note(store.meta("node_id"), store.found)
+    with pytest.raises(Refused, match="last ran on PostgreSQL"):
+        place.move("postgres")
+    assert not await place.starts("sqlite")
+
+
+async def test_a_source_of_unknown_age_can_still_be_started_as_an_older_copy(place):
+    (place.directory / FILE).unlink()
+    for engine in ("postgres", "sqlite"):
+        place.move(engine)
+        with closing(place.open(engine)) as store:
+            assert not Watermark(place.directory).vouches(store.found)
 
 
 async def test_a_live_target_is_not_overwritten(place):
