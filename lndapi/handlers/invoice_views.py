@@ -4,12 +4,12 @@ from lndapi.features import feature_map
 from lndapi.handlers import terms
 from lndapi.node import SAT, View, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
-from node.channel.deadlines import MIN_KEYSEND_BLOCKS
 from node.payment.custom_records import encode_records
 from node.payment.fallback import fallback_address
 from node.payment.invoice import Invoice
 
 HTLC_STATES = {"accepted": ln.ACCEPTED, "settled": ln.SETTLED, "failed": ln.CANCELED}
+KEYSEND_CLTV_EXPIRY = 20  # the least blocks with which the node accepts one
 KEYSEND_FEATURES = 1 << ln.TLV_ONION_REQ
 
 
@@ -54,7 +54,7 @@ def shown_invoice(view: View) -> ln.Invoice:
         shown.MergeFrom(_terms(terms.decoded(view["bolt11"])))
     else:
         blank = ln.Invoice(
-            payment_addr=bytes(32), cltv_expiry=MIN_KEYSEND_BLOCKS, features=feature_map(KEYSEND_FEATURES)
+            payment_addr=bytes(32), cltv_expiry=KEYSEND_CLTV_EXPIRY, features=feature_map(KEYSEND_FEATURES)
         )
         shown.MergeFrom(blank)
     return shown

@@ -96,7 +96,7 @@ def _check(request: ln.Invoice | invoices_pb2.AddHoldInvoiceRequest) -> None:
             f"expiry of {_as_go(request.expiry)} seconds greater than max expiry of {_as_go(MAX_EXPIRY_S)} seconds"
         )
     if request.cltv_expiry > FINAL_BLOCKS[-1]:
-        raise wrong(f"CLTV delta of {request.cltv_expiry} is too large, max accepted is: {FINAL_BLOCKS[-1]}")
+        raise wrong(f"cltv_expiry: {request.cltv_expiry} is too large; use at most {FINAL_BLOCKS[-1]} blocks")
     if 0 < request.cltv_expiry < MIN_CLTV_EXPIRY:
         raise wrong(f"CLTV delta of {request.cltv_expiry} must be greater than minimum of {MIN_CLTV_EXPIRY}")
     if len(request.route_hints) > MAX_HINTS:

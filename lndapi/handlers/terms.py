@@ -6,13 +6,14 @@ from functools import lru_cache
 from lndapi.errors import wrong
 from lndapi.node import SAT, View
 from lndapi.protos import lightning_pb2 as ln
-from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.errors import Invalid
 from node.payment.custom_records import FIRST_CUSTOM_TYPE, KEYSEND_PREIMAGE
 from node.payment.invoice import MAX_AMOUNT_MSAT, HintHop, Invoice
+from node.payment.order import BLOCK_MARGIN, FINAL_BLOCKS
 from node.payment.request import parse_invoice
 
 DEFAULT_FINAL_BLOCKS = 80  # LND's, for its invoices and for a route to a payee whose own is unknown
+MAX_CLTV_LIMIT = FINAL_BLOCKS[-1] + BLOCK_MARGIN  # the node's, and LND's too
 MAX_DECODED = 4_000  # invoices kept decoded: consoles list the same ones again and again
 NO_FIRST_HOP_RECORDS = {"first_hop_custom_records": "the node adds no records to update_add_htlc"}
 
@@ -57,11 +58,11 @@ def channel_name(number: int) -> str:
 
 def cltv_limit(limit: int, least: int) -> int:
     """`least`: what the payee alone needs."""
-    if not 0 <= limit <= MAX_EXPIRY_BLOCKS:
-        raise wrong(f"total time lock of {limit % (1 << 32)} exceeds max allowed {MAX_EXPIRY_BLOCKS}")
-    if (limit or MAX_EXPIRY_BLOCKS) <= least:
-        raise wrong(f"cltv limit {limit or MAX_EXPIRY_BLOCKS} should be greater than {least}")
-    return limit or MAX_EXPIRY_BLOCKS
+    if not 0 <= limit <= MAX_CLTV_LIMIT:
+        raise wrong(f"total time lock of {limit % (1 << 32)} exceeds max allowed {MAX_CLTV_LIMIT}")
+    if (limit or MAX_CLTV_LIMIT) <= least:
+        raise wrong(f"cltv limit {limit or MAX_CLTV_LIMIT} should be greater than {least}")
+    return limit or MAX_CLTV_LIMIT
 
 
 def final_blocks(delta: int) -> int:

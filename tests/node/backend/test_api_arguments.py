@@ -20,6 +20,14 @@ WANTED = st.fixed_dictionaries(
     {"node_id": TEXTS, "funding_sat": NUMBERS}, optional={"push_msat": NUMBERS, "nobody": TEXTS}
 )
 VALUES["Wanted"] = st.lists(WANTED, max_size=3)
+PAIR = st.fixed_dictionaries(
+    {"source": TEXTS, "target": TEXTS}, optional={"failure_msat": NUMBERS, "failure_s": NUMBERS}
+)
+VALUES["GivenPair"] = st.lists(PAIR, max_size=3)
+VALUES["GivenConstraints"] = st.fixed_dictionaries(
+    {},
+    optional={"last_hop": TEXTS, "excluded_nodes": st.lists(TEXTS, max_size=2), "max_expiry_delta": NUMBERS},
+)
 LEFT_OUT = {"stop"}
 
 

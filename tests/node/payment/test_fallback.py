@@ -6,6 +6,7 @@ from node.errors import Invalid
 from node.payment.fallback import fallback_address, fallback_of
 
 
+# bolt11.fields.fallback
 @pytest.mark.parametrize(
     ("address", "network", "version"),
     [
