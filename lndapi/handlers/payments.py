@@ -73,8 +73,7 @@ def _arguments(request: router_pb2.SendPaymentRequest) -> tuple[str, View]:
         raise wrong(
             f"timeout_seconds: {request.timeout_seconds} is negative; leave it out for {DEFAULT_TIMEOUT_S}"
         )
-    if request.outgoing_chan_id and request.outgoing_chan_ids:
-        raise wrong("outgoing_chan_id and outgoing_chan_ids are mutually exclusive")
+    out_channels = terms.out_channels(request.outgoing_chan_id, request.outgoing_chan_ids)
     time_preference = terms.time_preference(request.time_pref)
     max_fee_msat = terms.fee_cap(terms.msat(request.fee_limit_sat, request.fee_limit_msat))
     records = terms.payee_records(request.dest_custom_records)
@@ -84,9 +83,8 @@ def _arguments(request: router_pb2.SendPaymentRequest) -> tuple[str, View]:
         )
     payee = _of_invoice(request) if request.payment_request else _of_dest(request)
     _check_shards(request, payee)
-    leaving = [request.outgoing_chan_id] if request.outgoing_chan_id else request.outgoing_chan_ids
     constraints = {
-        "out_channels": [terms.channel_name(each) for each in leaving],
+        "out_channels": out_channels,
         "last_hop": terms.vertex(request.last_hop_pubkey) if request.last_hop_pubkey else None,
         "max_expiry_delta": terms.cltv_limit(request.cltv_limit, payee["final_expiry_delta"] + BLOCK_MARGIN),
         "time_preference": time_preference,

@@ -26,7 +26,8 @@ NOT_BLINDED = "the node does not pay blinded paths"
 @serve(
     "lnrpc.Lightning.QueryRoutes",
     reads="""pub_key amt amt_msat final_cltv_delta fee_limit ignored_nodes ignored_edges ignored_pairs source_pub_key
-    use_mission_control cltv_limit dest_custom_records last_hop_pubkey route_hints time_pref outgoing_chan_ids""",
+    use_mission_control cltv_limit dest_custom_records last_hop_pubkey route_hints time_pref outgoing_chan_id
+    outgoing_chan_ids""",
     hints={"dest_features": "a route is the same for every payee, since every onion is TLV"},
     refuses={"blinded_payment_paths": NOT_BLINDED},
 )
@@ -44,7 +45,7 @@ async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRo
         "max_expiry_delta": terms.cltv_limit(request.cltv_limit, blocks),
         "excluded_nodes": [terms.vertex(each) for each in request.ignored_nodes],
         "excluded_pairs": pairs + await _ignored_edges(node, request),
-        "out_channels": [terms.channel_name(each) for each in request.outgoing_chan_ids],
+        "out_channels": terms.out_channels(request.outgoing_chan_id, request.outgoing_chan_ids),
         "last_hop": terms.vertex(request.last_hop_pubkey) if request.last_hop_pubkey else None,
         "time_preference": terms.time_preference(request.time_pref),
         "route_hints": terms.route_hints(request.route_hints),

@@ -1,6 +1,6 @@
 """Request fields that payments, routes and invoices share, checked with LND's error texts. Each function raises Failed."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 
 from lndapi.errors import wrong
@@ -49,6 +49,13 @@ def unhexed(text: str) -> bytes:
     if len(text) % 2:
         raise wrong("encoding/hex: odd length hex string")
     return bytes.fromhex(text)
+
+
+def out_channels(chan_id: int, chan_ids: Sequence[int]) -> list[str]:
+    """The first hops that are allowed. Older clients name a single one."""
+    if chan_id and chan_ids:
+        raise wrong("outgoing_chan_id and outgoing_chan_ids are mutually exclusive")
+    return [channel_name(each) for each in ([chan_id] if chan_id else chan_ids)]
 
 
 def channel_name(number: int) -> str:

@@ -5460,6 +5460,7 @@ class QueryRoutesRequest(_message.Message):
     CLTV_LIMIT_FIELD_NUMBER: _builtins.int
     AMT_MSAT_FIELD_NUMBER: _builtins.int
     DEST_CUSTOM_RECORDS_FIELD_NUMBER: _builtins.int
+    OUTGOING_CHAN_ID_FIELD_NUMBER: _builtins.int
     LAST_HOP_PUBKEY_FIELD_NUMBER: _builtins.int
     ROUTE_HINTS_FIELD_NUMBER: _builtins.int
     DEST_FEATURES_FIELD_NUMBER: _builtins.int
@@ -5473,6 +5474,8 @@ class QueryRoutesRequest(_message.Message):
     use_mission_control: _builtins.bool
     cltv_limit: _builtins.int
     amt_msat: _builtins.int
+    outgoing_chan_id: _builtins.int
+    """LND 0.21 removed it; older clients still send it"""
     last_hop_pubkey: _builtins.bytes
     time_pref: _builtins.float
     @_builtins.property
@@ -5508,6 +5511,7 @@ class QueryRoutesRequest(_message.Message):
         cltv_limit: _builtins.int = ...,
         amt_msat: _builtins.int = ...,
         dest_custom_records: _abc.Mapping[_builtins.int, _builtins.bytes] | None = ...,
+        outgoing_chan_id: _builtins.int = ...,
         last_hop_pubkey: _builtins.bytes = ...,
         route_hints: _abc.Iterable[Global___RouteHint] | None = ...,
         dest_features: _abc.Iterable[Global___FeatureBit.ValueType] | None = ...,
@@ -5517,7 +5521,7 @@ class QueryRoutesRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["fee_limit", b"fee_limit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["amt", b"amt", "amt_msat", b"amt_msat", "blinded_payment_paths", b"blinded_payment_paths", "cltv_limit", b"cltv_limit", "dest_custom_records", b"dest_custom_records", "dest_features", b"dest_features", "fee_limit", b"fee_limit", "final_cltv_delta", b"final_cltv_delta", "ignored_edges", b"ignored_edges", "ignored_nodes", b"ignored_nodes", "ignored_pairs", b"ignored_pairs", "last_hop_pubkey", b"last_hop_pubkey", "outgoing_chan_ids", b"outgoing_chan_ids", "pub_key", b"pub_key", "route_hints", b"route_hints", "source_pub_key", b"source_pub_key", "time_pref", b"time_pref", "use_mission_control", b"use_mission_control"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["amt", b"amt", "amt_msat", b"amt_msat", "blinded_payment_paths", b"blinded_payment_paths", "cltv_limit", b"cltv_limit", "dest_custom_records", b"dest_custom_records", "dest_features", b"dest_features", "fee_limit", b"fee_limit", "final_cltv_delta", b"final_cltv_delta", "ignored_edges", b"ignored_edges", "ignored_nodes", b"ignored_nodes", "ignored_pairs", b"ignored_pairs", "last_hop_pubkey", b"last_hop_pubkey", "outgoing_chan_id", b"outgoing_chan_id", "outgoing_chan_ids", b"outgoing_chan_ids", "pub_key", b"pub_key", "route_hints", b"route_hints", "source_pub_key", b"source_pub_key", "time_pref", b"time_pref", "use_mission_control", b"use_mission_control"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

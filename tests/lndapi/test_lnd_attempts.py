@@ -69,3 +69,13 @@ async def test_an_invoice_is_not_overpaid_and_a_default_route_has_80_blocks(stag
     assert route["total_time_lock"] == height + 80
     pair = {"from": b64(bytes.fromhex(stage.cluster.node_id)), "to": b64(bytes.fromhex(stage.alice.node_id))}
     assert (await stage.post(path, ignored_pairs=[pair]))["message"] == "unable to find a path to destination"
+
+
+async def test_a_route_query_takes_the_single_first_hop_of_older_clients(stage):
+    (channel,) = (await stage.get("/v1/channels"))["channels"]
+    path, ours = f"/v1/graph/routes/{stage.alice.node_id}/25", channel["chan_id"]
+    (route,) = (await stage.post(path, outgoing_chan_id=ours))["routes"]
+    assert route["hops"][0]["chan_id"] == ours
+    assert "routes" not in await stage.post(path, outgoing_chan_id="5")
+    both = await stage.post(path, outgoing_chan_id=ours, outgoing_chan_ids=[ours])
+    assert "mutually exclusive" in both["message"]
