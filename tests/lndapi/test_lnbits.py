@@ -11,6 +11,12 @@ from lnsim.cluster.cluster import wait_until
 
 LNBITS = Path(__file__).parents[2] / ".peers" / "lnbits" / "bin" / "lnbits"
 PAID_TIMEOUT_S = 30.0
+NO_LOOKUPS = {
+    "LNBITS_PRICE_AGGREGATOR_ENABLED": "false",
+    "LNBITS_EXCHANGE_RATE_PROVIDERS": "[]",
+    "LNBITS_EXTENSIONS_MANIFESTS": "[]",
+    "LNBITS_WASM_EXTENSIONS_MANIFESTS": "[]",
+}
 
 pytestmark = [
     pytest.mark.tools,
@@ -58,6 +64,7 @@ async def shop(stage, request):
     }
     settings = {
         **source[name],
+        **NO_LOOKUPS,
         "LNBITS_DATA_FOLDER": str(stage.directory / f"lnbits-{name}"),
         "LNBITS_ADMIN_UI": "false",
         "HOST": "127.0.0.1",

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
+from aiohttp import web
+from aiohttp.test_utils import TestServer
 from browser import browser, program
 from other_servers import server
 from ports import free_port
@@ -31,7 +33,20 @@ pytestmark = [
 
 
 @pytest_asyncio.fixture(loop_scope="module")
-async def console(stage, tmp_path):
+async def explorer():
+    """RTL asks a block explorer for feerates, and a public one if its own does not answer."""
+
+    async def feerates(_):
+        return web.json_response({"fastestFee": 3, "halfHourFee": 2, "hourFee": 1, "minimumFee": 1})
+
+    app = web.Application()
+    app.router.add_get("/api/v1/fees/recommended", feerates)
+    async with TestServer(app) as served:
+        yield f"http://127.0.0.1:{served.port}"
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def console(stage, explorer, tmp_path):
     """Its page, logged in."""
     port = free_port()
     settings = {
@@ -39,6 +54,7 @@ async def console(stage, tmp_path):
         "themeMode": "DAY",
         "themeColor": "TEAL",
         "lnServerUrl": stage.rest,
+        "blockExplorerUrl": explorer,
     }
     settings |= {"channelBackupPath": str(tmp_path / "backup"), "logLevel": "ERROR", "fiatConversion": False}
     node = {"index": 1, "lnNode": "hub", "lnImplementation": "LND", "settings": settings}
