@@ -40,7 +40,7 @@ def migrate(
     from node.backend.store import transfer  # noqa: PLC0415 - of an extra
 
     _become_owner(settings.directory)
-    (transfer.to_sqlite if to == SQLITE else transfer.to_postgres)(settings, url, typer.echo)
+    (transfer.to_sqlite if to == SQLITE else transfer.to_postgres)(settings, url, typer.echo, os.urandom)
     file = config or "the configuration"
     if to == SQLITE:
         typer.echo(f"Done. Remove `database` from {file}, and start the backend without --standby.")

@@ -1,5 +1,6 @@
 """Nodes as a release left them, with everything under way, go on in this one: nothing is lost, stuck or paid twice."""
 
+import os
 from contextlib import suppress
 from hashlib import sha256
 
@@ -129,7 +130,7 @@ async def go_on(found, opened=None, peers=TODAY, moved_to=""):
             from node.backend.store import transfer
 
             config = BackendConfig(data_dir=str(town[ALICE].directory))
-            transfer.to_postgres(config, moved_to, lambda _: None)
+            transfer.to_postgres(config, moved_to, lambda _: None, os.urandom)
             town[ALICE].database, opened = moved_to, PostgresPlace(moved_to).open
         back = Return(town)
         await back.start(opened() if opened else None)

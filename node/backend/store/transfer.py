@@ -1,6 +1,5 @@
 """Moves a node's state between SQLite and PostgreSQL. `engine` says which copy may start at each moment."""
 
-import secrets
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from hashlib import sha256
@@ -38,24 +37,27 @@ CATCH_UP = (
 ONCE: list[Parameters] = [()]
 
 Progress = Callable[[str], None]
+Entropy = Callable[[int], bytes]
 
 
-def to_postgres(config: BackendConfig, url: str, progress: Progress) -> None:
+def to_postgres(config: BackendConfig, url: str, progress: Progress, entropy: Entropy) -> None:
     """Also finishes a move that was interrupted. Raises Refused, and then one of the two can still start."""
     if not (config.directory / DATABASE).exists():
         raise Refused(f"{config.directory / DATABASE}: does not exist; check data_dir")
-    _run(config, url, progress, _Move.to_postgres)
+    _run(config, url, progress, entropy, _Move.to_postgres)
 
 
-def to_sqlite(config: BackendConfig, url: str, progress: Progress) -> None:
+def to_sqlite(config: BackendConfig, url: str, progress: Progress, entropy: Entropy) -> None:
     """As `to_postgres`."""
-    _run(config, url, progress, _Move.to_sqlite)
+    _run(config, url, progress, entropy, _Move.to_sqlite)
 
 
-def _run(config: BackendConfig, url: str, progress: Progress, work: "Callable[[_Move], None]") -> None:
+def _run(
+    config: BackendConfig, url: str, progress: Progress, entropy: Entropy, work: "Callable[[_Move], None]"
+) -> None:
     try:
         with ExitStack() as held:
-            work(_Move(config, url, progress, held))
+            work(_Move(config, url, progress, entropy, held))
     except psycopg.Error as error:
         raise refusal(error) from error
 
@@ -63,11 +65,13 @@ def _run(config: BackendConfig, url: str, progress: Progress, work: "Callable[[_
 class _Move:
     """Holds SQLite's lock and PostgreSQL's lease, so that no backend runs on either."""
 
-    def __init__(self, config: BackendConfig, url: str, progress: Progress, held: ExitStack) -> None:
+    def __init__(
+        self, config: BackendConfig, url: str, progress: Progress, entropy: Entropy, held: ExitStack
+    ) -> None:
         self._config, self._url, self._progress, self._held = config, url, progress, held
         seed = identity.load_seed(config.directory, b"", first=False)
         self._node_id = NodeId(public_key(node_secret(seed)))
-        self._id = secrets.token_bytes(MOVE_ID_SIZE)
+        self._id = entropy(MOVE_ID_SIZE)
         self._sqlite = held.enter_context(closing(SqliteStore(config.directory / DATABASE)))
         identity.check_owner(self._sqlite.meta("node_id"), self._node_id)
         self._postgres = self._lead()

@@ -1,5 +1,6 @@
 """`lnnode db migrate`: wherever it stops, exactly one database can start, and that one has everything."""
 
+import os
 import re
 import subprocess
 import sys
@@ -89,7 +90,7 @@ class Place:
 
     def move(self, engine, progress=quietly):
         (transfer.to_postgres if engine == "postgres" else transfer.to_sqlite)(
-            self.config, self.url, progress
+            self.config, self.url, progress, os.urandom
         )
 
 
