@@ -81,7 +81,7 @@ def test_what_was_set_otherwise_is_named():
     one, two = (example_run(scenario=text) for text in texts)
     assert compare([one], [two]).conditions == [
         Condition("topology.peers.a.count", "3", "5"),
-        Condition("workloads[0].start_s", "-", "1.0"),
+        Condition("workloads[0].start_s", "default", "1.0"),
     ]
 
 
