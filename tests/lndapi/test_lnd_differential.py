@@ -18,7 +18,10 @@ from pathlib import Path
 
 import pytest
 from story import story_network
+from story.story_client import declared
 from story.story_compare import compare
+
+from lndapi.table import CALLS
 
 CHAPTERS = {
     path.stem.removeprefix("chapter_"): importlib.import_module(f"story.{path.stem}")
@@ -70,6 +73,15 @@ async def test_we_answer_as_lnd_does(name, tmp_path):
     )
     if unexplained:
         pytest.fail("\n".join(map(str, unexplained)), pytrace=False)
+
+
+def test_the_story_makes_every_served_call():
+    """A chapter names its calls in `story.step(label, call)` and `story.stream(call)`, or in a table for them."""
+    trees = [ast.parse(inspect.getsource(chapter)) for chapter in CHAPTERS.values()]
+    texts = {node.value for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Constant)}
+    names = {name for call in CALLS for name in (call.name, f"{call.service.partition('.')[2]}.{call.name}")}
+    made = {declared(name).full_name for name in names & texts}
+    assert [call.uri for call in CALLS if f"{call.service}.{call.name}" not in made] == []
 
 
 def test_the_comparison_sees_what_matters_and_nothing_else():
