@@ -17,6 +17,7 @@ HISTORY = frozenset(
     {
         *("table invoices", "table payments", "table forwarded", "table not_forwarded", "table gone_htlcs"),
         "Sending._ended",  # the newest thousand
+        "GraphAges._samples",  # the newest 600, one for each second in which the graph changed
         *("table seen_onions", "ReplayLog._entries"),  # until the blocks at which their HTLCs expire
         "Depot._blobs",  # one of each peer with channels, which has it kept when it comes to that
     }
