@@ -6,6 +6,9 @@ import os
 import shutil
 
 import pytest
+from lnd_stage import CHANNEL_TIMEOUT_S
+
+from lnsim.cluster.cluster import DEPTH, wait_until
 
 LNCLI = os.environ.get("LNCLI") or shutil.which("lncli")
 
@@ -88,3 +91,20 @@ async def test_a_macaroon_that_only_reads_pays_nothing(stage):
     asked = await stage.alice.call("invoice", amount_msat=3_000_000)
     said = await lncli(stage, "payinvoice", "--force", asked["bolt11"], role="readonly", status=1)
     assert "permission denied" in said
+
+
+async def test_it_opens_and_closes_a_channel(stage):
+    opened = await lncli(stage, "openchannel", f"--node_key={stage.alice.node_id}", "--local_amt=500000")
+    await stage.cluster.mine(DEPTH)
+
+    async def active():
+        channels = (await lncli(stage, "listchannels", "--active_only"))["channels"]
+        return [each["channel_point"] for each in channels if each["capacity"] == "500000"]
+
+    await wait_until(active, CHANNEL_TIMEOUT_S, "the new channel", pause_s=0.5)
+    (point,) = await active()
+    assert point.startswith(opened["funding_txid"])
+    said = await lncli(stage, "closechannel", f"--chan_point={point}")
+    (closing,) = (await lncli(stage, "pendingchannels"))["waiting_close_channels"]
+    assert closing["channel"]["channel_point"] == point
+    assert closing["closing_txid"] in str(said)
