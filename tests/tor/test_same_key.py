@@ -92,7 +92,10 @@ def test_a_host_remembers_what_it_published(tmp_path, monkeypatch):
 
 
 def figure(state):
-    figures = {each.name: each for each in Metrics(SimpleNamespace(state=state, config=Config())).collect()}
+    figures = {
+        each.name: each
+        for each in Metrics(SimpleNamespace(state=state, config=Config(), follower=None)).collect()
+    }
     return figures["lntor_served_elsewhere"].samples[0].value
 
 

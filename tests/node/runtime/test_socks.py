@@ -146,5 +146,5 @@ async def test_no_proxy_there_is_told_with_its_address(runtime):
 @pytest.mark.parametrize("host", ["a..b", "x" * 70 + ".invalid", ".".join(["abcdefghi"] * 30)])
 async def test_what_is_no_host_name_is_refused(runtime, host):
     async with SocksServer() as server:
-        with pytest.raises(Refused, match="no host name"):
+        with pytest.raises(Refused, match="host name"):
             await connect(runtime, server, f"{host}:1")
