@@ -22,6 +22,9 @@ NO_PONG = 65_532
 # Honest peers ping every 10 to 60 s; some do so in a burst after a reconnection.
 MAX_PING_BURST = 10
 PING_SPACING_S = 2.0
+# LDK also pings after every few dozen messages that it sends. Such a ping is free if it asks for little.
+MESSAGES_PER_FREE_PING = 16
+MAX_FREE_PONG_BYTES = 64
 
 # BOLT 9: every node has these, whether its bits say so or not.
 ASSUMED = Features.of(
@@ -64,6 +67,7 @@ class Session:
     """
 
     __slots__ = (
+        "_messages_since_ping",
         "_outgoing",
         "_ping_interval_s",
         "_pings_paid_until_s",
@@ -87,6 +91,7 @@ class Session:
         self._ping_interval_s = rules.ping_interval_s + spread * rules.ping_spread_s
         self._outgoing = [encode(_init(rules, remote_addr))]  # bolt1.init.our_turn
         self._pings_paid_until_s = now_s
+        self._messages_since_ping = 0
         self._pong_size = 0
         self.features: Features | None = None
         self.remote_addr: bytes | None = None
@@ -118,6 +123,8 @@ class Session:
             self._receive(message, now_s)
         elif where is Route.FORBIDDEN:
             raise SessionFault("unknown_even", f"unknown even message type {message_type(message)}")
+        else:
+            self._messages_since_ping += 1
         self.last_received_s = now_s
         return where
 
@@ -167,7 +174,9 @@ class Session:
                 raise SessionFault("second_init", "init comes only once")
 
     def _receive_ping(self, ping: bolt1.Ping, now_s: float) -> None:
-        self._pay(now_s)
+        if self._messages_since_ping < MESSAGES_PER_FREE_PING or ping.num_pong_bytes > MAX_FREE_PONG_BYTES:
+            self._pay(now_s)
+        self._messages_since_ping = 0
         # BOLT 1, ping: the pong has the size asked for; from NO_PONG on the ping is ignored
         if ping.num_pong_bytes < NO_PONG:  # bolt1.ping.no_answer
             self._outgoing.append(encode(bolt1.Pong(bytes(ping.num_pong_bytes))))  # bolt1.ping.answer

@@ -188,6 +188,20 @@ def test_a_ping_flood_ends_the_session() -> None:
     assert ends(session, ping(NO_PONG), START_S + 1) == "ping_flood"
 
 
+def test_a_busy_peer_may_ping_between_its_messages_but_only_for_small_pongs() -> None:
+    session = ready()
+
+    def busy() -> None:
+        for _ in range(32):
+            session.receive(b"\x00\x80", START_S)
+
+    for size in [0] * 100 + [1_000] * MAX_PING_BURST:
+        busy()
+        session.receive(ping(size), START_S)
+    busy()
+    assert ends(session, ping(1_000), START_S) == "ping_flood"
+
+
 def test_steady_pings_are_no_flood() -> None:
     session = ready()
     for turn in range(100):
