@@ -173,7 +173,7 @@ async def lookup_invoice_v2(node: Node, request: invoices_pb2.LookupInvoiceMsg) 
     return await _shown(node, await _found(node, payment_hash=request.payment_hash.hex()))
 
 
-async def _found(node: Node, **name: str) -> View:
+async def _found(node: Node, **name: Any) -> View:
     try:
         found: View = await node.ask("received", **name)
     except Failed as error:
@@ -227,7 +227,7 @@ async def list_invoices(node: Node, request: ln.ListInvoiceRequest) -> ln.ListIn
     )
 
 
-async def _page(node: Node, **page: object) -> list[View]:
+async def _page(node: Node, **page: Any) -> list[View]:
     return await _with_preimages(node, await node.ask("invoices", **page))
 
 

@@ -1,5 +1,7 @@
 """Finding and building routes, and sending HTLCs along them."""
 
+from typing import Any
+
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed, unsupported, wrong
 from lndapi.handlers import terms
@@ -66,7 +68,7 @@ async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRo
     )
 
 
-async def best_route(node: Node, payee: str, amount_msat: int, **more: object) -> View:
+async def best_route(node: Node, payee: str, amount_msat: int, **more: Any) -> View:
     """Raises Failed."""
     if not amount_msat:
         raise wrong("amount must be greater than 0")

@@ -3,7 +3,7 @@
 import socket
 import sys
 from contextlib import ExitStack
-from functools import reduce
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -150,11 +150,7 @@ def _check_unchanged(config: BackendConfig, wishes: Wishes, path: Path) -> None:
     }
     if config.bitcoind.user:  # the cookie only served to set it up
         wanted.pop("bitcoind.cookie_file", None)
-    if others := [
-        field
-        for field, value in wanted.items()
-        if value and value != reduce(getattr, field.split("."), config)
-    ]:
+    if others := [field for field, value in wanted.items() if value and value != attrgetter(field)(config)]:
         move = "; `lnnode db migrate` moves a node to another database" if "database" in others else ""
         raise Refused(
             f"{path} exists with another {', '.join(others)}; edit it there, or leave the flag out{move}"

@@ -44,10 +44,11 @@ class PairCalls(Calls):
         await listed(self._import(pair, result, force=force) for pair, result in results)
         return {}
 
-    def _import(self, pair: Pair, result: PairResult, *, force: bool) -> None:
+    def _import(self, pair: Pair, result: PairResult, *, force: bool) -> View:
         history = self._node.sending.history
         (history.put if force else history.merge)(pair, result)
         self._node.pathfinding.believe(pair, history.get(pair))
+        return {}  # `listed` spreads the work over turns of the loop
 
     async def resetpairs(self) -> View:
         """Forget all that past payments and `importpairs` showed about other nodes' channels."""
