@@ -8,7 +8,6 @@ import msgspec
 from msgspec import Meta, Struct
 
 from lnsim.scenario.model import Policy
-from node.backend.api.views import short_channel_id
 from node.errors import Refused
 
 MAX_FILE_BYTES = 512 << 20  # the public graph as describegraph prints it has about 60 MB
@@ -239,4 +238,4 @@ def _from_sim_ln(file: _SimFile) -> Network:
 
 
 def _name(scid: int) -> str:
-    return str(short_channel_id(scid))
+    return f"{scid >> 40}x{scid >> 16 & 0xFFFFFF}x{scid & 0xFFFF}"

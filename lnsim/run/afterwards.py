@@ -9,7 +9,6 @@ from typing import Any
 from lnsim.api_client import CallFailed
 from lnsim.run.ledger import Ledger
 from lnsim.scenario.policies import End
-from node.backend.api.given import fee_limit
 
 AMOUNT_MSAT = 3_000_000  # an output of its own in the commitments of every kind of channel
 SPARE = 2  # times as much has to be there: for fees, and for what an opener keeps back
@@ -17,7 +16,7 @@ MAX_PAIRS = 20  # all of five nodes; of more, so many are drawn
 PAY_TIMEOUT_S = 30.0
 PATIENCE_S = 90.0  # until a payer has found its way: what failed during the faults is avoided for a while
 RETRY_S = 1.0
-MAX_HOPS = 5  # that share a payer's fee limit
+MAX_HOP_FEE_MSAT = 6_000  # five such hops fit a payer's default limit of 1%
 MAX_CLTV_DELTA = 288
 INVOICE_EXPIRY_S = 3_600
 
@@ -40,7 +39,7 @@ def _turns_away(policy: Mapping[str, int]) -> bool:
         or policy.get("htlc_minimum_msat", 0) > AMOUNT_MSAT
         or policy.get("htlc_maximum_msat", SPARE * AMOUNT_MSAT) < SPARE * AMOUNT_MSAT
         or policy.get("cltv_delta", 0) > MAX_CLTV_DELTA
-        or fee_msat > fee_limit(AMOUNT_MSAT) // MAX_HOPS
+        or fee_msat > MAX_HOP_FEE_MSAT
     )
 
 

@@ -9,6 +9,7 @@ import typer
 from node.errors import Refused
 from node.runtime.config import BackendConfig, load_backend
 from node.runtime.default_config import find_node_configs
+from node.runtime.runtime import SystemRuntime
 
 SQLITE = "sqlite"
 POSTGRES_SCHEMES = ("postgresql://", "postgres://")
@@ -40,7 +41,8 @@ def migrate(
     from node.backend.store import transfer  # noqa: PLC0415 - of an extra
 
     _become_owner(settings.directory)
-    (transfer.to_sqlite if to == SQLITE else transfer.to_postgres)(settings, url, typer.echo, os.urandom)
+    move = transfer.to_sqlite if to == SQLITE else transfer.to_postgres
+    move(settings, url, typer.echo, SystemRuntime(lambda *_: None).entropy)
     file = config or "the configuration"
     if to == SQLITE:
         typer.echo(f"Done. Remove `database` from {file}, and start the backend without --standby.")

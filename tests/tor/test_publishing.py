@@ -159,6 +159,7 @@ def test_there_is_a_figure_for_it_where_a_backend_is_named(api):
     play = Play()
     config = Config(backend=Settings(api=api))
     shown = SimpleNamespace(
+        follower=None,
         state=new_state(Rules(9735, 2, 2, 0.0), ()),
         config=config,
         publisher=SimpleNamespace(state=play.state),
@@ -262,7 +263,7 @@ async def test_on_this_host_it_may_be_in_clear_or_a_socket(place, tmp_path):
         (
             "main",
             {"authority": "../other/authority.pem"},
-            r"is not a backend's of this authority \(.*signature",
+            r"is not a backend's of this authority \(.*issuer",
         ),
         ("f1", {}, r"is not a backend's of this authority \(unsuitable certificate purpose"),
         ("main", {"authority": "none.pem"}, "backend.authority: .*none.pem: No such file .*; copy the auth"),

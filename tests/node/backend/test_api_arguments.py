@@ -28,6 +28,7 @@ VALUES["GivenConstraints"] = st.fixed_dictionaries(
     {},
     optional={"last_hop": TEXTS, "excluded_nodes": st.lists(TEXTS, max_size=2), "max_expiry_delta": NUMBERS},
 )
+VALUES["Literal"] = st.sampled_from(["frontend", "standby", "tor", "", "backend"])
 LEFT_OUT = {"stop"}
 
 

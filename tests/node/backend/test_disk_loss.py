@@ -151,7 +151,9 @@ async def test_every_view_of_a_recovered_channel_is_answered_and_invents_nothing
     await start(rig)
     await rig.meet(rig.alice)
     commands = rig.bench.backend.commands
-    for name in sorted(READS - {"events"}):
+    for name in sorted(
+        READS - {"events", "graphchannel", "received"}
+    ):  # the last two need one of two arguments
         call = getattr(commands, name, None)
         if call is not None and len(call.__kwdefaults__ or ()) == call.__code__.co_kwonlyargcount:
             json.dumps(await rig.ask(name))
