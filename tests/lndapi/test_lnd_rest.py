@@ -335,6 +335,15 @@ async def test_no_key_or_parameter_is_ignored(stage, method, path, body, status,
     assert answer.get("error", answer)["message"].startswith(named)
 
 
+async def test_a_subscription_may_repeat_the_body_that_made_its_invoice(stage):
+    """As RTL's does."""
+    body = {"memo": "tea", "value": 500, "private": True, "expiry": 600, "is_amp": False}
+    made = await stage.post("/v1/invoices", **body)
+    path = f"/v2/invoices/subscribe/{made['r_hash'].translate(URL_SAFE)}"
+    async with stage.ask("GET", path, json=body) as stream:
+        assert json.loads(await stream.content.readline())["result"]["state"] == "OPEN"
+
+
 async def test_what_each_macaroon_opens(stage):
     async def refusal(method, path, role):
         async with stage.ask(method, path, role=role, json={}) as response:

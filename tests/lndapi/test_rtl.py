@@ -1,4 +1,4 @@
-"""Ride The Lightning as it is, in a browser: an operator logs in, sees the channels, opens one, and pays.
+"""Ride The Lightning as it is, in a browser: an operator logs in, sees the channels, opens one, pays and is paid.
 
 `RTL` names a checkout of it, with its packages installed (`npm install --omit=dev`): it is in no registry.
 """
@@ -133,3 +133,19 @@ async def test_an_operator_opens_a_channel_and_pays(stage, console):
         return (await stage.alice.call("received", payment_hash=asked["payment_hash"]))["paid"]
 
     await wait_until(paid, SHOWN_S, "the payment that RTL made")
+
+
+async def test_an_invoice_is_shown_as_paid_without_a_reload(stage, console, tmp_path):
+    await click(console, "Lightning")
+    await click(console, "Transactions")
+    await click(console, "Invoices")
+    await click(console, "Create Invoice")
+    await write(console, "mat-dialog-container input[name=memo]", "a teapot")
+    await write(console, "mat-dialog-container input[name=invoiceValue]", "765")
+    await click(console, "Create Invoice", "mat-dialog-container")
+    shown = r"document.body.innerText.match(/lnbcrt\w{100,}/)?.[0]"
+    await until(console, shown)
+    paid = await stage.alice.call("pay", bolt11=await console.value(shown), timeout_s=30)
+    assert paid["status"] == "settled"
+    await until(console, r"/Amount Settled\s+765/.test(document.body.innerText)")
+    assert "ERROR" not in (tmp_path / "rtl.log").read_text()
