@@ -58,6 +58,18 @@ def test_addresses(ledger, wallet):
     assert on_mainnet["error"]
 
 
+def test_handed_out_addresses_are_listed_and_counted_by_their_descriptor(ledger, wallet):
+    paid, unused = (wallet("getnewaddress", "", "bech32") for _ in range(2))
+    wallet("getrawchangeaddress", "bech32")
+    txid = ledger.rpc("sendtoaddress", paid, "0.001")
+    ledger.mine()
+    listed = {each["address"]: each["txids"] for each in wallet("listreceivedbyaddress", 0, True)}
+    assert listed == {paid: [txid], unused: []}
+    descriptors = wallet("listdescriptors")["descriptors"]
+    used = {each["internal"]: each["next"] for each in descriptors if each["desc"].startswith("wpkh([")}
+    assert used == {False: 2, True: 1}
+
+
 def test_an_unconfirmed_coin_is_safe_only_if_every_input_was_ours(ledger, wallet):
     own, lent = wallet.given(100_000, 200_000)
     (foreign,) = confirmed(ledger, 5_000)
