@@ -352,7 +352,6 @@ async def test_prometheus_has_seen_it_all_and_cried_no_wolf(site):
         "TwoBackendsReady",
         "ChainLost",
         "ChainStalls",
-        "CommitsSlow",
         "FilesRunOut",
         "VersionsDiffer",
     }

@@ -1,5 +1,8 @@
 """One embedded chain serves all tests of a module: mining it takes longer than most of them."""
 
+import gc
+import warnings
+
 import pytest
 from core_node import CoreNode
 from databases import PostgresPlace, SqlitePlace
@@ -83,3 +86,12 @@ async def rig(ledger, tmp_path):
     yield made
     await made.bench.drop()
     assert not made.bench.runtime.failures
+
+
+@pytest.fixture
+def tls_leftovers():
+    """A TLS connection that waits for its peer's close_notify may outlive a test's loop. A process just exits."""
+    yield
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", ResourceWarning)
+        gc.collect()

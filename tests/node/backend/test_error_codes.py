@@ -5,9 +5,9 @@ import pytest
 from databases import SqlitePlace
 from test_paid_once import invoice
 
-from lndapi.handlers.payments import shown
+from lndapi.handlers.attempts import shown_payment
 from lndapi.protos.lightning_pb2 import PaymentFailureReason
-from node.backend.api import views
+from node.backend.api.htlc_views import payment_details
 from node.backend.store import migrations
 from node.backend.store.tables import PAYMENTS, PaymentRow
 from node.errors import ErrorCode
@@ -48,5 +48,5 @@ def test_a_payment_stored_without_a_code_keeps_its_lnd_failure_reason(tmp_path, 
     migrations._code_payments(store.rows)
     (row,) = PAYMENTS.all.read(store)
     store.close()
-    view = views.payment(msgspec.msgpack.decode(row.data, type=Payment), row.turn)
-    assert PaymentFailureReason.Name(shown(view).failure_reason) == f"FAILURE_REASON_{lnd_reason}"
+    view = payment_details(msgspec.msgpack.decode(row.data, type=Payment), row.turn)
+    assert PaymentFailureReason.Name(shown_payment(view).failure_reason) == f"FAILURE_REASON_{lnd_reason}"

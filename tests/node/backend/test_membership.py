@@ -24,6 +24,8 @@ from node.runtime.addresses import split_address
 from node.runtime.http_server import HttpServer
 from node.runtime.member_files import read_member, read_roster
 
+pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
+
 DAY_S = 86_400
 
 

@@ -20,6 +20,8 @@ from node.runtime.config import BackendConfig, FrontendConfig, TlsConfig
 from node.runtime.http_server import HttpServer
 from node.runtime.standby import Standby
 
+pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
+
 
 class Authority:
     def __init__(self, place) -> None:
