@@ -208,9 +208,7 @@ def test_the_doctor_flags_asynchronous_replication(primary, replica, url):
     alone = primary.url("postgres")
     assert complaints(url) == [Level.BAD]
     assert complaints(alone) == [Level.WARNING]
-    primary.execute(
-        "CREATE ROLE plain LOGIN; GRANT CREATE ON SCHEMA public TO plain; GRANT ALL ON ALL TABLES IN SCHEMA public TO plain"
-    )
+    primary.execute("CREATE ROLE plain LOGIN; GRANT ALL ON SCHEMA public TO plain")
     assert complaints(alone.replace("lnnode@", "plain@")) == [Level.WARNING]
 
     make_synchronous(primary)
