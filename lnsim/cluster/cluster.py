@@ -65,6 +65,7 @@ class Hub:
         self.node_id = ""
         self.endpoint: dict[str, Any] = {}  # the chain's
         self.chain_program: ChainProgram | None = None  # to be set before `start_chain`
+        self.is_standalone = False  # the backend's process takes peers itself; set before `start_backend`
         self._listen = listen
         self._port = ReservedPort(listen)
         self.page: HubPage | None = None
@@ -141,7 +142,7 @@ class Hub:
     async def start_backend(self, more: Mapping[str, Any], argv: Sequence[str] = ()) -> None:
         """`more` is added to its configuration; `argv` runs it, in place of `lnnode backend` or `standalone`."""
         kind, config = "backend", self.backend_config(more)
-        if not self.frontends:
+        if self.is_standalone:
             kind, config = "standalone", {"listen": self.address, "backend": config}
         argv = [*(argv or [*command("lnnode"), kind]), self.write("backend", config)]
         child = await self.supervisor.start("backend", argv, restart=True)

@@ -95,6 +95,7 @@ class ClusterStage:
         self._others = OtherClusters(topology, listen)
         self._place = make_place("run")
         self._hub = Hub(self._place, topology.cluster.frontends, self._say, listen)
+        self._hub.is_standalone = not topology.cluster.frontends
         self._pair = Pair(self._hub, partial(note_takeover, recorder)) if self._postgres else None
         self._backend_links = self._pair.links if self._pair else [self._hub.link]
         self.hub = self._api = self._pair or self._hub.api
