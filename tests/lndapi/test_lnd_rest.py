@@ -459,7 +459,10 @@ async def test_every_call_takes_whatever_it_is_asked(stage):
         (method, path), *_ = call.places
         path = path.replace("{", "").replace("}", "")
         try:
-            async with asyncio.timeout(2), stage.ask(method, path, data=body) as response:
+            async with (
+                asyncio.timeout(2 if call.streams else 30),
+                stage.ask(method, path, data=body) as response,
+            ):
                 said = await response.text() if response.status == 500 else ""
                 assert f'"code":{Code.INTERNAL},' not in said, (call.name, body, said)
         except TimeoutError:
