@@ -470,7 +470,8 @@ async def test_every_call_takes_whatever_it_is_asked(stage):
 
     for call in CALLS:
         if call.places:  # what clients say one after the other is for gRPC alone
-            await asyncio.gather(*(answered(call, body) for body in bodies(call)))
+            drawn = await asyncio.to_thread(bodies, call)  # the loop has to notice idle connections closing
+            await asyncio.gather(*(answered(call, body) for body in drawn))
     assert "Traceback" not in stage.log
     assert '"level": "error"' not in stage.log
 
