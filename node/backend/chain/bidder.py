@@ -21,6 +21,7 @@ from node.channel.claim_fees import (
     utmost_per_kw,
 )
 from node.channel.claim_witness import signed
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.runtime import logs
 
 VERSION = 2  # BIP 68: relative locks count
@@ -81,7 +82,8 @@ class Bidder:
         script = await self._wallet.script_for(claims[0].outpoint, can_wait=claims[0].deadline_height is None)
         whole_sat, size = sum(claim.sat for claim in claims), sweep_weight(claims)
         paid_sat = max(whole_sat - fee_sat(feerate, size), script_dust_sat(script))
-        if paid_sat >= whole_sat:
+        # What the dust limit leaves for the fee may be less than any node relays.
+        if whole_sat - paid_sat < max(1, fee_sat(min(feerate, MIN_FEERATE_PER_KW), size)):
             for due in batch:
                 skip(self._bids, due, feerate)
             return

@@ -68,6 +68,19 @@ async def test_only_what_is_too_dear_to_take_is_called_so(bench) -> None:
     assert state() == "waits for a block"
 
 
+async def test_an_output_too_small_for_both_the_dust_limit_and_the_relay_fee_is_given_up(bench) -> None:
+    """Of 376 sat, 294 must remain, and 82 pay for no relay. Such a sweep was rejected at every block."""
+    chain, carol = bench.chain.chain, bench.peer("carol")
+    await bench.connect(carol, bench.frontends[0])
+    await bench.open_from(carol, type=ChannelType(anchors=True), push_msat=376_000)
+    record, close = bench.record(carol), published(carol.channel, carol.half.keys)
+    chain.fee_estimates |= {144: 253}
+    await send(bench, close)
+    await mine(bench, 2)
+    (claim,) = bench.backend.chain.sweeper.overview(record)
+    assert claim["state"] == "not worth its fee now"
+
+
 async def test_what_is_urgent_goes_alone(bench) -> None:
     """Alice publishes a state that she has revoked: everything but our own balance in it has a deadline."""
     alice, bob = bench.peers
