@@ -90,7 +90,7 @@ async def test_electrum_pays_and_is_paid_and_outlives_a_frontend(tmp_path, monke
     require("electrum")
     monkeypatch.setenv("ELECTRUM", str(WHERE["electrum"]))
     status, result, err = await lnsim_run(tmp_path / "wallets.yaml", ELECTRUM)
-    assert (status, result and result["complaints"]) == (0, []), (err, result)
+    assert (status, result and result["complaints"]) == (0, []), (err, unmet(result))
     assert result["versions"]["wallets"].startswith("Electrum ")
 
 
@@ -99,13 +99,13 @@ async def test_electrum_pays_and_is_paid_and_outlives_a_frontend(tmp_path, monke
 async def test_channels_with_ldk_come_and_go(tmp_path, text):
     require("ldk")
     status, result, err = await lnsim_run(tmp_path / "run.yaml", text)
-    assert (status, result and result["complaints"]) == (0, []), (err, result)
+    assert (status, result and result["complaints"]) == (0, []), (err, unmet(result))
 
 
 async def test_payments_cross_ldk_and_this_node(tmp_path):
     require("ldk")
     status, result, err = await lnsim_run(tmp_path / "hops.yaml", THREE_HOPS)
-    assert (status, result and result["complaints"]) == (0, []), (err, result)
+    assert (status, result and result["complaints"]) == (0, []), (err, unmet(result))
     assert result["versions"]["ldks"].startswith("LDK ")
     assert "ldks1.rss_mb.last" in result["metrics"]
 
@@ -119,3 +119,8 @@ async def test_a_missing_program_is_refused_with_the_remedy(tmp_path, monkeypatc
     assert err.splitlines() == [
         "lnsim: topology.peers.ldks.implementation: there is no lnd in PATH; install it, or say where it is: LND=/path/to/lnd"
     ]
+
+
+def unmet(result):
+    checks = (*result["expectations"], *result["invariants"]) if result else ()
+    return [(each["text"], each["value"]) for each in checks if not each["holds"]]
