@@ -75,5 +75,5 @@ upgrade: venv
 
 clean:
 	rm -rf $(VENV) .venv-* .peers .tox .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
-	rm -rf build dist *.egg-info tests/interop/*/node_modules lnsim/foreign/ldk_node/node_modules
+	rm -rf build dist *.egg-info tests/interop/*/node_modules lnsim/peers/foreign/ldk_node/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

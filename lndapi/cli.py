@@ -19,10 +19,10 @@ from lndapi.rest import application
 from node.errors import Refused
 from node.inputs.console import REFUSED, reporting
 from node.runtime import logs
-from node.runtime.config import load
-from node.runtime.documented import documented_defaults
+from node.runtime.config.documented import documented_defaults
+from node.runtime.config.model import load
 from node.runtime.files import raise_file_limit
-from node.runtime.http_server import HttpServer
+from node.runtime.http.server import HttpServer
 
 if TYPE_CHECKING:  # what it takes is an extra
     from lndapi.rpc import RpcServer

@@ -3,8 +3,8 @@
 from pathlib import Path
 from typing import Annotated
 
-from node.runtime.config import LogConfig
-from node.runtime.section import Section, about
+from node.runtime.config.model import LogConfig
+from node.runtime.config.section import Section, about
 
 
 class Config(Section, frozen=True):

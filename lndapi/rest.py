@@ -23,7 +23,7 @@ from lndapi.news import STOPPING
 from lndapi.node import Node
 from lndapi.table import CALLS
 from node.errors import Refused
-from node.runtime.http_body import read_body
+from node.runtime.http.body import read_body
 
 MACAROON = "grpc-metadata-macaroon"
 JSON = "application/json"

@@ -8,7 +8,8 @@ import typer
 from cryptography import x509
 
 from node.errors import Refused
-from node.runtime.certificates import (
+from node.runtime.private_files import write_private
+from node.runtime.tls.certificates import (
     Issued,
     Role,
     issue,
@@ -19,7 +20,6 @@ from node.runtime.certificates import (
     read_revocations,
     revocations,
 )
-from node.runtime.private_files import write_private
 
 AUTHORITY_DAYS = 3_650
 MEMBER_DAYS = 825

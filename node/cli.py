@@ -24,7 +24,9 @@ from node.inputs.console import REFUSED, reporting
 from node.inputs.files import read_secret
 from node.operations.commands import register
 from node.runtime import collector, logs
-from node.runtime.config import (
+from node.runtime.config.default_files import config_of
+from node.runtime.config.documented import documented_defaults
+from node.runtime.config.model import (
     KINDS,
     BackendConfig,
     FrontendConfig,
@@ -32,8 +34,6 @@ from node.runtime.config import (
     load,
     load_backend,
 )
-from node.runtime.default_config import config_of
-from node.runtime.documented import documented_defaults
 from node.runtime.extras import install_line
 from node.runtime.files import raise_file_limit, room_for, share_with_group
 from node.runtime.release import release
@@ -44,8 +44,8 @@ if TYPE_CHECKING:  # each command imports what its process runs, and nothing els
     from node.backend.backend import Backend
     from node.backend.store.store import Store
     from node.frontend.frontend import Frontend
-    from node.runtime.admin import Check, Complaints
-    from node.runtime.http_server import HttpServer
+    from node.runtime.http.admin import Check, Complaints
+    from node.runtime.http.server import HttpServer
     from node.runtime.metrics import Gather
 
     Part = tuple[Complaints, Gather]
@@ -142,7 +142,7 @@ def frontend(config: ConfigFile = None) -> None:
 
 def _certified_name(settings: FrontendConfig) -> str:
     """What a frontend's certificate calls it: the backend takes it under no other name."""
-    from node.runtime.certificates import Role, member_of, read_certificate
+    from node.runtime.tls.certificates import Role, member_of, read_certificate
 
     if not settings.tls.configured:
         return ""
@@ -186,8 +186,8 @@ def check_config(
         and settings.tls.configured
         and not issues_its_own
     ):
-        from node.runtime import tls
-        from node.runtime.certificates import Role
+        from node.runtime.tls import mutual as tls
+        from node.runtime.tls.certificates import Role
 
         role = Role.BACKEND if isinstance(settings, BackendConfig) else Role.FRONTEND
         tls.check(settings.tls, role)
@@ -365,7 +365,7 @@ def _servers(node: "Backend", settings: BackendConfig) -> "list[HttpServer]":
     from node.backend.api.api import Api, Limited
     from node.backend.api.page import Page
     from node.backend.api.spending import SPENDS, LimitedCommands
-    from node.runtime.http_server import HttpServer
+    from node.runtime.http.server import HttpServer
 
     passwords = (settings.api_password, settings.api_read_password, settings.api_onion_password)
     limited = Limited(settings.allowance.password, SPENDS, LimitedCommands(node, node.allowance))
@@ -399,7 +399,7 @@ async def _watched(address: str, parts: "Sequence[Part]", check: "Check | None" 
     """The admin listener, where one is wanted, until the stack is closed; `parts` may be added to."""
     stack = AsyncExitStack()
     if address:
-        from node.runtime.admin import admin
+        from node.runtime.http.admin import admin
         from node.runtime.metrics import registry
 
         def complaints() -> list[str]:

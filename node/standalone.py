@@ -7,18 +7,18 @@ from pathlib import Path
 
 from node.backend.api.commands import Commands
 from node.backend.backend import Backend
-from node.backend.chain.bitcoind import Bitcoind
-from node.backend.chain.bitcoind_rpc import BitcoindRpc, Credentials
-from node.backend.chain.chain_client import ChainClient, ChainUnavailable
-from node.backend.chain.chain_watcher import Hints
+from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable
+from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.rpc import BitcoindRpc, Credentials
+from node.backend.chain.watch.chain_watcher import Hints
 from node.backend.store.damage import loading
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Store
 from node.errors import Misconfigured, Refused
 from node.frontend.frontend import Frontend
 from node.inputs.files import decode_text
-from node.runtime.config import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
-from node.runtime.http_client import HttpClient
+from node.runtime.config.model import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
+from node.runtime.http.client import HttpClient
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
 from node.runtime.zmq_client import ZmqHints

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from lnsim.cluster.postgres import DEBIAN, USER, binaries
+from lnsim.stages.cluster.postgres import DEBIAN, USER, binaries
 
 SETTINGS = "-c listen_addresses= -c fsync=on -c synchronous_commit=on -c full_page_writes=on"
 

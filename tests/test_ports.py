@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from ports import HOST, free_port
 
-from lnsim.cluster.ports import ReservedPort
+from lnsim.process.ports import ReservedPort
 from tor.namespace import Namespace
 
 FEW = 20  # ports that the kernel gives out in the namespace below: all of them are asked for

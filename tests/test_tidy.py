@@ -15,7 +15,17 @@ MAX_FUNCTION_LINES = 70
 CODE = ("node", "lndapi", "lnsim", "tor")
 PURE = tuple(
     f"node/{package}/"
-    for package in ("crypto", "wire", "bitcoin", "peer", "channel", "gossip", "payment", "link")
+    for package in (
+        "crypto",
+        "wire",
+        "bitcoin",
+        "peer",
+        "channel",
+        "gossip",
+        "pathfinding",
+        "payment",
+        "link",
+    )
 )
 BAD_NAMES = {"util", "utils", "helper", "helpers", "manager", "managers", "common", "misc"}
 
@@ -47,7 +57,7 @@ BANS = [
         ("node",),
         ("node/runtime/",),
     ),
-    Ban(r"\btime\.time\(\)", "a clock that is handed in", ("lnsim",), but=("lnsim/bench/",)),
+    Ban(r"\btime\.time\(\)", "a clock that is handed in", ("lnsim",), but=("lnsim/commands/bench/",)),
     Ban(r"\bos\.(urandom|environ|getenv)\b", "an argument", ("node",), ("node/runtime/",)),
     Ban(
         r"(?<![\w.])random\.(random|randrange|randint|choice|shuffle|sample)\(",

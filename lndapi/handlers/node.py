@@ -8,7 +8,7 @@ from lndapi.features import feature_map
 from lndapi.node import Node, now_s
 from lndapi.protos import chainnotifier_pb2, version_pb2
 from lndapi.protos import lightning_pb2 as ln
-from node.crypto.spoken import ZBASE32
+from node.crypto.signmessage import ZBASE32
 
 # Clients compare it with the releases that they know; what this is stands behind it.
 VERSION = "0.21.2-beta"

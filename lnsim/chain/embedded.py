@@ -9,8 +9,8 @@ from lnsim.chain.chain import Chain
 from lnsim.chain.model import Event, TipChanged, TransactionAdded
 from lnsim.chain.rpc import Session, answer
 from lnsim.chain.wallets import WalletBook
-from node.backend.chain.bitcoind import Bitcoind
-from node.backend.chain.bitcoind_rpc import BitcoindRpc
+from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.rpc import BitcoindRpc
 
 DEFAULT_BLOCKS = 110  # ten mature coins
 DEFAULT_SEED = b"embedded chain"

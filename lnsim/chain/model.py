@@ -74,3 +74,11 @@ class Rejected(Refused):
         self.reason = reason
         self.detail = detail
         self.wants_fee = wants_fee  # a package may still carry it
+
+
+DEPTH = 6  # BOLT 7: confirmations before a channel may be announced
+
+
+def in_coins(sat: int) -> str:
+    """As the RPC takes amounts."""
+    return f"{sat / COIN:.8f}"

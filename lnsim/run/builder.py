@@ -11,15 +11,16 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from lnsim.api_client import CallFailed, Node
-from lnsim.cluster.cluster import DEPTH, all_of, wait_until
+from lnsim.chain.model import DEPTH
+from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.foreign import for_leaf, leaves
 from lnsim.scenario.model import ONION, OURS, BetweenSpec, ChannelsSpec
 from lnsim.scenario.network import edges
 from lnsim.scenario.policies import End, ends
+from lnsim.scenario.stage import Group, Stage, chain_of, onion_of
 from lnsim.scenario.workloads import HUB
-from lnsim.stage import Group, Stage, chain_of, onion_of
-from node.runtime.config import ChannelConfig
+from node.runtime.config.model import ChannelConfig
 
 SETTLE_TIMEOUT_S = 60.0
 MAX_OPENING = 50  # channels on their way at once: below what a node lets be pending

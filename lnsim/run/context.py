@@ -7,14 +7,14 @@ from typing import Any, TypeVar
 
 from msgspec import Struct
 
-from lnsim.api_client import Node
+from lnsim.process.api_client import Node
+from lnsim.run.checks.ledger import Ledger
 from lnsim.run.figures import Rates
-from lnsim.run.ledger import Ledger
 from lnsim.run.payment_log import PaymentLog
 from lnsim.run.timing import Clock
 from lnsim.scenario.scopes import end_s
+from lnsim.scenario.stage import PeerNode, Stage, Swarm
 from lnsim.scenario.workloads import HUB, Lasting
-from lnsim.stage import PeerNode, Stage, Swarm
 
 T = TypeVar("T")
 

@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
-from lnsim.api_client import Node
 from lnsim.metrics.recorder import Recorder
-from lnsim.run.afterwards import Channels
+from lnsim.process.api_client import Node
+from lnsim.run.checks.afterwards import Channels
 from lnsim.scenario.metrics import FORWARDS, OF_A_CHANNEL, OF_A_FORWARDER
 from lnsim.scenario.model import Topology
 from lnsim.scenario.policies import End, forwarders

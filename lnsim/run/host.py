@@ -4,8 +4,8 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, runtime_checkable
 
-from lnsim.api_client import CallFailed
-from lnsim.stage import Stage
+from lnsim.process.api_client import CallFailed
+from lnsim.scenario.stage import Stage
 
 
 class Host(Protocol):

@@ -9,45 +9,45 @@ from typing import Any, assert_never
 
 from msgspec import Struct
 
-from lnsim.api_client import CallFailed, Node
-from lnsim.cluster.generator import limit
-from lnsim.cluster.process import ProcessFailed
+from lnsim.peers.generator import limit
+from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.process import ProcessFailed
 from lnsim.report.result import Check, RunResult
-from lnsim.run import books, totals
-from lnsim.run.afterwards import pay_all, within_policies
-from lnsim.run.bitcoind_faults import BitcoindFault
-from lnsim.run.blocks import ChainEvent, Miner
 from lnsim.run.builder import Builder
-from lnsim.run.burial import RELAYED_PER_KW, bury, wait_for_others
-from lnsim.run.by_force import ByForce
 from lnsim.run.caveats import caveats
-from lnsim.run.channel_churn import Churn
+from lnsim.run.checks import books, totals
+from lnsim.run.checks.afterwards import pay_all, within_policies
+from lnsim.run.checks.burial import RELAYED_PER_KW, bury, wait_for_others
+from lnsim.run.checks.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
+from lnsim.run.checks.leaks import leaks
+from lnsim.run.checks.ledger import Ledger
+from lnsim.run.checks.reports import false_reports
 from lnsim.run.context import Context, Tasks
-from lnsim.run.data_loss import Recovering
-from lnsim.run.faults import Fault, Offline, Rolling
 from lnsim.run.figures import SAMPLE_S, Rates
 from lnsim.run.forwards import count_forwards
-from lnsim.run.hodl import Holding
 from lnsim.run.host import Hosted
-from lnsim.run.invalid_htlcs import InvalidOffers
-from lnsim.run.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
 from lnsim.run.judge import EndedEarly, Judge
-from lnsim.run.leaks import leaks
-from lnsim.run.ledger import Ledger
-from lnsim.run.light import Crowd
-from lnsim.run.onion import OnionFault
 from lnsim.run.payment_log import PaymentLog
-from lnsim.run.payments import Workload as Paying
-from lnsim.run.reports import false_reports
 from lnsim.run.script import Scripted, ScriptFailed
 from lnsim.run.timing import Clock
-from lnsim.run.withdrawals import Withdrawing
+from lnsim.run.workloads.bitcoind_faults import BitcoindFault
+from lnsim.run.workloads.blocks import ChainEvent, Miner
+from lnsim.run.workloads.channel_churn import Churn
+from lnsim.run.workloads.data_loss import Recovering
+from lnsim.run.workloads.faults import Fault, Offline, Rolling
+from lnsim.run.workloads.force_closes import ByForce
+from lnsim.run.workloads.hold_invoices import Holding
+from lnsim.run.workloads.invalid_htlcs import InvalidOffers
+from lnsim.run.workloads.light import Crowd
+from lnsim.run.workloads.onion import OnionFault
+from lnsim.run.workloads.payments import Workload as Paying
+from lnsim.run.workloads.withdrawals import Withdrawing
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import TAKEOVERS
 from lnsim.scenario.policies import End
 from lnsim.scenario.scopes import scopes
+from lnsim.scenario.stage import Stage, chain_of
 from lnsim.scenario.workloads import HUB
-from lnsim.stage import Stage, chain_of
 
 DRAIN_TIMEOUT_S = 90.0  # for payments in flight: above any patience of a payer that is not held up
 STOPPED = "stopped by hand"

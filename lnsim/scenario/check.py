@@ -34,7 +34,7 @@ from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY
 from node.channel.feerates import ANCHOR_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
-from node.runtime.config import BackendConfig, ChannelConfig, FeeConfig
+from node.runtime.config.model import BackendConfig, ChannelConfig, FeeConfig
 from tor.config import Check, Service
 
 # Of all channels: wallets get up to ten times that, of a chain that pays half as much for a block after every 150.

@@ -17,7 +17,7 @@ from node.errors import Invalid, Refused
 from node.inputs.files import MAX_TEXT_BYTES, read_text
 from node.inputs.yaml_fields import resolve
 from node.inputs.yaml_files import parse_mapping, parse_yaml
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from tor.config import Check, Service
 
 MAX_FILE_BYTES = MAX_TEXT_BYTES

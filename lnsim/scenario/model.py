@@ -15,7 +15,7 @@ MAX_UTXOS = 200  # of a wallet at the start
 MAX_LATENCY_S = 1.0  # one way
 MAX_DURATION_S = 24 * 3_600.0
 
-OURS = "ours"  # what a peer with channels runs; the others are `lnsim.foreign`
+OURS = "ours"  # what a peer with channels runs; the others are `lnsim.peers.foreign`
 IMPLEMENTATIONS = (OURS, "lnd", "cln", "eclair", "ldk", "electrum")
 MORTAL = frozenset({"lnd"})  # may be killed in a run: it was seen to go on where it was
 HOLDING = frozenset({OURS, "ldk"})  # may be told to keep a payment for a while
@@ -51,8 +51,10 @@ class ClusterSpec(Section, frozen=True, kw_only=True):
     frontends: Annotated[int, Meta(ge=0, le=MAX_FRONTENDS)] = 2  # 0: a standalone node, all in one process
     standby: bool = False  # a second backend, which shares a database with the first and waits for its lease
     max_connections: Positive = 20_000  # of one frontend
-    backend: dict[str, Any] = {}  # node.runtime.config.BackendConfig, by field
-    channels: dict[str, int] = {}  # node.runtime.config.ChannelConfig, by field; simulated peers have it too
+    backend: dict[str, Any] = {}  # node.runtime.config.model.BackendConfig, by field
+    channels: dict[
+        str, int
+    ] = {}  # node.runtime.config.model.ChannelConfig, by field; simulated peers have it too
     tor: TorSpec | None = None
     wallet: WalletSpec | None = None  # None: a large UTXO for each channel that it funds, and four more
 
@@ -78,9 +80,11 @@ class PeersSpec(Section, frozen=True, kw_only=True):
     ping_interval_s: Annotated[float, Meta(gt=0)] = 20.0  # of light peers
     listens: bool = False  # light peers: asks for gossip from now on (gossip_timestamp_filter)
     connect_per_s: Annotated[float, Meta(gt=0)] = 500.0  # light peers: how fast they come in at the start
-    # node.runtime.config.ChannelConfig, by field: where these peers differ from topology.cluster.channels
+    # node.runtime.config.model.ChannelConfig, by field: where these peers differ from topology.cluster.channels
     channel_config: dict[str, int] = {}
-    fees: dict[str, int] = {}  # node.runtime.config.FeeConfig, by field: their forwarding fees and CLTV delta
+    fees: dict[
+        str, int
+    ] = {}  # node.runtime.config.model.FeeConfig, by field: their forwarding fees and CLTV delta
     latency_s: Annotated[float, Meta(ge=0, le=MAX_LATENCY_S)] = (
         0.0  # added to all that each sends or receives
     )

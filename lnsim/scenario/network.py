@@ -120,7 +120,7 @@ def _dealt(here: Sequence[str], there: Sequence[str]) -> Iterator[tuple[str, str
 
 def _public(nodes: Sequence[str]) -> list[tuple[str, str]]:
     """As many have how many channels as in the public network; the first ones have the most."""
-    from lnsim.graph_generator import CHANNELS, NODES, shape  # noqa: PLC0415 - numpy only where it is wanted
+    from lnsim.scenario.graph_generator import CHANNELS, NODES, shape  # noqa: PLC0415 - numpy only where it is wanted
 
     if len(nodes) < 2:
         return []

@@ -4,17 +4,17 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 
+from node.backend import features
 from node.backend.api.commands import Commands
 from node.backend.books.allowance import Allowance
 from node.backend.books.books import Books
-from node.backend.books.once import Once
-from node.backend.chain.chain_client import ChainClient
+from node.backend.books.idempotency import Once
+from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.chain_start import ChainStart, outlook_of
-from node.backend.chain.chain_watcher import ChainWatcher, Hints
 from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.watch.chain_watcher import ChainWatcher, Hints
 from node.backend.channels.arrears import Arrears
 from node.backend.channels.channels import Channels, Record
-from node.backend.channels.htlcs import Htlcs
 from node.backend.channels.openings import Openings
 from node.backend.channels.past import Past
 from node.backend.deliveries import ChainNews, ChannelNews
@@ -37,6 +37,7 @@ from node.backend.peers.dialler import Dialler
 from node.backend.peers.placing import dialling
 from node.backend.peers.switchboard import Switchboard
 from node.backend.recovery.recovery import Recovery
+from node.backend.relay.htlcs import Htlcs
 from node.backend.store import identity
 from node.backend.store.damage import loading
 from node.backend.store.engine import check_engine, check_migration, engine_of
@@ -48,16 +49,16 @@ from node.channel.events import Event
 from node.channel.parameters import Policy
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
-from node.crypto.spoken import sign_text
+from node.crypto.signmessage import sign_text
 from node.errors import Ended, Refused
 from node.gossip.graph import Graph
 from node.link.messages import Limits
 from node.runtime import logs
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from node.runtime.handshakes import Handshakes
-from node.runtime.https_port import HttpsPort
+from node.runtime.http.https_port import HttpsPort
 from node.runtime.runtime import Listener, Runtime
-from node.runtime.tls import Tls
+from node.runtime.tls.mutual import Tls
 from node.wire.ids import NodeId
 
 SWEEP_INTERVAL_S = 0.5
@@ -113,7 +114,7 @@ class Backend:
             self._watermark.check(store.found)
         self.chain_hash = identity.CHAIN_HASHES[config.network]
         self.invoice_network = identity.INVOICE_NETWORKS[config.network]
-        self.features = identity.FEATURES.to_bytes()
+        self.features = features.FEATURES.to_bytes()
         self.dialling = dialling(config.tor)
         self.limits = Limits(
             flush_interval_s=config.flush_interval_s,
@@ -146,7 +147,7 @@ class Backend:
         Where two need each other, the first is handed the way to the second, so that a part that is missing here is
         missing for the type checker, too. The chain is there once the backend has started.
         """
-        runtime, config, features = self.runtime, self.config, identity.FEATURES
+        runtime, config, offered = self.runtime, self.config, features.FEATURES
         policy = Policy(
             max_dust_exposure_msat=config.channels.max_dust_exposure_msat,
             max_push_ppm=identity.MAX_PUSH_PPM[config.network],
@@ -169,14 +170,14 @@ class Backend:
             runtime, journal, self.graph, outputs, self.node_id, self.pathfinding, outputs
         )
         self.announcer = Announcer(
-            runtime, journal, channels, self.keeper, config, self._secret, self.node_id, features
+            runtime, journal, channels, self.keeper, config, self._secret, self.node_id, offered
         )
         self.handshakes = Handshakes(
             runtime, self._secret, config.handshakes_per_s, elsewhere=config.handshakes == "frontend"
         )
         self.checkpoints = Checkpoints(journal, channels)
         self.switchboard = Switchboard(
-            *(runtime, journal, self.books.events, channels, self.checkpoints, features),
+            *(runtime, journal, self.books.events, channels, self.checkpoints, offered),
             max_strangers=config.channels.max_peers_without_channels,
             dialling=self.dialling,
             opener=lambda: self.openings,
@@ -188,7 +189,7 @@ class Backend:
         self.htlcs, self.receiving, self.sending = self._payments()
         self.intercepting = Intercepting(runtime, journal, self.htlcs, self.receiving)
         self.openings = Openings(
-            *(runtime, journal, channels, features, config.channels, self.chain_hash),
+            *(runtime, journal, channels, offered, config.channels, self.chain_hash),
             config.channels.minimum_depth or identity.MINIMUM_DEPTH[config.network],
             lambda: self.chain,
         )

@@ -5,12 +5,12 @@ from collections.abc import Callable, Collection
 from node.backend.books.events import Events
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.channels.channels import Channels, Record
-from node.backend.channels.htlcs import Htlcs
 from node.backend.channels.openings import Openings
 from node.backend.channels.past import Past
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_keeper import GraphKeeper
 from node.backend.peers.switchboard import Switchboard
+from node.backend.relay.htlcs import Htlcs
 from node.channel import effects as fx
 from node.channel.model import Phase
 

@@ -3,9 +3,9 @@
 from msgspec.structs import replace
 
 from node.channel import views
-from node.channel.claims import Claim, claims, outputs
 from node.channel.commitments import local_commitment
 from node.channel.model import ENDED, Channel, Fulfilled, Phase, Spent
+from node.channel.onchain.claims import Claim, claims, outputs
 from node.crypto.derivation import ChannelKeys
 
 

@@ -6,12 +6,13 @@ from msgspec.structs import replace
 
 from node.bitcoin import transaction
 from node.bitcoin.scripts import p2wsh, to_local
-from node.channel import commitments, deadlines, events, onchain, views
-from node.channel.closing import disagreement, hurry
+from node.channel import commitments, deadlines, events, views
+from node.channel.closing.shutdown import disagreement, hurry
 from node.channel.effects import Closed, DataLost, Effects, ForceClosed, Publish, Send, Store
 from node.channel.failing import end_by_force, error, force_close, forget, publish_again
 from node.channel.model import ENDED, OPENING, Channel, Fulfilled, Link, Phase, State
-from node.channel.onchain import funding_spent_by
+from node.channel.onchain import spends
+from node.channel.onchain.spends import funding_spent_by
 from node.channel.opening import output_script
 from node.channel.parameters import Policy
 from node.channel.reestablish import drop_unsigned, outdated
@@ -173,7 +174,7 @@ def block(ch: Channel, event: events.Block, keys: ChannelKeys, policy: Policy) -
         # once is not enough: Core Lightning seems to lose one that comes while its channel daemon ends
         return ch, (Send(error(ch, ch.failure)),)
     if ch.phase in ENDED:
-        return onchain.block(ch, keys)
+        return spends.block(ch, keys)
     if ch.phase in OPENING or ch.phase is Phase.CLOSING:
         return ch, ()
     # the peer may have what settles it

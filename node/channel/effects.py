@@ -20,7 +20,7 @@ class Store(Struct, frozen=True):
 
 
 class StoreGone(Struct, frozen=True):
-    """Keep what penalties need of HTLCs that the peer's commitments between these two held (`node.channel.revoked`)."""
+    """Keep what penalties need of HTLCs that the peer's commitments between these two held (`node.channel.onchain.revoked`)."""
 
     first_number: int
     last_number: int

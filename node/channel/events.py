@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from node.channel.closing_model import Feerates
+from node.channel.closing.model import Feerates
 from node.channel.parameters import Negotiated
 from node.wire.codec import Message
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from node.bitcoin.closing import closing_weight
 from node.bitcoin.fees import commitment_weight
 from node.bitcoin.formats import CommitmentFormat
-from node.channel.closing_model import Feerates
+from node.channel.closing.model import Feerates
 from node.channel.model import SAT, Channel
 from node.channel.parameters import MIN_FEERATE_PER_KW, Policy
 

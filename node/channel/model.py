@@ -14,7 +14,7 @@ from msgspec.msgpack import Decoder, Encoder
 
 from node.bitcoin.formats import CommitmentFormat
 from node.bitcoin.transaction import txid
-from node.channel.closing_model import Closing
+from node.channel.closing.model import Closing
 from node.channel.parameters import Negotiated, Party, format_of
 from node.crypto.shachain import Shachain
 from node.wire.features import ChannelType

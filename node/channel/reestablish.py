@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from node.channel import commitments, deadlines, normal
-from node.channel.closing import shutdown_message
-from node.channel.closing_model import reconnected
+from node.channel.closing.model import reconnected
+from node.channel.closing.shutdown import shutdown_message
 from node.channel.effects import DataLost, Effect, Effects, Send, Store
 from node.channel.failing import error, force_close, forget, lose_data
 from node.channel.model import ENDED, OPENING, Channel, Link, Phase, State

@@ -3,10 +3,11 @@
 from msgspec.structs import replace
 
 from node.bitcoin.commitment import Commitment
-from node.channel import commitments, revoked, views
+from node.channel import commitments, views
 from node.channel.effects import Effects, Send, Store, StoreGone
 from node.channel.model import Channel, LocalCommit, RemoteCommit
 from node.channel.normal import require_updating
+from node.channel.onchain import revoked
 from node.channel.updates import Turn, advance
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, per_commitment_point, per_commitment_secret

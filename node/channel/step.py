@@ -6,17 +6,10 @@ refused; neither raises. Effects are to be carried out in their order, the chann
 
 from typing import assert_never
 
-from node.channel import (
-    chain,
-    closing,
-    closing_legacy,
-    closing_simple,
-    events,
-    normal,
-    onchain,
-    opening,
-    ready,
-)
+from node.channel import chain, events, normal, opening, ready
+from node.channel.closing import legacy as closing_legacy
+from node.channel.closing import shutdown
+from node.channel.closing import simple as closing_simple
 from node.channel.effects import Disconnect, Effects, HtlcReady, Reply
 from node.channel.failing import fail, force_close, forget, publish_again, receive_error, warn
 from node.channel.model import (
@@ -30,6 +23,7 @@ from node.channel.model import (
     Malformed,
     State,
 )
+from node.channel.onchain import spends
 from node.channel.parameters import Policy
 from node.channel.reestablish import (
     adopted,
@@ -122,7 +116,7 @@ def _step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -
         case events.Adopted():
             return _followed(adopted(ch), keys, policy)
         case events.Shutdown():
-            return _followed(closing.shutdown(ch, event, keys), keys, policy)
+            return _followed(shutdown.shutdown(ch, event, keys), keys, policy)
         case events.ForceClose(command_id, reason):
             return _force_close(ch, keys, command_id, reason)
         case events.Abandon(reason, told):
@@ -130,11 +124,11 @@ def _step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -
         case events.Funded():
             return opening.funded(ch, event, keys)
         case events.OutputSpent():
-            return onchain.output_spent(ch, event, keys)
+            return spends.output_spent(ch, event, keys)
         case events.OutputUnspent():
-            return onchain.output_unspent(ch, event)
+            return spends.output_unspent(ch, event)
         case events.RevokedFound(gone, commitment):
-            return onchain.revoked_found(ch, gone, commitment)
+            return spends.revoked_found(ch, gone, commitment)
         case _:
             return _followed(_chain(ch, event, keys, policy), keys, policy)
 
@@ -177,7 +171,7 @@ def _followed(result: tuple[Channel, Effects], keys: ChannelKeys, policy: Policy
     if ch.phase in ENDED or ch.phase in OPENING:
         return result
     ch, more = ready.proceed(ch, keys, policy)
-    ch, closes = closing.proceed(ch, keys, policy)
+    ch, closes = shutdown.proceed(ch, keys, policy)
     return ch, effects + more + closes
 
 
@@ -212,7 +206,7 @@ def _received_late(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Ch
     """What still counts once the channel has failed."""
     match message:
         case bolt2.UpdateFulfillHtlc():  # it crossed our failure, and is worth the HTLC that it was forwarded for
-            return onchain.learn(ch, [message.payment_preimage])
+            return spends.learn(ch, [message.payment_preimage])
         case bolt2.ChannelReestablish() if ch.failure:
             return receive_late_reestablish(ch, message, keys)
         case _:
@@ -235,7 +229,7 @@ def _received_turn(
         case bolt7.AnnouncementSignatures():
             return ready.receive_announcement_signatures(ch, message, keys, policy)
         case bolt2.Shutdown():
-            return closing.receive_shutdown(ch, message, policy)
+            return shutdown.receive_shutdown(ch, message, policy)
         case bolt2.ClosingSigned():
             return closing_legacy.receive_closing_signed(ch, message, keys)
         case bolt2.ClosingComplete():

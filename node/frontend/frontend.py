@@ -9,15 +9,15 @@ from node.errors import Refused
 from node.frontend.admission import UNLIMITED, Admission, GossipBudget, Networks
 from node.frontend.answers import Answers
 from node.frontend.connection import PeerConnection
-from node.frontend.door import Door
 from node.frontend.draining import Draining
 from node.frontend.endings import Endings
 from node.frontend.frontend_parts import Acts
 from node.frontend.gossip import FrontendGossip
 from node.frontend.local_handshakes import LocalHandshakes
 from node.frontend.outgoing import Outgoing
+from node.frontend.pending_handshakes import Shaking
+from node.frontend.proxy_protocol import Door
 from node.frontend.queue import Queue
-from node.frontend.shaking import Shaking
 from node.frontend.strangers import Strangers
 from node.frontend.turns import Turns
 from node.frontend.uplink import Uplink
@@ -26,13 +26,14 @@ from node.gossip.validation import Verdict
 from node.link.beats import BEAT_INTERVAL_S
 from node.link.messages import DRAINS, KNOWS, PRESENTING, Dial, Limits, Shares, Status, Welcome
 from node.peer.session import SessionRules
-from node.runtime import logs, node_key, tls
-from node.runtime.certificates import Role
-from node.runtime.config import FrontendConfig
-from node.runtime.join_protocol import Roster
-from node.runtime.joining import links_of
-from node.runtime.member_sync import MemberSync
+from node.runtime import logs, node_key
+from node.runtime.config.model import FrontendConfig
+from node.runtime.membership.join_protocol import Roster
+from node.runtime.membership.joining import links_of
+from node.runtime.membership.sync import MemberSync
 from node.runtime.runtime import Listener, Runtime
+from node.runtime.tls import mutual as tls
+from node.runtime.tls.certificates import Role
 from node.wire.features import Features
 
 SWEEP_INTERVAL_S = BEAT_INTERVAL_S

@@ -8,7 +8,7 @@ from node.errors import Refused
 from node.frontend.connection import PeerConnection
 from node.link.messages import OWN_PROXY, PROXIES, Dialling
 from node.runtime.addresses import is_loopback, kind_of
-from node.runtime.config import FrontendConfig
+from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import ProtocolFactory, Runtime
 from node.runtime.socks import Proxy
 

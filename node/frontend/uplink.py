@@ -47,7 +47,7 @@ from node.link.messages import (
 from node.link.presenting import presented
 from node.runtime import logs
 from node.runtime.runtime import Runtime
-from node.runtime.tls import Tls
+from node.runtime.tls.mutual import Tls
 
 CONNECT_TIMEOUT_S = 3.0  # a host that is gone does not even refuse
 WELCOME_TIMEOUT_S = 3.0  # from the connection on; a backend that is there answers in milliseconds

@@ -1,1 +1,1 @@
-"""The public graph: validation, queries, rebroadcast, route finding."""
+"""The public graph: validation, queries and rebroadcast."""

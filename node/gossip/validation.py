@@ -18,7 +18,7 @@ from node.gossip.graph import STALE_AFTER_S, UNKNOWN_CAPACITY_SAT, Graph
 MAX_FUTURE_S = 24 * 3600  # clocks differ; an update from the far future could not be replaced for as long
 MIN_CONFIRMATIONS = 6  # BOLT 7, channel_announcement
 MAX_ASSUMED_CHANNELS = 200_000  # four times the public network: invented ones cost memory for ever
-MAX_HEIGHT = (1 << 23) - 1  # of a block: as far as the arrays of node.gossip.topology reach
+MAX_HEIGHT = (1 << 23) - 1  # of a block: as far as the arrays of node.pathfinding.topology reach
 
 # address descriptor type -> its length without the type byte
 _ADDRESS_SIZES = {1: 6, 2: 18, 3: 12, 4: 37}

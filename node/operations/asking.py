@@ -8,7 +8,7 @@ from typing import Annotated, Any, Concatenate, ParamSpec
 
 import typer
 
-from node.runtime.default_config import node_config
+from node.runtime.config.default_files import node_config
 
 DEFAULT_API = "unix:~/.lnnode/api.sock"
 
@@ -47,14 +47,14 @@ class Node:
 
     def __init__(self, api: str, password: str = "", authority: str = "", config: Path | None = None) -> None:
         """`config` gives what is left empty."""
-        from node.runtime.api_client import Api, api_in  # noqa: PLC0415 - a frontend never needs it
+        from node.runtime.http.api_client import Api, api_in  # noqa: PLC0415 - a frontend never needs it
 
         filed = Api("") if config is None else api_in(config)
         self._place = Api(api or filed.address, password or filed.password, authority or filed.authority)
 
     def __call__(self, name: str, /, *, answer_s: float = 60.0, **arguments: object) -> Any:
         """One call of the API. Raises Refused."""
-        from node.runtime.api_client import call  # noqa: PLC0415 - as above
+        from node.runtime.http.api_client import call  # noqa: PLC0415 - as above
 
         return call(self._place, name, answer_s=answer_s, **arguments)
 

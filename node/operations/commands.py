@@ -8,15 +8,15 @@ from typing import Annotated, Any
 import typer
 
 from node.errors import Refused
-from node.operations import care, daily, database, history, members, routing, wallet
+from node.operations import daily, database, history, maintenance, members, routing, wallet
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
-from node.operations.doctor_command import doctor
+from node.operations.doctor.command import doctor
 from node.operations.durations import seconds
 from node.operations.launch import commands as launch
 from node.operations.render import commands as render
-from node.runtime.config import load_backend
-from node.runtime.default_config import find_node_configs
+from node.runtime.config.default_files import find_node_configs
+from node.runtime.config.model import load_backend
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
@@ -27,7 +27,7 @@ def register(app: typer.Typer) -> None:
     history.register(app)
     wallet.register(app)
     routing.register(app)
-    care.register(app)
+    maintenance.register(app)
     members.register(app)
     render.register(app)
     for asking in (cluster, drain, undrain):

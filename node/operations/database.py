@@ -7,8 +7,8 @@ from typing import Annotated
 import typer
 
 from node.errors import Refused
-from node.runtime.config import BackendConfig, load_backend
-from node.runtime.default_config import find_node_configs
+from node.runtime.config.default_files import find_node_configs
+from node.runtime.config.model import BackendConfig, load_backend
 from node.runtime.runtime import SystemRuntime
 
 SQLITE = "sqlite"

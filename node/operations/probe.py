@@ -5,7 +5,7 @@ from contextlib import closing
 
 from node.errors import Refused
 from node.runtime.addresses import join_address, split_address
-from node.runtime.api_client import Api, connection_to
+from node.runtime.http.api_client import Api, connection_to
 
 TIMEOUT_S = 3.0
 MAX_ANSWER_BYTES = 65_536

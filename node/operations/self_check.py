@@ -9,12 +9,14 @@ import msgspec
 from msgspec import Struct
 
 from node.errors import Refused
-from node.operations import doctor, doctor_backend, doctor_link
-from node.operations.finding import Finding, Level, bad
+from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor import checks as doctor
+from node.operations.doctor import link as doctor_link
+from node.operations.doctor.finding import Finding, Level, bad
 from node.operations.probe import Unanswered, get, printable
-from node.runtime import joining
-from node.runtime.certificates import Role
-from node.runtime.config import BackendConfig, FrontendConfig
+from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.membership import joining
+from node.runtime.tls.certificates import Role
 
 PATH = "/checkz"
 TIMEOUT_S = 30.0
@@ -39,7 +41,7 @@ async def answer(config: BackendConfig | FrontendConfig | None, now_s: float) ->
 
 
 async def _of_standby(config: BackendConfig, now_s: float) -> Report:
-    from node.operations import doctor_state  # noqa: PLC0415 - a frontend never needs it
+    from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - a frontend never needs it
 
     def blocking() -> Report:
         found = [*doctor.credentials(config, Role.BACKEND, now_s), *doctor_backend.database(config, now_s)]

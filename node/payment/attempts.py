@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from node.gossip.pair_history import PairHistory
+from node.pathfinding.pair_history import PairHistory
 from node.payment.route import Route
 from node.wire import bolt4
 

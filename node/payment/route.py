@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from node.crypto import sphinx
 from node.crypto.hashes import hmac_sha256
-from node.gossip.routes import Hop, Route
+from node.pathfinding.routes import Hop, Route
 from node.payment.custom_records import CustomRecords, encode_final
 from node.wire.bolt4 import HopPayload, PaymentData
 from node.wire.codec import encode_tlvs

@@ -12,7 +12,7 @@ from typing import Any, TextIO, cast
 import structlog
 
 from node.inputs.log_sink import LogSink, escape_controls
-from node.runtime.config import LogConfig
+from node.runtime.config.model import LogConfig
 from node.runtime.log_messages import MESSAGES
 
 LINES_BURST, LINES_PER_S = 200.0, 10.0  # of one event: 2 KB/s, of a dozen that strangers can cause

@@ -12,7 +12,7 @@ from node.crypto.derivation import node_secret
 from node.crypto.keys import is_valid_secret
 from node.errors import Refused
 from node.inputs.files import decode_text
-from node.runtime.config import NodeKeyConfig
+from node.runtime.config.model import NodeKeyConfig
 
 OTHERS_RIGHTS = 0o077
 KEY_SIZE = 32

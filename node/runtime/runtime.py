@@ -19,8 +19,8 @@ from node.errors import Refused
 from node.runtime import socks
 from node.runtime.addresses import join_address, split_address
 from node.runtime.socket_files import binding
-from node.runtime.tls import Gate, Tls, explain
-from node.runtime.tls_listener import HANDSHAKE_TIMEOUT_S, TlsListener, bind
+from node.runtime.tls.listener import HANDSHAKE_TIMEOUT_S, TlsListener, bind
+from node.runtime.tls.mutual import Gate, Tls, explain
 
 T = TypeVar("T")
 ProtocolFactory = Callable[[], asyncio.Protocol]

@@ -5,12 +5,13 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from node.errors import ErrorCode, Refused
-from node.runtime import join_protocol, tls
-from node.runtime.certificates import Role
-from node.runtime.config import BackendConfig
-from node.runtime.member_files import read_roster
-from node.runtime.member_sync import MemberSync
+from node.runtime.config.model import BackendConfig
+from node.runtime.membership import join_protocol
+from node.runtime.membership.files import read_roster
+from node.runtime.membership.sync import MemberSync
 from node.runtime.runtime import Runtime
+from node.runtime.tls import mutual as tls
+from node.runtime.tls.certificates import Role
 
 UNUSABLE_GRACE_S = 10.0  # certificate and key are copied one after the other
 

@@ -21,8 +21,8 @@ from processes import Child, until
 from services import START_S, Database, HostRpc, PrivateTor, start_chain
 from systemd import Unit
 
-from lnsim.api_client import NodeApi
-from node.runtime.config import BackendConfig
+from lnsim.process.api_client import NodeApi
+from node.runtime.config.model import BackendConfig
 
 ADDRESSES = {
     "lb": ("10.0.0.5", "203.0.113.7"),

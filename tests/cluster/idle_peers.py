@@ -4,9 +4,9 @@ import asyncio
 import itertools
 import sys
 
-from lnsim.graph_generator import REGTEST
 from lnsim.metrics.recorder import Recorder
-from lnsim.swarm.swarm import Swarm, SwarmConfig
+from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
+from lnsim.scenario.graph_generator import REGTEST
 from node.runtime.addresses import split_address
 from node.runtime.runtime import SystemRuntime
 

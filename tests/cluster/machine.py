@@ -17,13 +17,13 @@ IMPORTED = (
     *(
         "node.cli",
         "node.standalone",
-        "node.runtime.admin",
+        "node.runtime.http.admin",
         "node.backend.store.leadership",
         "node.backend.api.api",
     ),
     *(
         "node.operations.launch.init",
-        "node.operations.doctor_postgres",
+        "node.operations.doctor.postgres",
         "scipy.sparse.csgraph",
         "uvloop",
         "tor.cli",

@@ -10,7 +10,7 @@ from deployed import DATABASE, LEASE_S, PEERS, talk_tls
 from hosts import netem_refused
 from processes import until
 
-from lnsim.api_client import CallFailed
+from lnsim.process.api_client import CallFailed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 

@@ -9,7 +9,7 @@ from msgspec import Struct
 from peers import PaymentFailed
 from processes import until
 
-from lnsim.api_client import CallFailed
+from lnsim.process.api_client import CallFailed
 
 AMOUNT_MSAT = 100_000
 REST_S = 60

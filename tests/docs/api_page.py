@@ -23,16 +23,16 @@ from node.backend.api.calls.route_calls import GivenHop
 from node.backend.api.commands import CALLS, READS, TELLS, Commands
 from node.backend.api.spending import SPENDS
 from node.backend.backend import Backend
-from node.backend.books import once
+from node.backend.books import idempotency
 from node.backend.recovery import recovery
 from node.channel import events as ev
 from node.crypto.hashes import sha256
 from node.link import frames
 from node.link.messages import DRAINS
 from node.payment import invoice as bolt11
-from node.runtime.cluster_config import ClusterConfig
-from node.runtime.config import BackendConfig
-from node.runtime.joining import join, parse_token
+from node.runtime.config.cluster import ClusterConfig
+from node.runtime.config.model import BackendConfig
+from node.runtime.membership.joining import join, parse_token
 from node.runtime.runtime import SystemRuntime
 from node.standalone import open_store
 
@@ -49,8 +49,8 @@ curl --unix-socket ~/.lnnode/api.sock -X POST http://node/invoice -d '{{"amount_
   while the node stops.
 - **Units** end the field name: `_msat`, `_sat`, `_ms`, and `_s` for durations and Unix times. Feerates are in sat per 1,000
   weight units (250 per sat/vB). Ids and hashes are hex, and txids are in block explorer order.
-- **Idempotency.** Calls that move money take a `key` of up to {once.MAX_KEY} characters. Repeating a call with the same key
-  within {once.KEPT_S // 86_400} days returns the first result and moves nothing more.
+- **Idempotency.** Calls that move money take a `key` of up to {idempotency.MAX_KEY} characters. Repeating a call with the same key
+  within {idempotency.KEPT_S // 86_400} days returns the first result and moves nothing more.
 - **Paging.** Lists are newest first, and each entry has a `number` that only grows. With `after`, a list returns the
   entries above that number, oldest first.
 - **Authorization** is HTTP basic authentication with any user name. `api_password` authorizes every call; other

@@ -8,8 +8,8 @@ import typer.main
 from markup import page, table
 
 import lndapi.cli
-import lnsim.bench.command
-import lnsim.cli
+import lnsim.commands.bench.command
+import lnsim.commands.cli
 import node.cli
 import tor.cli
 from node.operations.asking import OPTIONS
@@ -18,9 +18,14 @@ MACHINE_DEFAULTS = {"jobs": "all cores"}
 
 
 def cli() -> str:
-    apps = {"lnnode": node.cli.app, "lnsim": lnsim.cli.app, "lnd-api": lndapi.cli.app, "lntor": tor.cli.app}
+    apps = {
+        "lnnode": node.cli.app,
+        "lnsim": lnsim.commands.cli.app,
+        "lnd-api": lndapi.cli.app,
+        "lntor": tor.cli.app,
+    }
     programs = {name: typer.main.get_command(app) for name, app in apps.items()}
-    programs["lnsim"].commands["bench"] = typer.main.get_command(lnsim.bench.command.app)
+    programs["lnsim"].commands["bench"] = typer.main.get_command(lnsim.commands.bench.command.app)
     shared = [each for each in programs["lnnode"].commands["info"].params if each.name in OPTIONS]
     return page(
         "Command line",

@@ -9,7 +9,7 @@ from markup import ROOT, codes, page, table
 
 from lnsim.run.cashier import Outcome
 from lnsim.run.script import User
-from node.backend.store.identity import FEATURES
+from node.backend.features import FEATURES
 from node.errors import ErrorCode
 from node.wire.features import Feature
 

@@ -12,7 +12,7 @@ import tor.config
 from lnsim.scenario import metrics
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.workloads import Workload
-from node.runtime.config import BackendConfig, FrontendConfig, StandaloneConfig
+from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 
 NAMES = {
     mi.StrType: "string", mi.IntType: "integer", mi.FloatType: "number", mi.BoolType: "boolean",

@@ -22,7 +22,7 @@ from inline_numbers import with_current_numbers
 from markup import ROOT
 
 from node.runtime import logs
-from node.runtime.config import LogConfig
+from node.runtime.config.model import LogConfig
 
 REFERENCE = ROOT / "docs" / "reference"
 PAGES = {

@@ -14,7 +14,7 @@ from markup import ROOT, sources
 import tor.config
 from node.channel.parameters import Policy
 from node.link.messages import Limits
-from node.runtime.config import BackendConfig, FrontendConfig
+from node.runtime.config.model import BackendConfig, FrontendConfig
 
 NUMBER = re.compile(r"(?:\d[\d,.]*)?<!--([\w.]+)(?:([/*])(\d+))?-->")
 DEFAULTS = {

@@ -13,7 +13,7 @@ from node.backend import metrics as backend_metrics
 from node.frontend import metrics as frontend_metrics
 from node.frontend.frontend import Frontend
 from node.runtime import logs
-from node.runtime.config import FrontendConfig
+from node.runtime.config.model import FrontendConfig
 from node.runtime.metrics import certificate_expiry
 from tor import status
 from tor.config import Backend, Config

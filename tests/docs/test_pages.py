@@ -12,15 +12,15 @@ from field_pages import scenario_sections
 from generate import markdown_files
 from markup import PACKAGES, ROOT, sources
 
-import lnsim.bench.command
-import lnsim.cli
+import lnsim.commands.bench.command
+import lnsim.commands.cli
 import node.cli
 import tor.cli
 import tor.config
 from node.backend.api.commands import CALLS, Commands
 from node.backend.store.store import SCHEMA_VERSION
 from node.channel import deadlines
-from node.runtime import config
+from node.runtime.config import model as config
 
 DOCS = ROOT / "docs"
 PAGES = {path: path.read_text() for path in markdown_files()}
@@ -105,9 +105,9 @@ def test_no_page_cites_a_document_that_a_clone_lacks():
 
 
 def test_commands_and_options_exist():
-    apps = {"lnnode": node.cli.app, "lnsim": lnsim.cli.app, "lntor": tor.cli.app}
+    apps = {"lnnode": node.cli.app, "lnsim": lnsim.commands.cli.app, "lntor": tor.cli.app}
     programs = {name: typer.main.get_command(app) for name, app in apps.items()}
-    programs["lnsim"].commands["bench"] = typer.main.get_command(lnsim.bench.command.app)
+    programs["lnsim"].commands["bench"] = typer.main.get_command(lnsim.commands.bench.command.app)
     lines = found_in_pages(r"`((?:lnnode|lnsim|lntor) [^`\n]+)`")
     for page, text in PAGES.items():
         for block in (each.text for each in fences(text) if each.language == "sh"):

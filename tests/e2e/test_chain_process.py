@@ -11,8 +11,8 @@ import pytest
 from ports import free_port
 
 from lnsim.chain.server import ChainServer, ServerOptions
-from lnsim.cluster.cluster import wait_until
-from lnsim.cluster.process import command
+from lnsim.process.process import command
+from lnsim.process.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -9,8 +9,10 @@ from decimal import Decimal
 import pytest
 import pytest_asyncio
 
-from lnsim.cluster.cluster import DEPTH, Cluster, wait_until
-from lnsim.cluster.process import command
+from lnsim.chain.model import DEPTH
+from lnsim.process.process import command
+from lnsim.process.waiting import wait_until
+from lnsim.stages.cluster.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

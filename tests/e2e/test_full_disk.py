@@ -9,8 +9,10 @@ import pytest
 import pytest_asyncio
 from test_kill import paying
 
-from lnsim.cluster.cluster import HUB, Cluster, wait_until
-from lnsim.demo.network import Network
+from lnsim.commands.demo.network import Network
+from lnsim.peers.hub import HUB
+from lnsim.process.waiting import wait_until
+from lnsim.stages.cluster.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

@@ -6,8 +6,9 @@ import pytest
 import pytest_asyncio
 from browser import browser, program
 
-from lnsim.cluster.cluster import Cluster, wait_until
-from lnsim.demo.network import Network
+from lnsim.commands.demo.network import Network
+from lnsim.process.waiting import wait_until
+from lnsim.stages.cluster.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

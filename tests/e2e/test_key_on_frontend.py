@@ -5,9 +5,10 @@ import os
 
 import pytest
 
-from lnsim.cluster.cluster import HUB, Cluster, Purse
-from lnsim.cluster.process import command
-from lnsim.demo.network import Network
+from lnsim.commands.demo.network import Network
+from lnsim.peers.hub import HUB, Purse
+from lnsim.process.process import command
+from lnsim.stages.cluster.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
 

@@ -8,12 +8,13 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from lnsim.cluster import process as cluster_process
-from lnsim.cluster.cluster import Cluster, wait_until
-from lnsim.cluster.peer import peer_config
-from lnsim.cluster.process import Child, command
-from lnsim.demo.network import Network, sessions
-from lnsim.run.accounts import Accounts
+from lnsim.commands.demo.network import Network, sessions
+from lnsim.peers.peer import peer_config
+from lnsim.process import process as cluster_process
+from lnsim.process.process import Child, command
+from lnsim.process.waiting import wait_until
+from lnsim.run.checks.accounts import Accounts
+from lnsim.stages.cluster.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

@@ -15,7 +15,8 @@ import pytest
 import pytest_asyncio
 from ports import free_port
 
-from lnsim.cluster.cluster import Hub, Purse, wait_until
+from lnsim.peers.hub import Hub, Purse
+from lnsim.process.waiting import wait_until
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 ALERTS = DEPLOY / "prometheus" / "alerts.yml"

@@ -7,10 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from lnsim.chain_control import over_rpc
-from lnsim.cluster.cluster import HUB, Cluster, Purse, wait_until
-from lnsim.cluster.process import command
-from lnsim.demo.network import Network
+from lnsim.chain.chain_control import over_rpc
+from lnsim.commands.demo.network import Network
+from lnsim.peers.hub import HUB, Purse
+from lnsim.process.process import command
+from lnsim.process.waiting import wait_until
+from lnsim.stages.cluster.cluster import Cluster
 
 pytestmark = pytest.mark.e2e
 

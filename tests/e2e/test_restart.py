@@ -13,10 +13,11 @@ import pytest
 import pytest_asyncio
 from test_kill import paying
 
-from lnsim.cluster import process as cluster_process
-from lnsim.cluster.cluster import Cluster, wait_until
-from lnsim.demo.network import Network, sessions
-from lnsim.swarm.swarm import Swarm, SwarmConfig
+from lnsim.commands.demo.network import Network, sessions
+from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
+from lnsim.process import process as cluster_process
+from lnsim.process.waiting import wait_until
+from lnsim.stages.cluster.cluster import Cluster
 from node.runtime.runtime import SystemRuntime
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]

@@ -12,11 +12,13 @@ from postgres_server import Server
 from test_kill import paying
 from test_restart import IDLE, adopted, idle_peers, still_pinged
 
-from lnsim.api_client import NodeApi
-from lnsim.cluster.cluster import FLUSH_INTERVAL_S, HUB, Cluster, wait_until
-from lnsim.cluster.peer import bitcoind_config
-from lnsim.cluster.process import Child, command
-from lnsim.demo.network import Network
+from lnsim.commands.demo.network import Network
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
+from lnsim.peers.peer import bitcoind_config
+from lnsim.process.api_client import NodeApi
+from lnsim.process.process import Child, command
+from lnsim.process.waiting import wait_until
+from lnsim.stages.cluster.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

@@ -7,14 +7,15 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from lnsim.api_client import CallFailed, NodeApi
-from lnsim.cluster.cluster import Cluster, wait_until
-from lnsim.cluster.peer import peer_config
-from lnsim.cluster.ports import ReservedPort
-from lnsim.cluster.process import command
-from lnsim.demo.network import Network, sessions
-from node.runtime.api_client import Api, call
-from node.runtime.certificates import Role, read_certificate, revocations
+from lnsim.commands.demo.network import Network, sessions
+from lnsim.peers.peer import peer_config
+from lnsim.process.api_client import CallFailed, NodeApi
+from lnsim.process.ports import ReservedPort
+from lnsim.process.process import command
+from lnsim.process.waiting import wait_until
+from lnsim.stages.cluster.cluster import Cluster
+from node.runtime.http.api_client import Api, call
+from node.runtime.tls.certificates import Role, read_certificate, revocations
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

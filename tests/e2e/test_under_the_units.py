@@ -6,10 +6,10 @@ import subprocess
 
 import pytest
 
-from lnsim.cluster.cluster import HUB, Hub, Purse
-from lnsim.cluster.process import command
+from lnsim.peers.hub import HUB, Hub, Purse
+from lnsim.process.process import command
 from node.errors import Refused
-from node.runtime.api_client import Api, call
+from node.runtime.http.api_client import Api, call
 
 pytestmark = pytest.mark.e2e
 

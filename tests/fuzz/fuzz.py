@@ -20,8 +20,8 @@ with atheris.instrument_imports(include=["node"]):
     from node.bitcoin.block import parse_block, parse_transaction, serialize_transaction
     from node.bitcoin.transaction import Input, Output, parse, txid, weight
     from node.channel import events as ev
-    from node.channel.claims import claims
-    from node.channel.losses import lost_sat
+    from node.channel.onchain.claims import claims
+    from node.channel.onchain.losses import lost_sat
     from node.channel.step import step
     from node.errors import MalformedMessage
     from node.wire import codec

@@ -5,7 +5,7 @@ from channel_pair import ANCHORS, FEERATES, HEIGHT, STATIC, Pair, preimage
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
-from node.channel.onchain import revoked_unread
+from node.channel.onchain.spends import revoked_unread
 from node.channel.step import step
 
 

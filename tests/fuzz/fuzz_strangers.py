@@ -5,7 +5,7 @@ from contextlib import suppress
 from bech32 import bech32_decode, bech32_encode, convertbits
 from msgspec.structs import replace
 
-from lnsim.graph_generator import REGTEST, TIMESTAMP, generate
+from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP, generate
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key, sign_recoverable
 from node.errors import MalformedMessage, PeerFault, Refused

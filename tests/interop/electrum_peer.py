@@ -6,7 +6,7 @@ from chain_rpc import JsonRpc
 from peers import START_S, Peer
 from processes import WHERE, until
 
-from lnsim.foreign.electrum import Electrum
+from lnsim.peers.foreign.electrum import Electrum
 
 FUNDS_BTC = 1
 

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the real peers and servers that tests talk to, by name from the ordinary package registries:
-#   LDK (npm)                      -> lnsim/foreign/ldk_node/node_modules, where the simulator has it too
+#   LDK (npm)                      -> lnsim/peers/foreign/ldk_node/node_modules, where the simulator has it too
 #   a BOLT 8 and an LND client     -> tests/interop/npm/node_modules
 #   Electrum (Debian's packages)   -> .peers/electrum/electrum, unpacked only, so that it needs no root
 #   PostgreSQL (Debian's package)  -> the system; the tests start a cluster of their own with it

@@ -6,7 +6,7 @@ from chain_rpc import JsonRpc
 from peers import PAYMENT_S, START_S, Payment, Peer
 from processes import until
 
-from lnsim.foreign.ldk import EVENT_S, Ldk, LdkFailed
+from lnsim.peers.foreign.ldk import EVENT_S, Ldk, LdkFailed
 
 __all__ = ["LdkFailed", "LdkPeer", "hop"]
 

@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 from chain_rpc import JsonRpc
 from processes import Child, until
 
-from lnsim.foreign.driver import BitcoindAt, Payment, PaymentFailed, PeerChannel
+from lnsim.peers.foreign.driver import BitcoindAt, Payment, PaymentFailed, PeerChannel
 
 __all__ = ["CHANNEL_S", "PAYMENT_S", "START_S", "Payment", "PaymentFailed", "Peer", "PeerChannel"]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from lnsim.foreign.ldk import PACKAGE as LDK_PACKAGE
+from lnsim.peers.foreign.ldk import PACKAGE as LDK_PACKAGE
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent.parent

@@ -7,7 +7,7 @@ from ldk_peer import hop
 from peers import PaymentFailed
 from processes import until
 
-from lnsim.api_client import Unreachable
+from lnsim.process.api_client import Unreachable
 
 pytestmark = pytest.mark.interop
 

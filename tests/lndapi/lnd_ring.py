@@ -2,7 +2,8 @@
 
 from lnd_stage import CAPACITY_SAT, CHANNEL_TIMEOUT_S, Stage
 
-from lnsim.cluster.cluster import DEPTH, wait_until
+from lnsim.chain.model import DEPTH
+from lnsim.process.waiting import wait_until
 
 ALICE_TO_BOB_SAT = 300_000  # her side of their channel, which the graph does not show
 

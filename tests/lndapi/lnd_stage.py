@@ -6,8 +6,11 @@ from pathlib import Path
 
 import aiohttp
 
-from lnsim.cluster.cluster import DEPTH, HUB, Cluster, wait_until
-from lnsim.cluster.process import command
+from lnsim.chain.model import DEPTH
+from lnsim.peers.hub import HUB
+from lnsim.process.process import command
+from lnsim.process.waiting import wait_until
+from lnsim.stages.cluster.cluster import Cluster
 
 CAPACITY_SAT = 2_000_000
 CHANNEL_TIMEOUT_S = 60.0

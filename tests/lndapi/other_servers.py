@@ -8,7 +8,7 @@ from pathlib import Path
 
 import aiohttp
 
-from lnsim.cluster.cluster import wait_until
+from lnsim.process.waiting import wait_until
 
 START_S, STOP_S = 90.0, 10.0
 

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from lnsim.cluster.cluster import wait_until
+from lnsim.process.waiting import wait_until
 
 CHARGE_LND = os.environ.get("CHARGE_LND") or shutil.which("charge-lnd")
 TOLD_S = 20.0

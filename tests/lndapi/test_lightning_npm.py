@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 from test_lnd_interceptor import AMOUNT_MSAT, FEE_MSAT, Buyer
 
-from lnsim.cluster.cluster import wait_until
+from lnsim.process.waiting import wait_until
 
 CLIENT = Path(__file__).parents[1] / "interop" / "npm"
 ANSWER_S = 30.0

@@ -7,7 +7,7 @@ import pytest_asyncio
 from other_servers import server
 from ports import free_port
 
-from lnsim.cluster.cluster import wait_until
+from lnsim.process.waiting import wait_until
 
 LNBITS = Path(__file__).parents[2] / ".peers" / "lnbits" / "bin" / "lnbits"
 PAID_TIMEOUT_S = 30.0

@@ -8,7 +8,8 @@ import shutil
 import pytest
 from lnd_stage import CHANNEL_TIMEOUT_S
 
-from lnsim.cluster.cluster import DEPTH, wait_until
+from lnsim.chain.model import DEPTH
+from lnsim.process.waiting import wait_until
 
 LNCLI = os.environ.get("LNCLI") or shutil.which("lncli")
 

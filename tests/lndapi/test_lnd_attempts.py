@@ -7,7 +7,7 @@ import json
 import pytest
 from test_lnd_rest import b64, lines, url64
 
-from lnsim.cluster.cluster import wait_until
+from lnsim.process.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

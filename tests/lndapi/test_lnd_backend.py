@@ -12,8 +12,8 @@ from lndapi.errors import Code, Failed
 from node.backend.api.api import Api
 from node.backend.api.commands import Commands
 from node.errors import Already, Missing, Refused
-from node.runtime.certificates import Role, issue, new_authority
-from node.runtime.http_server import HttpServer
+from node.runtime.http.server import HttpServer
+from node.runtime.tls.certificates import Role, issue, new_authority
 
 
 class FewCommands(Commands):

@@ -7,7 +7,7 @@ import pytest
 from lndapi.cli import run
 from node.errors import Refused
 from node.runtime import logs
-from node.runtime.config import LogConfig
+from node.runtime.config.model import LogConfig
 
 
 def test_a_missing_extra_is_told_though_no_node_answers(tmp_path, monkeypatch):

@@ -19,7 +19,7 @@ from lndapi.errors import Code
 from lndapi.fields import Rule
 from lndapi.gate import MAX_SUBSCRIPTIONS
 from lndapi.table import CALLS
-from lnsim.cluster.cluster import wait_until
+from lnsim.process.waiting import wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

@@ -16,8 +16,9 @@ from lnd_ring import Ring
 from other_servers import server
 from ports import free_port
 
-from lnsim.api_client import CallFailed
-from lnsim.cluster.cluster import DEPTH, wait_until
+from lnsim.chain.model import DEPTH
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import wait_until
 
 LNDG = Path(os.environ.get("LNDG", "")).absolute()
 PYTHON = LNDG / ".venv" / "bin" / "python"

@@ -15,7 +15,7 @@ PAYMENTS = 25
 
 async def lnsim(*arguments):
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "lnsim.cli", *map(str, arguments), stderr=asyncio.subprocess.PIPE
+        sys.executable, "-m", "lnsim.commands.cli", *map(str, arguments), stderr=asyncio.subprocess.PIPE
     )
     _, said = await process.communicate()
     return process.returncode, said.decode()

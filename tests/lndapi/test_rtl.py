@@ -16,7 +16,8 @@ from browser import browser, program
 from other_servers import server
 from ports import free_port
 
-from lnsim.cluster.cluster import DEPTH, wait_until
+from lnsim.chain.model import DEPTH
+from lnsim.process.waiting import wait_until
 
 RTL = os.environ.get("RTL", "")
 PASSWORD = "tea at noon"

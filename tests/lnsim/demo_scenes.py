@@ -4,7 +4,7 @@ import math
 
 from msgspec.structs import replace
 
-from lnsim.demo.state import (
+from lnsim.commands.demo.state import (
     FrontendState,
     Health,
     Note,

@@ -2,7 +2,8 @@
 
 import pytest
 
-from lnsim.background_graph import (
+from lnsim.chain.embedded import EmbeddedNode
+from lnsim.scenario.background_graph import (
     DAY_S,
     WEEK_S,
     cache_directory,
@@ -12,8 +13,7 @@ from lnsim.background_graph import (
     plant,
     shape_of,
 )
-from lnsim.chain.embedded import EmbeddedNode
-from lnsim.graph_generator import REGTEST, generate, message_of, node_secret
+from lnsim.scenario.graph_generator import REGTEST, generate, message_of, node_secret
 from lnsim.scenario.model import GraphSpec
 from node.backend.backend import Backend
 from node.backend.store.sqlite_store import SqliteStore
@@ -22,7 +22,7 @@ from node.errors import Refused
 from node.gossip import raw as gossip
 from node.gossip.graph import ChannelAdded, ChannelUpdated, Graph
 from node.gossip.validation import Verdict, check
-from node.runtime.config import BackendConfig, BitcoindConfig
+from node.runtime.config.model import BackendConfig, BitcoindConfig
 from node.runtime.runtime import SystemRuntime
 
 NOW_S = 1_790_000_123.0

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from rich.console import Console
 from typer.testing import CliRunner
 
-from lnsim.bench import table
-from lnsim.bench.command import _show, app
-from lnsim.bench.measure import MIN_ROUNDS, Timed, compare, percentile
-from lnsim.bench.plan import Plan
-from lnsim.bench.registry import BENCHMARKS, Goal
-from lnsim.bench.relay_table import relays
-from lnsim.cluster.process import command
+from lnsim.commands.bench import table
+from lnsim.commands.bench.command import _show, app
+from lnsim.commands.bench.measure import MIN_ROUNDS, Timed, compare, percentile
+from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.registry import BENCHMARKS, Goal
+from lnsim.commands.bench.relay_table import relays
+from lnsim.process.process import command
 from node.errors import Refused
 
 RATIO = {"limit_per_s", "ratio"}

@@ -8,7 +8,7 @@ from typing import get_args, get_origin
 
 import pytest
 
-from lnsim.bitcoin_cli import JSON_ARGUMENTS
+from lnsim.chain.bitcoin_cli import JSON_ARGUMENTS
 from lnsim.chain.rpc.protocol import METHODS
 from lnsim.chain.server import ChainServer, ServerOptions
 
@@ -26,7 +26,7 @@ async def cli(tmp_path):
             always = ("-regtest", "-rpcclienttimeout=60", port, "-rpcuser=alice", "-stdinrpcpass", "-stdin")
             child = await asyncio.create_subprocess_exec(
                 sys.executable,
-                *("-c", "from lnsim.bitcoin_cli import main; main()"),
+                *("-c", "from lnsim.chain.bitcoin_cli import main; main()"),
                 *(*always, arguments[0]),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,

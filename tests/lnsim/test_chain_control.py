@@ -2,11 +2,11 @@
 
 import pytest
 
-from lnsim.api_client import CallFailed, ChainRpc
+from lnsim.chain.chain_control import ChainControl, embedded, nobody, over_rpc
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.chain.model import COIN
 from lnsim.chain.server import ChainServer
-from lnsim.chain_control import ChainControl, embedded, nobody, over_rpc
+from lnsim.process.api_client import CallFailed, ChainRpc
 
 START_S = 1_700_000_000.0
 BLOCKS = 110

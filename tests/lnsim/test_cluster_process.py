@@ -10,9 +10,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from lnsim.cluster import process as cluster_process
-from lnsim.cluster.cluster import wait_until
-from lnsim.cluster.process import Child, ProcessFailed, Supervisor
+from lnsim.process import process as cluster_process
+from lnsim.process.process import Child, ProcessFailed, Supervisor
+from lnsim.process.waiting import wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -11,8 +11,8 @@ from typing import Any
 import psutil
 import pytest
 
-from lnsim.cluster.process import command
-from lnsim.foreign.programs import find
+from lnsim.peers.foreign.programs import find
+from lnsim.process.process import command
 
 pytestmark = pytest.mark.e2e
 

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from lnsim.api_client import NodeApi
-from lnsim.cli import app
-from lnsim.demo import place as demo_place
-from lnsim.demo.options import BadArgument, Fault, Options, check_faults, duration, fault
-from lnsim.demo.traffic import Outcome, Traffic
-from lnsim.run.ledger import Ledger
+from lnsim.commands.cli import app
+from lnsim.commands.demo.options import BadArgument, Fault, Options, check_faults, duration, fault
+from lnsim.commands.demo.traffic import Outcome, Traffic
+from lnsim.process import place as demo_place
+from lnsim.process.api_client import NodeApi
+from lnsim.run.checks.ledger import Ledger
 
 PEERS = ["alice", "bob", "carol"]
 

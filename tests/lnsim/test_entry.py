@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 STOPPED = "lnsim: stopped before the first payment\n"
-RUN = "import sys; from lnsim.entry import main; sys.argv[0] = 'lnsim'; main()"
+RUN = "import sys; from lnsim.commands.entry import main; sys.argv[0] = 'lnsim'; main()"
 SLOW_IMPORT = "import signal\nprint('loading', flush=True)\nwhile True:\n    signal.pause()\n"
 
 
@@ -32,9 +32,9 @@ def test_ctrl_c_while_it_loads(arguments: list[str], told: str, tmp_path: Path) 
 def test_no_command_waits_for_the_modules_of_a_whole_node() -> None:
     """They are half of all the work that a command is: `lnsim demo kill` should kill now."""
     lnsim = subprocess.run(
-        [sys.executable, "-c", "import sys, lnsim.cli; print(*sys.modules)"],
+        [sys.executable, "-c", "import sys, lnsim.commands.cli; print(*sys.modules)"],
         capture_output=True,
         text=True,
         check=True,
     )
-    assert not {"node.backend.backend", "lnsim.world.main", "scipy"} & set(lnsim.stdout.split())
+    assert not {"node.backend.backend", "lnsim.commands.world_run", "scipy"} & set(lnsim.stdout.split())

@@ -3,7 +3,15 @@
 import numpy as np
 import pytest
 
-from lnsim.graph_generator import CHANNELS, NODES, TIMESTAMP, generate, message_of, node_secret, shape
+from lnsim.scenario.graph_generator import (
+    CHANNELS,
+    NODES,
+    TIMESTAMP,
+    generate,
+    message_of,
+    node_secret,
+    shape,
+)
 from node.crypto.keys import public_key
 from node.gossip.graph import ChannelAdded, ChannelUpdated, Graph, NodeAnnounced
 from node.gossip.validation import Verdict, check

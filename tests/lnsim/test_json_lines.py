@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from lnsim.api_client import CallFailed
-from lnsim.cluster.process import Supervisor
-from lnsim.json_lines import Remote
+from lnsim.process.api_client import CallFailed
+from lnsim.process.json_lines import Remote
+from lnsim.process.process import Supervisor
 
 pytestmark = pytest.mark.e2e
 

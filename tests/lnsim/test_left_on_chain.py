@@ -1,6 +1,6 @@
 """Of what closes by force leave on the chain: what nobody has claimed is counted, and who took which HTLC is told."""
 
-from lnsim.left_on_chain import Taken, remains
+from lnsim.chain.left_on_chain import Taken, remains
 from node.bitcoin.block import ChainTransaction
 from node.bitcoin.scripts import htlc_scripts
 from node.bitcoin.transaction import Input, Output

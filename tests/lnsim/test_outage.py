@@ -2,7 +2,7 @@
 
 import pytest
 
-from lnsim.outage import Outage
+from lnsim.stages.outage import Outage
 from node.backend.store.store import StoreAway
 
 

@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-from lnsim.record.history import Forward
-from lnsim.record.replay import MAX_MOVED_SAT, scenario_of
+from lnsim.commands.record.history import Forward
+from lnsim.commands.record.replay import MAX_MOVED_SAT, scenario_of
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
 from lnsim.run.runner import Origin
-from lnsim.run.show import Quiet
 from lnsim.scenario.load import dump, load
-from lnsim.world.main import run_world
 from node.errors import Refused
 
 HOUR_S = 3_600.0

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from rich.cells import cell_len
 from rich.console import Console
 
-from lnsim.demo.state import Health, Note, Scene
-from lnsim.view.view import render
+from lnsim.commands.demo.state import Health, Note, Scene
+from lnsim.commands.view.view import render
 
 ONIONS = [by_onion(health) for health in Health]
 SIZES = [(80, 24), (100, 30), (140, 45), (240, 70)]

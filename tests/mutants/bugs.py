@@ -33,7 +33,7 @@ class Bug(NamedTuple):
     @property
     def is_on_chain(self) -> bool:
         """Whether it shows only where channels end by force."""
-        return self.file in {"channel/claims.py", "channel/onchain.py"} or any(
+        return self.file in {"channel/onchain/claims.py", "channel/onchain/spends.py"} or any(
             word in self.what for word in ("revoked", "without channels", "on the chain")
         )
 
@@ -147,25 +147,25 @@ BUGS = (
     # forwards
     Bug(
         "the tie of a forward is not stored",
-        "backend/channels/ties.py",
+        "backend/relay/circuits.py",
         "        self.write(downstream, tie)\n",
         "",
     ),
     Bug(
         "the tie of a forward that is over stays in memory",
-        "backend/channels/ties.py",
+        "backend/relay/circuits.py",
         "            self._forwards.pop(downstream, None)\n",
         "",
     ),
     Bug(
         "the tie of a forward that is over stays in the database",
-        "backend/channels/ties.py",
+        "backend/relay/circuits.py",
         "            self._journal.write(FORWARDS.delete, downstream.channel_id, downstream.htlc_id)\n",
         "",
     ),
     Bug(
         "the tie of a forward that was undone is found under the next one's number",
-        "backend/channels/htlcs.py",
+        "backend/relay/htlcs.py",
         "                self._ties.end(tie.upstream)\n",
         "",
     ),
@@ -290,38 +290,38 @@ BUGS = (
     # the chain
     Bug(
         "of a revoked commitment only the balance is taken",
-        "channel/claims.py",
+        "channel/onchain/claims.py",
         "        wanted.append((script, points.revocation))  # bolt5.revoked.htlcs\n",
         "",
     ),
     Bug(
         "outputs of the peer's commitment are looked for in its next one",
-        "channel/claims.py",
+        "channel/onchain/claims.py",
         "states = views.SIGNED if is_next else views.UNREVOKED  # bolt5.theirs.either",
         "states = views.SIGNED",
     ),
     Bug(
         "an HTLC that timed out on the chain is never failed upstream",
-        "channel/onchain.py",
+        "channel/onchain/spends.py",
         "        if height is not None and ch.height - height + 1 >= SETTLED_BLOCKS:  # bolt5.htlcs.fail_upstream",
         "        if height is not None and height - ch.height + 1 >= SETTLED_BLOCKS:",
     ),
     Bug(
         "after a reorganisation an output is still taken for spent",
-        "channel/onchain.py",
+        "channel/onchain/spends.py",
         "    return replace(ch, spent=spent), (Store(),)\n\n\ndef revoked_unread",
         "    return ch, (Store(),)\n\n\ndef revoked_unread",
     ),
     Bug(
         "a preimage that is shown on the chain is not looked at",
-        "channel/onchain.py",
+        "channel/onchain/spends.py",
         "    ch, effects = learn(ch, preimages(transaction.parse(event.tx)).values())\n    if ch.spent is None:",
         "    effects: Effects = ()\n    if ch.spent is None:",
     ),
     # the books
     Bug(
         "a forward is written down as earned twice when its preimage comes twice",
-        "backend/channels/htlcs.py",
+        "backend/relay/htlcs.py",
         "        elif tie.preimage is None:\n            self._books.forwarded",
         "        else:\n            self._books.forwarded",
         "tests/node/backend/test_history.py::test_a_preimage_that_is_told_twice_is_earned_once",
@@ -354,7 +354,7 @@ BUGS = (
     ),
     Bug(
         "a tie that is loaded is not found by its received HTLC",
-        "backend/channels/ties.py",
+        "backend/relay/circuits.py",
         "            self._enter(tie.downstream, tie)\n",
         "            self.replace(tie.downstream, tie)\n",
     ),
@@ -372,7 +372,7 @@ BUGS = (
     ),
     Bug(
         "after a close by force satoshis are compared with a dust limit in millisatoshis",
-        "channel/onchain.py",
+        "channel/onchain/spends.py",
         "for htlc in offered if htlc.amount_msat >= trimmed_below_msat}",
         "for htlc in offered if htlc.amount_msat // 1000 >= trimmed_below_msat}",
     ),
@@ -432,7 +432,7 @@ BUGS = (
     ),
     Bug(
         "the negotiation of a close does not begin anew after a reconnection",
-        "channel/closing_model.py",
+        "channel/closing/model.py",
         "        started=False,\n",
         "",
     ),
@@ -463,7 +463,7 @@ BUGS = (
     ),
     Bug(
         "a payer reckons proportional fees on whole satoshis",
-        "gossip/search.py",
+        "pathfinding/search.py",
         "return self.base_msat + amount_msat * self.ppm // 1_000_000",
         "return self.base_msat + amount_msat // 1000 * self.ppm // 1000",
     ),

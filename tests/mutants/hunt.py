@@ -9,9 +9,9 @@ import time
 
 import msgspec
 
-from lnsim.explore.draw import scenario_of, with_faults
-from lnsim.explore.search import try_seed
-from lnsim.explore.world import what_breaks
+from lnsim.commands.explore.draw import scenario_of, with_faults
+from lnsim.commands.explore.search import try_seed
+from lnsim.commands.explore.world import what_breaks
 from lnsim.scenario import workloads as wl
 
 

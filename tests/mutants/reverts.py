@@ -9,32 +9,32 @@ REVERTS = (
     # the wallet
     Bug(
         "the UTXO of a CPFP child whose commitment lost stays spent",
-        "backend/chain/fee_wallet.py",
+        "backend/chain/wallet/fee_wallet.py",
         "await self._client.abandon(name)",
         "pass",
         needs="stuck_htlcs:race",
     ),
     Bug(
         "one UTXO pays for one HTLC per block",
-        "backend/chain/htlc_bidder.py",
+        "backend/chain/sweep/htlc_fee_bumper.py",
         "len(batch) < MAX_TOGETHER",
         "len(batch) < 1",
         also=(
-            Edit("backend/chain/fee_wallet.py", "if not kept and shunned is not None:", "if False:"),
-            Edit("channel/fee_inputs.py", "MAX_CHANGE_OUTPUTS = 8", "MAX_CHANGE_OUTPUTS = 1"),
+            Edit("backend/chain/wallet/fee_wallet.py", "if not kept and shunned is not None:", "if False:"),
+            Edit("channel/onchain/fee_inputs.py", "MAX_CHANGE_OUTPUTS = 8", "MAX_CHANGE_OUTPUTS = 1"),
         ),
         needs="stuck_htlcs:incoming,stuck_htlcs:deadline",
     ),
     Bug(
         "a wallet that cannot afford the target feerate bids nothing",
-        "channel/fee_inputs.py",
+        "channel/onchain/fee_inputs.py",
         "    return best\n\n\ndef _suffices",
         "    return best if _suffices(need, best) else None\n\n\ndef _suffices",
         needs="stuck_htlcs:deadline,fee_spike",
     ),
     Bug(
         "a missing wallet stops claims that need no wallet input",
-        "backend/chain/wallet_health.py",
+        "backend/chain/wallet/health.py",
         "if not self.script or (can_wait and self._may_be_lost):",
         "if outpoint not in self._scripts:",
         needs="wallet_fault:missing",
@@ -48,7 +48,7 @@ REVERTS = (
     ),
     Bug(
         "UTXOs stay locked after a refused funding or withdrawal",
-        "backend/chain/fundings.py",
+        "backend/chain/wallet/fundings.py",
         "refused = await self._client.unlock_coins(free)",
         "refused = []",
         needs="withdraw",
@@ -56,20 +56,20 @@ REVERTS = (
     # fees
     Bug(
         "the sweeper takes its own bid for a rival's",
-        "backend/chain/bids.py",
+        "backend/chain/sweep/bids.py",
         "is_rival = not self.is_ours(outpoint, due.spender)",
         "is_rival = True",
-        also=(Edit("backend/chain/bids.py", "needed = max(least, ", "needed = max(least * 2, "),),
+        also=(Edit("backend/chain/sweep/bids.py", "needed = max(least, ", "needed = max(least * 2, "),),
         needs="stuck_htlcs:incoming",
     ),
     Bug(
         "the timeout of our own payment is bid as urgent",
-        "backend/chain/sweeper.py",
+        "backend/chain/sweep/sweeper.py",
         "return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None",
         "return True",
         also=(
             Edit(
-                "channel/claim_fees.py",
+                "channel/onchain/claim_fees.py",
                 "return min(wanted, max(FIRST_BID_FACTOR * next_block_per_kw, grown))",
                 "return wanted",
             ),
@@ -85,7 +85,7 @@ REVERTS = (
     ),
     Bug(
         "the fee of a withdrawal comes out of the anchor reserve",
-        "backend/chain/fundings.py",
+        "backend/chain/wallet/fundings.py",
         "if amount_sat + fee_sat > free_sat:",
         "if amount_sat > free_sat:",
         needs="withdraw",
@@ -99,7 +99,7 @@ REVERTS = (
     ),
     Bug(
         "a cooperative close pays to the wallet of the day the channel was opened",
-        "channel/closing.py",
+        "channel/closing/shutdown.py",
         "policy.shutdown_script or ",
         "",
         needs="channel_churn",
@@ -140,13 +140,13 @@ REVERTS = (
     ),
     Bug(
         "a forward that was failed back is paid out",
-        "backend/channels/htlcs.py",
+        "backend/relay/htlcs.py",
         "if record.channel.unproven:  # not even",
         "if False:  # not even",
         test="tests/node/backend/test_stale_database.py::test_a_forward_that_was_failed_back_is_not_paid_out",
         also=(
             Edit(
-                "backend/channels/htlcs.py",
+                "backend/relay/htlcs.py",
                 "if record.channel.is_unconfirmed:  # in a machine",
                 "if False:  # in a machine",
             ),
@@ -159,12 +159,12 @@ REVERTS = (
         "is_in_doubt = all(stale) if stale else row.is_in_doubt",
         "is_in_doubt = False",
         test="tests/node/backend/test_stale_database.py::test_a_hold_invoice_of_a_stale_channel_is_neither_paid_nor_cancelled",
-        also=(Edit("backend/channels/htlcs.py", "            and not record.channel.unproven\n", ""),),
+        also=(Edit("backend/relay/htlcs.py", "            and not record.channel.unproven\n", ""),),
         needs="data_loss:database,peer_offline",
     ),
     Bug(
         "a settled payment is reported as failed",
-        "backend/channels/htlcs.py",
+        "backend/relay/htlcs.py",
         "if record.channel.is_stale and (tie is None",
         "if False and (tie is None",
         test="tests/node/backend/test_stale_database.py::test_a_payment_that_settled_after_the_copy_stays_pending",

@@ -12,8 +12,8 @@ from ports import HOST, free_port
 from processes import Child, until
 from programs import find, ours
 
-from lnsim.foreign.bitcoind import command
-from lnsim.foreign.driver import BitcoindAt
+from lnsim.peers.foreign.bitcoind import command
+from lnsim.peers.foreign.driver import BitcoindAt
 
 USER, PASSWORD = "alice", "secret"
 START_S = 30

@@ -8,10 +8,10 @@ from bitcoin import Bitcoin
 from processes import Child, until
 from programs import VARIABLES, find
 
-from lnsim.foreign.core_lightning import CoreLightning
-from lnsim.foreign.driver import COINS, Driver
-from lnsim.foreign.eclair import Eclair
-from lnsim.foreign.lnd import Lnd
+from lnsim.peers.foreign.core_lightning import CoreLightning
+from lnsim.peers.foreign.driver import COINS, Driver
+from lnsim.peers.foreign.eclair import Eclair
+from lnsim.peers.foreign.lnd import Lnd
 
 SYNC_S = 240  # Core Lightning starts two processes for a block
 NEIGHBOURS = {"lnd": Lnd, "core-lightning": CoreLightning, "eclair": Eclair}

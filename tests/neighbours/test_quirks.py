@@ -19,7 +19,7 @@ from scenes import (
     session_of,
 )
 
-from lnsim.foreign.core_lightning import CoreLightning
+from lnsim.peers.foreign.core_lightning import CoreLightning
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 with_lnd = pytest.mark.parametrize("friend", [installed("lnd")], indirect=True)

@@ -3,8 +3,8 @@
 from ports import HOST, free_port
 
 from lnsim.chain.server import ChainServer
-from lnsim.cluster.cluster import wait_until
-from node.runtime.config import BackendConfig, BitcoindConfig, StandaloneConfig
+from lnsim.process.waiting import wait_until
+from node.runtime.config.model import BackendConfig, BitcoindConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime
 from node.standalone import Standalone
 

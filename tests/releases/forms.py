@@ -9,14 +9,14 @@ from msgspec import NODEFAULT, Struct
 from msgspec.structs import fields
 
 from node.backend.books.allowance import Spent
-from node.backend.chain.fundings import Notes
-from node.backend.chain.leases import Lease
-from node.backend.chain.wallet_health import KnownAddress
+from node.backend.chain.wallet.fundings import Notes
+from node.backend.chain.wallet.health import KnownAddress
+from node.backend.chain.wallet.leases import Lease
 from node.backend.graph.announcer import PeerTerms
 from node.backend.payments.receiving import Received
 from node.backend.store.store import SCHEMA
 from node.channel.model import Channel
-from node.channel.revoked import CommitmentOf010, GoneHtlc
+from node.channel.onchain.revoked import CommitmentOf010, GoneHtlc
 from node.payment.forward import Forward
 from node.payment.send import Payment
 from node.payment.terms import History, Setting

@@ -21,12 +21,12 @@ from scene import ALICE, play  # noqa: E402 - likewise
 from scene import NAMES as PEOPLE  # noqa: E402 - likewise
 from town import DATABASE, Town, files  # noqa: E402 - likewise
 
-from lnsim.world.loop import run  # noqa: E402 - likewise
+from lnsim.stages.world.loop import run  # noqa: E402 - likewise
 from node.backend.store.sqlite_store import SqliteStore  # noqa: E402 - likewise
 from node.backend.store.store import SCHEMA_VERSION  # noqa: E402 - likewise
 from node.backend.store.tables import TABLES  # noqa: E402 - likewise
 from node.runtime import logs  # noqa: E402 - likewise
-from node.runtime.config import LogConfig  # noqa: E402 - likewise
+from node.runtime.config.model import LogConfig  # noqa: E402 - likewise
 from node.runtime.release import release  # noqa: E402 - likewise
 
 SEED = 1

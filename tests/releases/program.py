@@ -14,18 +14,20 @@ from types import SimpleNamespace
 
 import pytest
 
+from node.moved import OldPaths
+
 PROJECT = Path(__file__).parents[2]
 # What is needed of it, and where that lies; kept with each release, since things move.
 PARTS = {
     "Backend": "node.backend.backend",
     "SqliteStore": "node.backend.store.sqlite_store",
-    "Bitcoind": "node.backend.chain.bitcoind",
-    "BitcoindRpc": "node.backend.chain.bitcoind_rpc",
+    "Bitcoind": "node.backend.chain.bitcoind.client",
+    "BitcoindRpc": "node.backend.chain.bitcoind.rpc",
     "Frontend": "node.frontend.frontend",
-    "BackendConfig": "node.runtime.config",
-    "BitcoindConfig": "node.runtime.config",
-    "ChannelConfig": "node.runtime.config",
-    "FrontendConfig": "node.runtime.config",
+    "BackendConfig": "node.runtime.config.model",
+    "BitcoindConfig": "node.runtime.config.model",
+    "ChannelConfig": "node.runtime.config.model",
+    "FrontendConfig": "node.runtime.config.model",
     "Refused": "node.errors",
 }
 
@@ -52,13 +54,15 @@ def earlier(commit: str, parts: tuple[tuple[str, str], ...]) -> SimpleNamespace:
 @contextmanager
 def _first(directory: str) -> Iterator[None]:
     """`node` is the one in this directory. What was imported keeps the modules that it knows."""
-    todays = _forget()
+    todays, finders = _forget(), sys.meta_path[:]
+    sys.meta_path.remove(OldPaths)  # there, the old paths are the real ones
     sys.path.insert(0, directory)
     invalidate_caches()
     try:
         yield
     finally:
         sys.path.remove(directory)
+        sys.meta_path[:] = finders
         _forget()
         sys.modules.update(todays)
 

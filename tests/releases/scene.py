@@ -7,7 +7,7 @@ from itertools import cycle
 
 from town import DATABASE, Citizen, Town, elapse
 
-from node.backend.store import identity
+from node.backend import features
 from node.wire.features import Feature, Features
 
 ALICE = "alice"
@@ -54,12 +54,12 @@ def secret(what: str) -> bytes:
 @contextmanager
 def without(feature: Feature) -> Iterator[None]:
     """A node that is made within does not offer this."""
-    offered = identity.FEATURES
-    identity.FEATURES = Features(offered.bits & ~(3 << feature))
+    offered = features.FEATURES
+    features.FEATURES = Features(offered.bits & ~(3 << feature))
     try:
         yield
     finally:
-        identity.FEATURES = offered
+        features.FEATURES = offered
 
 
 async def play(town: Town) -> None:

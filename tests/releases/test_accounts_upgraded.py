@@ -5,7 +5,7 @@ from in_process_cli import channels_sat, exported, total, wallet_sat
 from kept import RELEASES, kept
 from test_going_on import Return
 
-from lnsim.world.loop import run
+from lnsim.stages.world.loop import run
 
 pytestmark = pytest.mark.exploration
 

@@ -10,8 +10,8 @@ from kept import RELEASES, kept
 from scene import ALICE, CLOSE_STOPS_S, HALF_WAY_S, secret
 from town import TODAY, elapse
 
-from lnsim.world.loop import run
-from node.runtime.config import BackendConfig
+from lnsim.stages.world.loop import run
+from node.runtime.config.model import BackendConfig
 
 pytestmark = pytest.mark.exploration
 

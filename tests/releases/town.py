@@ -8,10 +8,10 @@ from program import program
 
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.chain.rpc import answer
-from lnsim.world.chain import WorldChain
-from lnsim.world.loop import VirtualLoop
-from lnsim.world.runtime import WorldRuntime
-from lnsim.world.world import World
+from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.loop import VirtualLoop
+from lnsim.stages.world.runtime import WorldRuntime
+from lnsim.stages.world.world import World
 from node.backend.store.store import Store
 from node.runtime.release import release
 
@@ -111,7 +111,7 @@ class _Line:
 
 
 class Town:
-    """Made within `lnsim.world.loop.run`."""
+    """Made within `lnsim.stages.world.loop.run`."""
 
     def __init__(self, names: tuple[str, ...], seed: int, *, blocks: int = BLOCKS) -> None:
         self.world = World(seed)

@@ -7,7 +7,7 @@ from pathlib import Path
 import postgres_server
 import pytest
 
-from lnsim.foreign.neighbourhood import Neighbourhood
+from lnsim.peers.foreign.neighbourhood import Neighbourhood
 from lnsim.scenario.load import load
 from node.errors import Refused
 
@@ -87,7 +87,7 @@ def run(path, mode, *more):
     argv = [
         sys.executable,
         "-m",
-        "lnsim.cli",
+        "lnsim.commands.cli",
         "run",
         str(path),
         *(["--world"] if mode == "world" else []),

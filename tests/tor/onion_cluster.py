@@ -13,10 +13,13 @@ from itertools import count
 import pytest
 from onion import DIAL_S, ROOT, Refusal, dial
 
-from lnsim.api_client import CallFailed
-from lnsim.cluster.cluster import DEPTH, FLUSH_INTERVAL_S, HUB, Cluster, Purse, all_of, wait_until
-from lnsim.cluster.peer import peer_config
-from lnsim.run.accounts import Accounts
+from lnsim.chain.model import DEPTH
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse
+from lnsim.peers.peer import peer_config
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import all_of, wait_until
+from lnsim.run.checks.accounts import Accounts
+from lnsim.stages.cluster.cluster import Cluster
 from node.backend.store.identity import SEED_FILE
 from node.crypto.derivation import node_secret
 

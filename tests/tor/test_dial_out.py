@@ -10,10 +10,13 @@ import pytest_asyncio
 from onion import Lntor, dial, until
 from watch import Watch, require_watch
 
-from lnsim.api_client import CallFailed
-from lnsim.cluster.cluster import DEPTH, FLUSH_INTERVAL_S, HUB, Cluster, Purse, all_of
-from lnsim.cluster.peer import peer_config
-from lnsim.demo.network import sessions
+from lnsim.chain.model import DEPTH
+from lnsim.commands.demo.network import sessions
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse
+from lnsim.peers.peer import peer_config
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import all_of
+from lnsim.stages.cluster.cluster import Cluster
 from node.crypto.keys import public_key
 from tor.control import CLOSED, Connection
 

@@ -15,10 +15,10 @@ import pytest
 import pytest_asyncio
 from onion import ROOT, SOON_S, until
 
-from lnsim.cluster.cluster import HUB, Hub, Purse
-from lnsim.cluster.process import command
-from node.runtime.join_protocol import Ports, parse_token
-from node.runtime.joining import join
+from lnsim.peers.hub import HUB, Hub, Purse
+from lnsim.process.process import command
+from node.runtime.membership.join_protocol import Ports, parse_token
+from node.runtime.membership.joining import join
 from tor import admin, keyfile
 
 pytestmark = [pytest.mark.tor, pytest.mark.asyncio(loop_scope="module")]

@@ -5,7 +5,7 @@ import socket
 import pytest
 from coincurve import PrivateKey
 
-from node.runtime.join_protocol import Token
+from node.runtime.membership.join_protocol import Token
 from tor import handshake, key_backup, keyfile
 from tor.config import Service, load
 from tor.errors import Refused

@@ -8,7 +8,7 @@ import tempfile
 import pytest
 from onion import require_tor
 
-from lnsim.cluster.process import command
+from lnsim.process.process import command
 
 pytestmark = [pytest.mark.tor, pytest.mark.timeout(180)]
 

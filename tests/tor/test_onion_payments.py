@@ -9,9 +9,9 @@ import pytest_asyncio
 from onion import Lntor, published, until
 from onion_cluster import PATIENCE_S, Forwarder, OnionCluster, paying, pyln, pyln_transport, require_pyln
 
-from lnsim.demo.network import sessions
+from lnsim.commands.demo.network import sessions
 from lnsim.metrics.recorder import Recorder
-from lnsim.swarm.swarm import Swarm, SwarmConfig
+from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
 from node.backend.store.identity import CHAIN_HASHES
 from node.runtime.runtime import SystemRuntime
 from node.wire.bolt2 import OpenChannel, UpdateAddHtlc, UpdateFulfillHtlc

@@ -11,10 +11,10 @@ import pytest_asyncio
 from onion import SOON_S, Lntor, until
 from typer.testing import CliRunner
 
-from lnsim.cluster.cluster import HUB, Hub, Purse
+from lnsim.peers.hub import HUB, Hub, Purse
 from node import certs
 from node.errors import Refused
-from node.runtime.api_client import Api, call
+from node.runtime.http.api_client import Api, call
 
 pytestmark = [pytest.mark.tor, pytest.mark.asyncio(loop_scope="module")]
 

@@ -15,7 +15,7 @@ from node import certs
 from node.backend.api.api import Api
 from node.backend.api.commands import Commands
 from node.errors import Refused as Refusal
-from node.runtime.http_server import HttpServer
+from node.runtime.http.server import HttpServer
 from tor import backend
 from tor.check import BAD, GOOD, WARNING, findings
 from tor.config import Admin, Config, Service, Target

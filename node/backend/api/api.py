@@ -19,7 +19,7 @@ from node.backend.api.listing import encoded
 from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.inputs.amounts import parse_field
 from node.runtime import logs
-from node.runtime.http_body import read_body
+from node.runtime.http.body import read_body
 
 MAX_NUMBER = (
     21_000_000 * 100_000_000 * 1_000

@@ -5,7 +5,7 @@ from msgspec.structs import asdict
 from node.backend.api import graph_details, views
 from node.backend.api.node import Node
 from node.backend.api.views import View
-from node.backend.chain.fundings import named
+from node.backend.chain.wallet.fundings import named
 from node.backend.channels.channels import Record
 from node.backend.graph.own_terms import amounts_msat
 from node.bitcoin.addresses import address_of
@@ -15,8 +15,8 @@ from node.channel import commitments
 from node.channel import views as sides
 from node.channel.balance import limbo_sat
 from node.channel.model import Channel, Htlc, Phase
+from node.channel.onchain.resolutions import Resolution, resolutions
 from node.channel.parameters import Party
-from node.channel.resolutions import Resolution, resolutions
 from node.payment.htlc import HtlcKey
 
 FUNDING_WITNESS_WEIGHT = 224  # BOLT 3, expected weight of a commitment

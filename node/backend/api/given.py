@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from node.backend.payments.receiving import Sale
 from node.backend.store.tables import LAST, Page
-from node.channel.claim_fees import MAX_FEERATE_PER_KW
+from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.keys import is_valid_point
 from node.errors import Invalid

@@ -9,8 +9,8 @@ from node.backend.api import given
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import Invalid
-from node.gossip.pair_history import Pair
 from node.inputs.text import quoted
+from node.pathfinding.pair_history import Pair
 from node.payment import send
 from node.payment.custom_records import FIRST_CUSTOM_TYPE, KEYSEND_PREIMAGE, CustomRecords, encode_records
 from node.payment.invoice import MAX_AMOUNT_MSAT, HintHop

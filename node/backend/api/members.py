@@ -8,7 +8,7 @@ from node.backend.members.membership import DOWN_AFTER_S, Membership
 from node.backend.members.registry import addresses, day
 from node.backend.members.tokens import id_of
 from node.backend.store.tables import MemberRow, TokenRow
-from node.runtime.tls import DAY_S, EXPIRES_SOON_DAYS
+from node.runtime.tls.mutual import DAY_S, EXPIRES_SOON_DAYS
 
 URGENT_DAYS = 7
 

@@ -4,11 +4,10 @@ from asyncio import Event
 from typing import Protocol
 
 from node.backend.books.books import Books
-from node.backend.books.once import Once
-from node.backend.chain.chain_client import ChainClient
+from node.backend.books.idempotency import Once
+from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.channels.channels import Channels
-from node.backend.channels.htlcs import Htlcs
 from node.backend.channels.openings import Openings
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_ages import GraphAges
@@ -20,10 +19,11 @@ from node.backend.payments.sending import Sending
 from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
 from node.backend.recovery.recovery import Recovery
+from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.gossip.graph import Graph
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 

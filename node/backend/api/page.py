@@ -14,7 +14,7 @@ from starlette.types import Receive, Scope, Send
 
 from node.backend.api.api import Api
 from node.backend.api.commands import READS, Commands
-from node.runtime.web_config import WebConfig
+from node.runtime.config.web import WebConfig
 
 CONTROLS = frozenset({"drain", "undrain"})
 HEADER, SAYS = b"x-asked-by", b"page"

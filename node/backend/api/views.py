@@ -15,9 +15,9 @@ from node.backend.peers.peer import Peer
 from node.backend.store.tables import DayRow, EndedForwardRow
 from node.bitcoin.transaction import txid
 from node.channel.balance import expected_claims, is_close_confirmed, limbo_sat, owned_msat
-from node.channel.claims import Claim
 from node.channel.limits import receivable_msat, spendable_msat
 from node.channel.model import ENDED
+from node.channel.onchain.claims import Claim
 from node.channel.waiting import waits_for
 from node.errors import ErrorCode
 from node.gossip.graph import KnownChannel, KnownNode

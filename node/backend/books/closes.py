@@ -12,8 +12,8 @@ from node.bitcoin.transaction import Output, parse
 from node.bitcoin.wallet_transaction import WalletTransaction
 from node.channel import views
 from node.channel.balance import is_ours, owned_msat
-from node.channel.claims import Claim
 from node.channel.model import SAT, Channel, Fulfilled, Phase, Spent
+from node.channel.onchain.claims import Claim
 
 Outpoint = tuple[bytes, int]
 Spenders = Mapping[Outpoint, WalletTransaction]

@@ -12,8 +12,8 @@ from node.backend.books.closes import Limbo, Outpoint, close
 from node.backend.books.entries import Entry, Kind, distinct
 from node.bitcoin.scripts import anchor
 from node.bitcoin.wallet_transaction import WalletTransaction
-from node.channel.claims import Claim
 from node.channel.model import OPENING, SAT, Channel, Phase
+from node.channel.onchain.claims import Claim
 
 
 class Ledger:

@@ -5,21 +5,21 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from node.backend.chain.bitcoind_rpc import NO_SUCH_WALLET
-from node.backend.chain.chain_client import (
+from node.backend.chain.bitcoind.chain_client import (
     ChainClient,
     ChainState,
     ChainUnavailable,
     CredentialsRefused,
     RpcError,
 )
-from node.backend.chain.chain_watcher import ChainWatcher
+from node.backend.chain.bitcoind.rpc import NO_SUCH_WALLET
 from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S, Outlook, download_matters
-from node.backend.chain.wallet_health import WHICH_WALLET
+from node.backend.chain.wallet.health import WHICH_WALLET
+from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.store.identity import CHAIN_HASHES
 from node.errors import Misconfigured, Refused
 from node.runtime import logs
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 
 RETRY_S = 1.0

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from node.backend.chain.chain_client import ChainClient, ChainUnavailable
+from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable
 from node.bitcoin.block import parse_transaction
 
 TXID_SIZE = 32

@@ -4,24 +4,24 @@ import asyncio
 from collections.abc import Callable, Collection, Sequence
 from typing import Protocol, assert_never
 
-from node.backend.chain import trail
-from node.backend.chain.chain_client import AddressType, BlockId, ChainClient, FundedTransaction
+from node.backend.chain.bitcoind.chain_client import AddressType, BlockId, ChainClient, FundedTransaction
 from node.backend.chain.chain_start import check_blocks_only
-from node.backend.chain.chain_watcher import ChainWatcher
 from node.backend.chain.channel_lookup import ChannelLookup
 from node.backend.chain.commitment_fees import CommitmentFees
-from node.backend.chain.fundings import Fundings
-from node.backend.chain.look_back import Unread
-from node.backend.chain.manual_spends import ManualSpends
 from node.backend.chain.outlook import STALLED, Outlook
 from node.backend.chain.public_channels import PUBLIC, PublicChannels
 from node.backend.chain.publisher import MUTUAL_CLOSE, Publisher
-from node.backend.chain.recall import undone
-from node.backend.chain.reserve import Reserve
-from node.backend.chain.sweeper import Sweeper
-from node.backend.chain.trail import NOWHERE, Trail
-from node.backend.chain.wallet_health import WalletHealth
-from node.backend.chain.watches import Confirmed, News, NewTip, Spent, Unconfirmed, Unspent
+from node.backend.chain.sweep.sweeper import Sweeper
+from node.backend.chain.wallet.fundings import Fundings
+from node.backend.chain.wallet.health import WalletHealth
+from node.backend.chain.wallet.manual_spends import ManualSpends
+from node.backend.chain.wallet.reserve import Reserve
+from node.backend.chain.watch import trail
+from node.backend.chain.watch.chain_watcher import ChainWatcher
+from node.backend.chain.watch.look_back import Unread
+from node.backend.chain.watch.recall import undone
+from node.backend.chain.watch.trail import NOWHERE, Trail
+from node.backend.chain.watch.watches import Confirmed, News, NewTip, Spent, Unconfirmed, Unspent
 from node.backend.channels.batch import Purse, Wants
 from node.backend.channels.channels import Channels, Record
 from node.backend.store.journal import Journal
@@ -31,9 +31,9 @@ from node.bitcoin.transaction import Output, parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.feerates import for_opening
-from node.channel.losses import lost_sat
 from node.channel.model import ENDED, Channel, Funding, Phase
-from node.channel.onchain import watched_outputs
+from node.channel.onchain.losses import lost_sat
+from node.channel.onchain.spends import watched_outputs
 from node.channel.opening import output_script
 from node.errors import Refused
 from node.gossip.validation import FundingOutput

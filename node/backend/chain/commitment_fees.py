@@ -2,7 +2,7 @@
 
 from collections import deque
 
-from node.backend.chain.chain_client import ChainClient
+from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.channels.channels import Channels, Record
 from node.channel import events as ev
 from node.channel import feerates

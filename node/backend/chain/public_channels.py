@@ -7,9 +7,9 @@ stored txid a restart only asks the UTXO set.
 from collections.abc import Callable
 from itertools import groupby
 
-from node.backend.chain.chain_client import RpcError
-from node.backend.chain.chain_watcher import ChainWatcher
+from node.backend.chain.bitcoind.chain_client import RpcError
 from node.backend.chain.channel_lookup import ChannelLookup
+from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PUBLIC_FUNDINGS, PublicFundingRow

@@ -10,14 +10,14 @@ from collections.abc import Iterable
 from enum import Enum
 from itertools import islice
 
-from node.backend.chain.chain_client import ChainClient, ChainUnavailable, Outpoint, RpcError
+from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, Outpoint, RpcError
 from node.backend.channels.channels import Channels
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PUBLISHES, PublishRow
 from node.bitcoin.transaction import parse, txid
 from node.channel.model import Channel
-from node.channel.onchain import IRREVOCABLE_BLOCKS
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.channel.opening import channel_id_of
 from node.runtime import logs
 from node.runtime.runtime import Runtime

@@ -21,7 +21,7 @@ from node.channel.parameters import LocalParams, OpenRequest, Terms, negotiated
 from node.errors import Refused
 from node.payment.terms import Setting
 from node.runtime import logs
-from node.runtime.config import ChannelConfig
+from node.runtime.config.model import ChannelConfig
 from node.runtime.runtime import Runtime
 from node.wire import bolt2
 from node.wire.features import ChannelType, Features

@@ -21,7 +21,7 @@ from node.channel.model import Channel
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.addresses import split_address
-from node.runtime.config import ChannelConfig
+from node.runtime.config.model import ChannelConfig
 from node.runtime.runtime import Runtime
 
 LOOK_INTERVAL_S = 5.0

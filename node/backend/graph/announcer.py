@@ -27,7 +27,7 @@ from node.payment.invoice_fields import HintHop
 from node.payment.relay import OutgoingChannel
 from node.payment.terms import NO_FEES, Fees, Setting
 from node.runtime.addresses import split_address
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from node.runtime.in_turns import in_turns
 from node.runtime.runtime import Runtime
 from node.wire.addresses import encode_address

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Protocol, assert_never
 
-from node.backend.chain.chain_client import ChainUnavailable
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.backend.link.links import FrontendLink
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store

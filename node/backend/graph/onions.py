@@ -8,8 +8,8 @@ from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.errors import Refused
 from node.runtime import logs
+from node.runtime.config.tor import TorConfig
 from node.runtime.runtime import Runtime
-from node.runtime.tor_config import TorConfig
 
 GONE_AFTER_S = 600.0  # lntor or its host being restarted is not worth two announcements to the whole network
 MAX_ONIONS = 4  # several tors, each with its own; a tor host that was taken over fills no announcement

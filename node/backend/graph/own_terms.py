@@ -13,7 +13,7 @@ from node.backend.store.tables import FEES, OWN_TERMS, FeesRow, OwnTermsRow
 from node.payment import terms
 from node.payment.relay import OutgoingChannel
 from node.payment.terms import Fees, History, Setting, Source, Terms, least_delta
-from node.runtime.config import FeeConfig
+from node.runtime.config.model import FeeConfig
 from node.wire.ids import ChannelId, NodeId
 
 # For whom something is set: one channel, all channels with a peer, or all that nothing nearer is said of.

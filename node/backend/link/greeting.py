@@ -12,7 +12,7 @@ from node.link.messages import (
     Limits,
     Welcome,
 )
-from node.runtime.certificates import Member
+from node.runtime.tls.certificates import Member
 from node.wire.ids import NodeId
 
 HELLO_TIMEOUT_S = 10.0

@@ -41,11 +41,11 @@ from node.link.messages import (
 )
 from node.peer.handshake import HandshakeFailed, Initiator
 from node.runtime import logs
-from node.runtime.certificates import Member
 from node.runtime.handshakes import Handshakes
 from node.runtime.processes import process_of, when_ended
 from node.runtime.runtime import Runtime
-from node.runtime.tls import peer_of
+from node.runtime.tls.certificates import Member
+from node.runtime.tls.mutual import peer_of
 from node.wire.ids import NodeId
 
 MAX_ADDRESS = 300  # characters: the longest host name, and a port

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from node.link import frames
 from node.link.messages import Shares, Status
-from node.runtime.limits_config import LimitsConfig
+from node.runtime.config.limits import LimitsConfig
 
 CAPABILITY = "shares"
 MIN_RATE = 1.0  # a second: nobody is shut out for ever

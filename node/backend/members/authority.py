@@ -11,7 +11,7 @@ from msgspec import Struct
 from node.crypto.hashes import hkdf
 from node.crypto.sealing import seal, unseal
 from node.errors import Refused
-from node.runtime.certificates import Issued, fingerprint, new_authority, read_certificate
+from node.runtime.tls.certificates import Issued, fingerprint, new_authority, read_certificate
 
 AUTHORITY_DAYS = 3_650
 ROTATE_BEFORE_S = 365 * 86_400  # its expiry

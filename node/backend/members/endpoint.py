@@ -15,11 +15,10 @@ from node.backend.store.tables import MemberRow, TokenRow
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Invalid, Refused
 from node.runtime import logs
-from node.runtime.certificates import Role, member_of, read_certificate, requested_key
-from node.runtime.cluster_config import check_host, check_name
-from node.runtime.config import BackendConfig
-from node.runtime.https_port import Request, Response
-from node.runtime.join_protocol import (
+from node.runtime.config.cluster import check_host, check_name
+from node.runtime.config.model import BackendConfig
+from node.runtime.http.https_port import Request, Response
+from node.runtime.membership.join_protocol import (
     DEFAULT_PORTS,
     Joined,
     JoinRequest,
@@ -31,6 +30,7 @@ from node.runtime.join_protocol import (
     SyncRequest,
 )
 from node.runtime.runtime import Runtime
+from node.runtime.tls.certificates import Role, member_of, read_certificate, requested_key
 
 MAX_MEMBERS = 256
 MAX_TROUBLE = 300  # characters

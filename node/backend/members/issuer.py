@@ -10,8 +10,8 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, MemberRow
 from node.runtime import logs
-from node.runtime.certificates import PublicKey, Role, certify
 from node.runtime.runtime import Runtime
+from node.runtime.tls.certificates import PublicKey, Role, certify
 
 CERTIFICATE_DAYS = 90
 RENEW_BEFORE_S = 60 * 86_400  # its expiry: a member may be off for that long

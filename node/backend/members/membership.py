@@ -15,14 +15,15 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, MemberRow
 from node.errors import ErrorCode, Invalid, Misconfigured, Refused
-from node.runtime import logs, member_files
+from node.runtime import logs
 from node.runtime.addresses import join_address, split_address
-from node.runtime.certificates import Member, Role, member_of, new_key, read_certificate
-from node.runtime.cluster_config import check_host
-from node.runtime.config import BackendConfig
-from node.runtime.join_protocol import BackendEntry, FrontendEntry, Roster
+from node.runtime.config.cluster import check_host
+from node.runtime.config.model import BackendConfig
+from node.runtime.membership import files as member_files
+from node.runtime.membership.join_protocol import BackendEntry, FrontendEntry, Roster
 from node.runtime.runtime import Runtime
-from node.runtime.tls import Tls, load
+from node.runtime.tls.certificates import Member, Role, member_of, new_key, read_certificate
+from node.runtime.tls.mutual import Tls, load
 
 UPKEEP_INTERVAL_S = 1.0
 DOWN_AFTER_S = 10.0  # without a call

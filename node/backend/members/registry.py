@@ -11,9 +11,9 @@ from node.backend.store.tables import MEMBERS, REVOCATIONS, MemberRow, Revocatio
 from node.errors import ErrorCode, Missing, Refused
 from node.runtime import logs
 from node.runtime.addresses import join_address
-from node.runtime.certificates import Member, Role
-from node.runtime.join_protocol import Ports
+from node.runtime.membership.join_protocol import Ports
 from node.runtime.runtime import Runtime
+from node.runtime.tls.certificates import Member, Role
 
 log = logs.get("members")
 

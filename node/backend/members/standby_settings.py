@@ -7,7 +7,7 @@ from urllib.parse import parse_qs, urlsplit
 import msgspec
 
 from node.runtime.addresses import join_address, split_address
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 
 OF_ONE_HOST = ("data_dir", "link", "admin", "cluster", "tls")
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from node.backend.channels.channels import Record
-from node.backend.channels.htlcs import Htlcs
 from node.backend.payments.receiving import Receiving
+from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META

@@ -8,13 +8,13 @@ from msgspec.structs import replace
 from node.backend.channels.channels import Channels
 from node.channel.limits import free_slots, spendable_msat
 from node.errors import ErrorCode
-from node.gossip import routes
-from node.gossip.along import enabled_edges, least_along, route_along
-from node.gossip.claims import Claims
 from node.gossip.graph import Delta, Graph
-from node.gossip.liquidity import Liquidity
-from node.gossip.pair_history import Pair, PairResult
-from node.gossip.topology import Topology
+from node.pathfinding import routes
+from node.pathfinding.along import enabled_edges, least_along, route_along
+from node.pathfinding.failure_updates import Claims
+from node.pathfinding.liquidity import Liquidity
+from node.pathfinding.pair_history import Pair, PairResult
+from node.pathfinding.topology import Topology
 from node.payment import send
 from node.payment.blame import Observation
 from node.payment.invoice_fields import HintHop

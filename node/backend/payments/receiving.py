@@ -9,14 +9,14 @@ import msgspec
 from node.backend.books.books import Books
 from node.backend.books.htlc_events import HtlcEvent, why_not_received
 from node.backend.channels.channels import Record
-from node.backend.channels.htlcs import Htlcs
 from node.backend.payments.invoice_rows import InvoiceRows
+from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import OPEN_INVOICES, InvoiceRow, secret_tag
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.channel.model import ENDED, Channel
-from node.channel.received_on_chain import outcomes
+from node.channel.onchain.received import outcomes
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.payment import invoice as bolt11

@@ -11,7 +11,7 @@ import msgspec
 from node.backend.books.books import Books
 from node.backend.books.htlc_events import Change, HtlcEvent
 from node.backend.channels.channels import Channels
-from node.backend.channels.htlcs import INTERNAL, Htlcs
+from node.backend.relay.htlcs import INTERNAL, Htlcs
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
 from node.backend.store.tables import (
@@ -30,7 +30,7 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Refused
-from node.gossip.pair_history import PairHistory
+from node.pathfinding.pair_history import PairHistory
 from node.payment import send
 from node.payment.attempts import remember
 from node.payment.blame import Observation

@@ -6,7 +6,7 @@ from node.backend.link.links import FrontendLink
 from node.errors import Refused
 from node.link.messages import OWN_PROXY, PROXIES, Dialling
 from node.runtime.addresses import Kind, kind_of
-from node.runtime.tor_config import TorConfig
+from node.runtime.config.tor import TorConfig
 
 
 def dialling(tor: TorConfig) -> Dialling:

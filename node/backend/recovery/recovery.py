@@ -14,19 +14,19 @@ from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.channels.channels import Channels, Record
 from node.backend.link.session import Session
 from node.backend.peers.dialler import Dialler
-from node.backend.recovery.depot import Depot
+from node.backend.recovery.peer_storage import Depot
 from node.backend.recovery.static_backups import StaticBackups, read_backup
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store, StoreAway
 from node.backend.store.tables import CHANNEL_OF_ID
 from node.channel import effects as fx
-from node.channel.claims import claims
 from node.channel.model import Phase
-from node.channel.onchain import SETTLED_BLOCKS
+from node.channel.onchain.claims import claims
+from node.channel.onchain.spends import SETTLED_BLOCKS
 from node.channel.static_backup import Remains, StaticBackup, lost_channel, rescan_height, unpack
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 

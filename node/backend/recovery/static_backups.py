@@ -24,7 +24,7 @@ from node.channel.static_backup import Remains, StaticBackup, merged, pack, pack
 from node.crypto.hashes import sha256
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
-from node.runtime.backup_config import ChannelBackupConfig
+from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.in_turns import Rounds
 from node.runtime.runtime import Runtime
 from node.wire.bolt1 import PeerStorage

@@ -4,8 +4,8 @@ from pathlib import Path
 
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.errors import Refused
-from node.runtime.api_client import NobodyAnswers, api_of, call
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
+from node.runtime.http.api_client import NobodyAnswers, api_of, call
 
 TIMEOUT_S = 3_600.0
 

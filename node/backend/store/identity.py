@@ -9,7 +9,6 @@ from node.backend.store.tables import META, Parameters
 from node.crypto.hashes import hkdf
 from node.errors import Refused
 from node.inputs.files import read_secret
-from node.wire.features import Feature, Features
 from node.wire.ids import NodeId
 
 SEED_FILE = "seed"
@@ -41,25 +40,6 @@ INVOICE_NETWORKS = {
     "signet": "signet",
     "regtest": "regtest",
 }
-
-FEATURES = Features.of(
-    compulsory=(Feature.VAR_ONION_OPTIN, Feature.OPTION_STATIC_REMOTEKEY, Feature.PAYMENT_SECRET),
-    optional=(
-        Feature.OPTION_DATA_LOSS_PROTECT,
-        Feature.OPTION_UPFRONT_SHUTDOWN_SCRIPT,
-        Feature.GOSSIP_QUERIES,
-        Feature.GOSSIP_QUERIES_EX,
-        Feature.BASIC_MPP,
-        Feature.OPTION_SUPPORT_LARGE_CHANNEL,
-        Feature.OPTION_ANCHORS,
-        Feature.OPTION_SHUTDOWN_ANYSEGWIT,
-        Feature.OPTION_PROVIDE_STORAGE,
-        Feature.OPTION_CHANNEL_TYPE,
-        Feature.OPTION_SCID_ALIAS,
-        Feature.OPTION_SIMPLE_CLOSE,
-        Feature.KEYSEND,
-    ),
-)
 
 
 def load_seed(directory: Path, entropy: bytes, *, first: bool) -> bytes:

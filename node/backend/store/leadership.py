@@ -15,7 +15,7 @@ from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.runtime import logs
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from node.runtime.postgres import TurnedAway, text_of
 from node.runtime.runtime import Runtime
 from node.runtime.standby import Standby

@@ -20,7 +20,7 @@ from node.backend.store.watermark import Watermark
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.errors import Refused
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from node.runtime.pulse import since_boot_s
 from node.wire.ids import NodeId
 

@@ -16,15 +16,15 @@ import typer
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.chain.bitcoind_rpc import BitcoindRpc
-from node.backend.chain.chain_client import CredentialsRefused, RpcError
+from node.backend.chain.bitcoind.chain_client import CredentialsRefused, RpcError
+from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.errors import Refused
 from node.operations.launch.bitcoin_conf import CHAINS, Endpoint
 from node.operations.launch.host import Host, run
 from node.operations.launch.service import say
 from node.runtime.addresses import join_address
-from node.runtime.config import BitcoindConfig, LogConfig
-from node.runtime.http_client import HttpClient
+from node.runtime.config.model import BitcoindConfig, LogConfig
+from node.runtime.http.client import HttpClient
 from node.runtime.logs import for_a_while
 from node.standalone import credentials
 

@@ -10,7 +10,7 @@ import typer
 
 from node.errors import Refused
 from node.runtime.addresses import join_address
-from node.runtime.config import BitcoindConfig
+from node.runtime.config.model import BitcoindConfig
 
 PEER_PORT = 9735
 MAX_PORT = 65_000  # the other listeners lie above it

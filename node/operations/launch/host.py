@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from node.errors import Refused
-from node.runtime.default_config import SYSTEM_DIRECTORY, USER_DIRECTORY
+from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 SIOCGIFADDR = 0x8915

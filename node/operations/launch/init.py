@@ -12,15 +12,15 @@ import typer
 from msgspec import Struct
 
 from node.errors import Refused
-from node.operations import doctor_backend
+from node.operations.doctor import backend as doctor_backend
 from node.operations.launch import bitcoin_conf, bitcoind, join, seed
 from node.operations.launch.host import Host, any_address, bindable, is_public, own_addresses
 from node.operations.launch.ports import ADMIN, JOIN, LINK, Allocation
 from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
 from node.runtime.addresses import join_address
-from node.runtime.api_client import NobodyAnswers, api_of, call
-from node.runtime.config import BackendConfig, BitcoindConfig, checked, load
-from node.runtime.join_protocol import parse_token
+from node.runtime.config.model import BackendConfig, BitcoindConfig, checked, load
+from node.runtime.http.api_client import NobodyAnswers, api_of, call
+from node.runtime.membership.join_protocol import parse_token
 
 
 class Wishes(Struct, frozen=True, kw_only=True):

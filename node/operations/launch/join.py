@@ -18,10 +18,10 @@ from node.operations.launch import seed
 from node.operations.launch.host import Host, any_address, bindable
 from node.operations.launch.ports import ADMIN, JOIN, LINK, PEER, PROXY, Allocation
 from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
-from node.runtime import joining
 from node.runtime.addresses import join_address
-from node.runtime.config import BackendConfig, FrontendConfig, load
-from node.runtime.join_protocol import Ports, Token, parse_token
+from node.runtime.config.model import BackendConfig, FrontendConfig, load
+from node.runtime.membership import joining
+from node.runtime.membership.join_protocol import Ports, Token, parse_token
 
 CLUSTER = "cluster"  # below a member's state directory
 TOKEN_HASH = "joined-with"  # noqa: S105 - a file's name

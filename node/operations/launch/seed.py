@@ -9,9 +9,9 @@ from node.backend.store.sqlite_store import DATABASE
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.errors import Refused
-from node.operations import doctor_backend
+from node.operations.doctor import backend as doctor_backend
 from node.operations.launch.service import Service, say
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from node.wire.ids import NodeId
 
 FILE = identity.SEED_FILE

@@ -10,12 +10,13 @@ from pathlib import Path
 import aiohttp
 from story.story_client import Client, Stream
 
-from lnsim.cluster.cluster import Hub, Purse, wait_until
-from lnsim.cluster.peer import bitcoind_config
-from lnsim.cluster.ports import LOOPBACK, ReservedPort
-from lnsim.cluster.process import command
-from lnsim.foreign.bitcoind import Bitcoind
-from lnsim.foreign.process import Program
+from lnsim.peers.foreign.bitcoind import Bitcoind
+from lnsim.peers.foreign.process import Program
+from lnsim.peers.hub import Hub, Purse
+from lnsim.peers.peer import bitcoind_config
+from lnsim.process.ports import LOOPBACK, ReservedPort
+from lnsim.process.process import command
+from lnsim.process.waiting import wait_until
 
 WAIT_S = 120
 COINS, COIN_BTC = 6, "0.1"

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from lnsim.cli import app
+from lnsim.commands.cli import app
 
 
 @pytest.mark.parametrize("option", ["--rpc-port", "--zmq-port"])

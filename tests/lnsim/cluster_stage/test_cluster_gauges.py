@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from lnsim.api_client import CallFailed
-from lnsim.cluster import gauges as cluster_gauges
-from lnsim.cluster.gauges import Gauges, answered
-from lnsim.cluster.process import Usage
 from lnsim.metrics.recorder import Recorder
+from lnsim.peers import gauges as cluster_gauges
+from lnsim.peers.gauges import Gauges, answered
+from lnsim.process.api_client import CallFailed
+from lnsim.process.process import Usage
 
 
 class Alive:

@@ -6,13 +6,13 @@ import psutil
 import pytest
 import pytest_asyncio
 
-from lnsim.api_client import CallFailed
-from lnsim.cluster.cluster import all_of, wait_until
-from lnsim.cluster.stage import ClusterStage
 from lnsim.metrics.recorder import Recorder
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
+from lnsim.scenario.stage import LinkState
 from lnsim.scenario.workloads import LinkFault, Rude, SlowDisk
-from lnsim.stage import LinkState
+from lnsim.stages.cluster.stage import ClusterStage
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 

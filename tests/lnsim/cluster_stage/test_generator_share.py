@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from lnsim.cluster.generator import GeneratorGauge, limit
-from lnsim.cluster.process import Usage
 from lnsim.metrics.recorder import Recorder
+from lnsim.peers.generator import GeneratorGauge, limit
+from lnsim.process.process import Usage
 
 CORES = os.cpu_count() or 1
 

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from lnsim import link_proxy
-from lnsim.api_client import CallFailed
-from lnsim.cluster.cluster import wait_until
-from lnsim.link_proxy import Proxy
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import wait_until
+from lnsim.stages.cluster import link_proxy
+from lnsim.stages.cluster.link_proxy import Proxy
 from node.runtime.runtime import SystemRuntime
 
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 from typer.testing import CliRunner
 
-from lnsim.cli import app
+from lnsim.commands.cli import app
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.load import load
 from node.backend.store.journal import Journal

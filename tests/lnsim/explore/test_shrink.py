@@ -3,9 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lnsim.explore.draw import scenario_of, with_faults
-from lnsim.explore.search import Tried, search, smallest
-from lnsim.explore.world import told
+from lnsim.commands.explore.draw import scenario_of, with_faults
+from lnsim.commands.explore.search import Tried, search, smallest
+from lnsim.commands.explore.world import told
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.load import dump, load

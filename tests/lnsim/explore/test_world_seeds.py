@@ -2,8 +2,8 @@
 
 import pytest
 
-from lnsim.explore.draw import scenario_of, with_faults
-from lnsim.explore.world import what_breaks
+from lnsim.commands.explore.draw import scenario_of, with_faults
+from lnsim.commands.explore.world import what_breaks
 
 pytestmark = pytest.mark.exploration
 

@@ -4,8 +4,8 @@ from base64 import b64encode
 
 from aiohttp import web
 
-from lnsim.foreign.driver import BitcoindAt
-from lnsim.foreign.eclair import PASSWORD, Eclair
+from lnsim.peers.foreign.driver import BitcoindAt
+from lnsim.peers.foreign.eclair import PASSWORD, Eclair
 
 NOWHERE = BitcoindAt(port=1, user="", password="", zmq_blocks="", zmq_transactions="", cli="")
 

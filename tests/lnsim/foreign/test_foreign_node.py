@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from lnsim.api_client import CallFailed, Unreachable
-from lnsim.foreign.driver import Payment, PaymentFailed, Sent
-from lnsim.foreign.neighbourhood import KINDS
-from lnsim.foreign.node import NeighbourNode
+from lnsim.peers.foreign.driver import Payment, PaymentFailed, Sent
+from lnsim.peers.foreign.neighbourhood import KINDS
+from lnsim.peers.foreign.node import NeighbourNode
+from lnsim.process.api_client import CallFailed, Unreachable
 from lnsim.scenario.model import IMPLEMENTATIONS, OURS
 
 DESTINATION = "02" * 33

@@ -7,7 +7,7 @@ from itertools import combinations
 import pytest
 from typer.testing import CliRunner
 
-from lnsim.cli import app
+from lnsim.commands.cli import app
 from lnsim.scenario.load import load
 from lnsim.scenario.policies import ends
 

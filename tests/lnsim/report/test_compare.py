@@ -8,7 +8,8 @@ from rich.console import Console
 from test_page import data_of, without_plotly
 from typer.testing import CliRunner
 
-from lnsim.report import command, compare_page, compare_table, directory
+from lnsim.commands import report as command
+from lnsim.report import compare_page, compare_table, directory
 from lnsim.report.compare import Condition, compare, headline, notable, regressions
 from lnsim.report.compare_table import sign
 from lnsim.report.result import Check, RunResult

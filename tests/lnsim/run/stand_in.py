@@ -8,17 +8,17 @@ from types import SimpleNamespace
 from lnsim.metrics.recorder import Recorder
 from lnsim.report.result import RunResult
 from lnsim.run.caveats import caveats
+from lnsim.run.checks.ledger import Ledger
 from lnsim.run.context import Context, Tasks
 from lnsim.run.figures import Rates
 from lnsim.run.judge import Judge
-from lnsim.run.ledger import Ledger
-from lnsim.run.payments import Workload
 from lnsim.run.script import Scripted
 from lnsim.run.timing import Clock
+from lnsim.run.workloads.payments import Workload
 from lnsim.scenario.check import check
 from lnsim.scenario.model import ChannelsSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.workloads import Payments
-from lnsim.world.loop import run
+from lnsim.stages.world.loop import run
 
 NAMES = ("shops1", "shops2")
 

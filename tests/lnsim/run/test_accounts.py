@@ -4,8 +4,8 @@ from collections import deque
 
 import pytest
 
-from lnsim.run import books
-from lnsim.run.accounts import Accounts
+from lnsim.run.checks import books
+from lnsim.run.checks.accounts import Accounts
 
 CAPACITY_SAT = 10
 

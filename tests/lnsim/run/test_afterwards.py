@@ -6,12 +6,12 @@ from hashlib import sha256
 
 import pytest
 
-from lnsim.api_client import CallFailed
-from lnsim.run import totals
-from lnsim.run.afterwards import AMOUNT_MSAT, can_pay, pay_all
-from lnsim.run.invariants import forgotten
-from lnsim.run.ledger import Ledger
-from lnsim.world.loop import run
+from lnsim.process.api_client import CallFailed
+from lnsim.run.checks import totals
+from lnsim.run.checks.afterwards import AMOUNT_MSAT, can_pay, pay_all
+from lnsim.run.checks.invariants import forgotten
+from lnsim.run.checks.ledger import Ledger
+from lnsim.stages.world.loop import run
 
 NAMES = ("hub", "ann", "ben")
 

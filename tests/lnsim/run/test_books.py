@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from lnsim.left_on_chain import Remains, Taken
-from lnsim.run.books import Books, disagreements, open_channels, read, refined, unexplained
-from lnsim.run.ledger import Ledger
+from lnsim.chain.left_on_chain import Remains, Taken
+from lnsim.run.checks.books import Books, disagreements, open_channels, read, refined, unexplained
+from lnsim.run.checks.ledger import Ledger
 from node.crypto.hashes import ripemd160
 
 

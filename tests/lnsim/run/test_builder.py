@@ -3,10 +3,10 @@
 import asyncio
 from types import SimpleNamespace
 
-from lnsim.api_client import CallFailed
+from lnsim.process.api_client import CallFailed
 from lnsim.run.builder import Builder
 from lnsim.scenario.model import ChannelsSpec, PeersSpec, Scenario, Topology
-from lnsim.world.loop import run
+from lnsim.stages.world.loop import run
 
 elapse = asyncio.sleep  # virtual time: nobody waits
 ANSWER_S = 2.0

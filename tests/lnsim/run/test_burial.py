@@ -2,9 +2,9 @@
 
 import pytest
 
-from lnsim.api_client import CallFailed
-from lnsim.run.burial import RELAYED_PER_KW, TOO_SMALL, bury
-from lnsim.world.loop import run
+from lnsim.process.api_client import CallFailed
+from lnsim.run.checks.burial import RELAYED_PER_KW, TOO_SMALL, bury
+from lnsim.stages.world.loop import run
 
 FULL_PER_KW = 500
 CHANNEL = "aa" * 32

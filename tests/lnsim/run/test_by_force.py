@@ -2,12 +2,12 @@
 
 import pytest
 
-from lnsim.explore.world import what_breaks
+from lnsim.commands.explore.world import what_breaks
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
 from lnsim.run.runner import Origin
-from lnsim.run.show import Quiet
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChainSpec, ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
-from lnsim.world.main import run_world
 
 SEED = 7
 ANCHOR_SAT = 330
@@ -51,7 +51,7 @@ def test_a_cheater_is_punished():
 
 def test_a_cheater_that_gets_away_is_noticed(monkeypatch):
     """The check itself: penalties with a wrong witness take nothing, and the run fails."""
-    monkeypatch.setattr("node.channel.claims.PENALTY", b"")
+    monkeypatch.setattr("node.channel.onchain.claims.PENALTY", b"")
     complaints = what_breaks(scenario(wl.Cheat(group="peers", start_s=3)), SEED)
     assert any("cheated with" in complaint for complaint in complaints)
 
@@ -73,7 +73,7 @@ def test_who_fights_for_an_htlc_on_the_chain_gets_nothing_that_is_not_claimed_up
 
 def test_a_forward_that_is_lost_on_the_chain_is_noticed(monkeypatch):
     """The check itself: a node that reads no preimages there pays downstream alone, and its payee's node knows of nothing."""
-    monkeypatch.setattr("node.channel.onchain.PREIMAGE_SIZE", 0)
+    monkeypatch.setattr("node.channel.onchain.spends.PREIMAGE_SIZE", 0)
     fight = wl.Contest(payers=("peers",), group="peers", start_s=2, ways=("late",))
     complaints = what_breaks(scenario(fight, chain=FULL_BLOCKS), SEED)
     assert any("went downstream and were not claimed upstream" in complaint for complaint in complaints)

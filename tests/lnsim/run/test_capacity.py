@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from stand_in import Server, measure, paying, scenario_of
 from typer.testing import CliRunner
 
-from lnsim.capacity import command
-from lnsim.capacity.bottleneck import bottleneck
-from lnsim.capacity.page import answer
-from lnsim.capacity.search import at_rate, search
+from lnsim.commands.capacity import command
+from lnsim.commands.capacity.bottleneck import bottleneck
+from lnsim.commands.capacity.page import answer
+from lnsim.commands.capacity.search import at_rate, search
 from lnsim.scenario.workloads import RateStage
 from node.errors import Refused
 

@@ -1,9 +1,9 @@
 """Where msat are missing, the payment is named whose ends tell two stories."""
 
-from lnsim.api_client import CallFailed
-from lnsim.run.clues import clues
-from lnsim.run.ledger import Ledger
-from lnsim.world.loop import run
+from lnsim.process.api_client import CallFailed
+from lnsim.run.checks.clues import clues
+from lnsim.run.checks.ledger import Ledger
+from lnsim.stages.world.loop import run
 
 HASH = "ab" * 32
 NODE_IDS = {"hub": "0", "ann": "1", "ben": "2"}

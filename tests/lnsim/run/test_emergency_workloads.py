@@ -4,8 +4,9 @@ from contextlib import contextmanager
 
 import pytest
 
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
 from lnsim.run.runner import Origin
-from lnsim.run.show import Quiet
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import (
@@ -17,7 +18,6 @@ from lnsim.scenario.model import (
     Topology,
     WalletSpec,
 )
-from lnsim.world.main import run_world
 from node.backend.api.calls.cluster_calls import ClusterCalls
 from node.backend.recovery.recovery import Recovery
 from node.errors import Refused

@@ -2,12 +2,12 @@
 
 import pytest
 
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
 from lnsim.report.html import render
 from lnsim.run.runner import Origin
-from lnsim.run.show import Quiet
 from lnsim.scenario.load import load
 from lnsim.scenario.policies import ends
-from lnsim.world.main import run_world
 from node.errors import Refused
 
 RIVALS = """\

@@ -2,14 +2,14 @@
 
 import pytest
 
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
 from lnsim.metrics.recorder import Recorder
 from lnsim.run.cashier import Outcome, Tale
 from lnsim.run.judge import Judge
 from lnsim.run.runner import Origin
-from lnsim.run.show import Quiet
 from lnsim.scenario.model import ChannelsSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.workloads import Payments, RateStage
-from lnsim.world.main import run_world
 
 PEERS = Topology(peers={"shops": PeersSpec(count=3, channels=ChannelsSpec())})
 BURST = Payments(name="burst", payers=("shops",), payees=("shops",), rate_per_s=8.0, start_s=2, duration_s=4)

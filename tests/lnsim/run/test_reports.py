@@ -4,9 +4,9 @@ import hashlib
 
 import pytest
 
-from lnsim.left_on_chain import Taken
-from lnsim.run.ledger import Ledger
-from lnsim.run.reports import false_reports
+from lnsim.chain.left_on_chain import Taken
+from lnsim.run.checks.ledger import Ledger
+from lnsim.run.checks.reports import false_reports
 from node.crypto.hashes import ripemd160
 
 PREIMAGE = b"\7" * 32

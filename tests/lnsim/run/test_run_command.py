@@ -9,7 +9,7 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from lnsim.run import command
+from lnsim.commands.run import command
 
 pytestmark = pytest.mark.exploration
 SHOPS = """\
@@ -51,7 +51,7 @@ def test_a_run_that_falls_short_is_written_all_the_same(lnsim_run, tmp_path):
 def test_a_run_that_is_stopped_tells_what_it_has_measured(tmp_path):
     file, out = tmp_path / "shops.yaml", tmp_path / "results.csv"
     file.write_text(SHOPS.replace("duration_s: 3", "duration_s: 3000"))
-    argv = (sys.executable, "-m", "lnsim.cli", "run", file, "--world", "--out", out)
+    argv = (sys.executable, "-m", "lnsim.commands.cli", "run", file, "--world", "--out", out)
     with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as process:
         assert any("payments settled" in line for line in process.stdout)
         process.send_signal(signal.SIGINT)

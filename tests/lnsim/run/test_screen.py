@@ -2,11 +2,11 @@
 
 from types import SimpleNamespace
 
+from lnsim.commands.run.screen import render
 from lnsim.metrics.recorder import Recorder
+from lnsim.report.time_left import TimeLeft, spoken
 from lnsim.run.judge import Judge
-from lnsim.run.screen import render
 from lnsim.scenario.model import Scenario
-from lnsim.view.time_left import TimeLeft, spoken
 
 
 class HalfTime(TimeLeft):

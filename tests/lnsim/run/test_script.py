@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
 from lnsim.run.runner import Origin
-from lnsim.run.show import Quiet
 from lnsim.scenario.load import dump, load
-from lnsim.world.main import run_world
 from node.errors import Refused
 
 EXAMPLE = Path(__file__).parents[3] / "scenarios" / "shopping.yaml"

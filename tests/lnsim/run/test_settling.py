@@ -2,11 +2,11 @@
 
 import pytest
 
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
 from lnsim.run.runner import Origin
-from lnsim.run.show import Quiet
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
-from lnsim.world.main import run_world
 
 pytestmark = pytest.mark.exploration
 

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from lnsim.run.timing import Clock, Slope, ramped, sloping
-from lnsim.world.loop import run
+from lnsim.stages.world.loop import run
 
 
 def arrivals(*slopes, seed=1):

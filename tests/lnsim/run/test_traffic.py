@@ -5,7 +5,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lnsim.run.payments import Plan
+from lnsim.run.workloads.payments import Plan
 from lnsim.scenario.workloads import Payments
 
 NAMES = ["a", "b", "c", "hub"]

@@ -6,7 +6,7 @@ import yaml
 from jsonschema import Draft202012Validator
 from typer.testing import CliRunner
 
-from lnsim.cli import app
+from lnsim.commands.cli import app
 from lnsim.scenario.library import SCHEMA, find, json_schema
 from lnsim.scenario.load import load
 

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from lnsim.foreign.neighbourhood import Neighbourhood
-from lnsim.run.payments import Plan
+from lnsim.peers.foreign.neighbourhood import Neighbourhood
+from lnsim.run.workloads.payments import Plan
 from lnsim.scenario.foreign import for_leaf, leaves
 from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import ChannelsSpec

@@ -6,14 +6,14 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Any
 
-from lnsim.bench.stand_in import NODE_SECRET, StandIn
-from lnsim.graph_generator import REGTEST, TIMESTAMP
-from lnsim.swarm.swarm import Swarm, SwarmConfig
+from lnsim.commands.bench.fixtures.stand_in import NODE_SECRET, StandIn
+from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
+from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP
 from node.crypto.keys import public_key
 from node.frontend.frontend import Frontend
 from node.peer.connection import NoiseConnection
 from node.peer.handshake import Responder
-from node.runtime.config import FrontendConfig
+from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import SystemRuntime
 from node.wire import bolt1
 from node.wire.codec import encode, message_type

@@ -2,7 +2,7 @@
 
 import pytest
 
-from lnsim.swarm import pings
+from lnsim.peers.swarm import pings
 from node.errors import Refused
 from node.link.messages import Limits
 from node.wire import bolt1

@@ -2,13 +2,13 @@
 
 import pytest
 
-from lnsim.graph_generator import REGTEST, TIMESTAMP, generate, shape
-from lnsim.swarm import pings
-from lnsim.swarm import sync as syncing
-from lnsim.swarm.stamp import stamp, stamped_s
-from lnsim.swarm.storm import Mixture, Storm
-from lnsim.swarm.sync import EVER, Ids, Sync
-from lnsim.swarm.updates import Updates
+from lnsim.peers.swarm import pings
+from lnsim.peers.swarm import sync as syncing
+from lnsim.peers.swarm.stamp import stamp, stamped_s
+from lnsim.peers.swarm.storm import Mixture, Storm
+from lnsim.peers.swarm.sync import EVER, Ids, Sync
+from lnsim.peers.swarm.updates import Updates
+from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP, generate, shape
 from node.errors import Refused
 from node.gossip import raw as gossip
 from node.gossip.graph import Graph

@@ -5,8 +5,8 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lnsim.swarm.dialler import back_off_s
-from lnsim.swarm.pace import due_by
+from lnsim.peers.swarm.dialler import back_off_s
+from lnsim.peers.swarm.pace import due_by
 
 rates = st.floats(0.1, 10_000)
 times = st.floats(0, 1_000)

@@ -6,18 +6,18 @@ import pytest
 from swarm_site import PATIENCE_S
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.cluster.cluster import wait_until
-from lnsim.graph_generator import generate
 from lnsim.metrics.recorder import Recorder
-from lnsim.swarm.attacks import invented_funding
-from lnsim.swarm.crowd import Place
-from lnsim.swarm.rude import ALL_WAYS, BEFORE_INIT
-from lnsim.swarm.rude_peer import RudePeer
+from lnsim.peers.swarm.attacks import invented_funding
+from lnsim.peers.swarm.crowd import Place
+from lnsim.peers.swarm.rude import ALL_WAYS, BEFORE_INIT
+from lnsim.peers.swarm.rude_peer import RudePeer
+from lnsim.process.waiting import wait_until
+from lnsim.scenario.graph_generator import generate
 from node.backend.store.identity import CHAIN_HASHES
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.link.messages import Limits
-from node.runtime.config import BackendConfig, ChannelConfig, StandaloneConfig
+from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.standalone import Standalone
 from node.wire.bolt2 import OpenChannel
 from node.wire.codec import decode

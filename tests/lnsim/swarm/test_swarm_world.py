@@ -5,13 +5,13 @@ import asyncio
 import pytest
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.graph_generator import REGTEST
 from lnsim.metrics.recorder import Recorder
-from lnsim.swarm.rude import ALL_WAYS
-from lnsim.swarm.swarm import Swarm, SwarmConfig
-from lnsim.world.loop import run
-from lnsim.world.world import World
-from node.runtime.config import BackendConfig, StandaloneConfig
+from lnsim.peers.swarm.rude import ALL_WAYS
+from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
+from lnsim.scenario.graph_generator import REGTEST
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.world import World
+from node.runtime.config.model import BackendConfig, StandaloneConfig
 from node.standalone import Standalone
 
 pytestmark = pytest.mark.exploration

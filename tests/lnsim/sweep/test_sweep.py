@@ -6,10 +6,10 @@ import sys
 import pytest
 from typer.testing import CliRunner
 
-from lnsim.cli import app
+from lnsim.commands.cli import app
+from lnsim.commands.sweep.plan import plan
 from lnsim.report import directory
 from lnsim.report.noise import estimate
-from lnsim.sweep.plan import plan
 
 SCENARIO = """\
 duration_s: 2
@@ -31,7 +31,7 @@ def lnsim(*arguments):
 
 
 def test_an_interrupted_sweep_resumes_and_refuses_any_other(file):
-    command = [sys.executable, "-m", "lnsim.cli", *SWEEP, "--seed", "7"]
+    command = [sys.executable, "-m", "lnsim.commands.cli", *SWEEP, "--seed", "7"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as first:
         assert any(line.startswith("run 2/4") for line in first.stderr)
         first.send_signal(signal.SIGINT)

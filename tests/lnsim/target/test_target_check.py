@@ -4,10 +4,10 @@ import secrets
 
 import pytest
 
-from lnsim.run.execute import Where
+from lnsim.commands.run.execute import Where
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChainSpec, ChannelsSpec, PeersSpec, Scenario, Topology
-from lnsim.target.target import ChainEndpoint, Target, check, greet, network_of
+from lnsim.stages.target.target import ChainEndpoint, Target, check, greet, network_of
 from node.backend.store.identity import CHAIN_HASHES
 from node.crypto.keys import public_key
 from node.errors import Refused

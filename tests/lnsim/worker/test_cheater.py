@@ -2,7 +2,7 @@
 
 import pytest
 
-from lnsim.worker.cheater import Kept, gain_sat
+from lnsim.peers.worker.cheater import Kept, gain_sat
 from node.channel.model import LocalCommit
 
 

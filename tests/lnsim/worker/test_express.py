@@ -5,10 +5,10 @@ from functools import partial
 
 import pytest
 
-from lnsim.api_client import CallFailed
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.cluster.cluster import wait_until
-from lnsim.worker.worker import WORKER, Worker
+from lnsim.peers.worker.worker import WORKER, Worker
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import wait_until
 from node.runtime.runtime import SystemRuntime
 
 SLOTS = 6  # that the hub has for HTLCs of each channel
@@ -100,7 +100,7 @@ async def network(tmp_path):
 
 
 async def test_both_nodes_go_on_with_what_was_paid(network, monkeypatch):
-    monkeypatch.setattr("lnsim.worker.lean_channel.CHECKED_EVERY", 1)
+    monkeypatch.setattr("lnsim.peers.worker.lean_channel.CHECKED_EVERY", 1)
     await network.pay(count=3, in_flight=3)
     await network.set_out()
     paid = await network.pay(count=60, in_flight=2 * SLOTS)

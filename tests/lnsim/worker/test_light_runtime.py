@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from lnsim.worker.light_runtime import LightRuntime, light_store
-from node.runtime.config import BackendConfig
+from lnsim.peers.worker.light_runtime import LightRuntime, light_store
+from node.runtime.config.model import BackendConfig
 
 LINK = "unix:/nowhere/link.sock"
 

@@ -3,9 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lnsim.peers.worker.handles import Part, SwarmHandle, merge, split
+from lnsim.peers.worker.pool import crews, node_names, populate
 from lnsim.scenario.model import ChannelsSpec, PeersSpec
-from lnsim.worker.handles import Part, SwarmHandle, merge, split
-from lnsim.worker.pool import crews, node_names, populate
 
 WHOLE = ChannelsSpec()
 

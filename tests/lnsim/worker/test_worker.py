@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from lnsim.api_client import CallFailed
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.metrics.recorder import Snapshot
-from lnsim.worker.worker import WORKER, Worker
+from lnsim.peers.worker.worker import WORKER, Worker
+from lnsim.process.api_client import CallFailed
 from node.runtime.runtime import SystemRuntime
 
 HUB = "hub"
@@ -74,7 +74,7 @@ async def test_payments_come_back_with_their_latency(worker, tmp_path):
 
 
 async def test_the_way_back_to_the_node_under_test_is_timed(worker, tmp_path, monkeypatch):
-    monkeypatch.setattr("lnsim.worker.worker.WATCH_INTERVAL_S", 0.0)  # the test's sessions are short
+    monkeypatch.setattr("lnsim.peers.worker.worker.WATCH_INTERVAL_S", 0.0)  # the test's sessions are short
     hub, _ = [await start(worker, tmp_path, name) for name in (HUB, "one")]
     to_hub = {"node_id": hub["node_id"], "address": hub["listen"]}
     await worker.call(WORKER, "watch", {"hub_id": hub["node_id"]})

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from lnsim.metrics.recorder import Recorder
 from lnsim.run.builder import Builder
 from lnsim.scenario.model import ChannelsSpec, PeersSpec, Scenario, Topology
-from lnsim.world.stage import WorldStage
+from lnsim.stages.world.stage import WorldStage
 
 ONE_PEER = Topology(peers={"payers": PeersSpec(count=1, channels=ChannelsSpec())})
 

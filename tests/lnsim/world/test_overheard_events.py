@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 import node
-from lnsim.world.overheard import OWN_FAULTS, PEER_FAULT
+from lnsim.stages.world.checks.overheard import OWN_FAULTS, PEER_FAULT
 
 
 def test_the_node_logs_every_event_that_fails_a_run():

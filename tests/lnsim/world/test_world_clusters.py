@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 from test_world_stage import ORIGIN, PEERS, digest, under
 
-from lnsim.run.show import Quiet
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Topology
-from lnsim.world.main import run_world
 from node.backend.store import term
 
 pytestmark = pytest.mark.exploration

@@ -2,9 +2,9 @@
 
 from built_world import built
 
-from lnsim.cluster.cluster import wait_until
-from lnsim.world.coherent import contradictions
-from lnsim.world.loop import run
+from lnsim.process.waiting import wait_until
+from lnsim.stages.world.checks.coherent import contradictions
+from lnsim.stages.world.loop import run
 from node.gossip import raw as gossip
 
 

@@ -3,9 +3,9 @@
 import subprocess
 import sys
 
-from lnsim.world import world as world_module
-from lnsim.world.loop import run
-from lnsim.world.world import World
+from lnsim.stages.world import world as world_module
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.world import World
 
 KILLED = """
 import asyncio, os, signal

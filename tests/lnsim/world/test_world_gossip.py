@@ -5,13 +5,13 @@ import asyncio
 from msgspec.structs import replace
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.world.loop import run
-from lnsim.world.world import World
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.world import World
 from node.backend.api.views import short_channel_id
 from node.backend.graph.announcer import REPEAT_NODE_AFTER_S
 from node.gossip import raw as gossip
 from node.gossip.dedupe import ACCEPTED_FOR_S
-from node.runtime.config import BackendConfig, ChannelConfig, FeeConfig, StandaloneConfig
+from node.runtime.config.model import BackendConfig, ChannelConfig, FeeConfig, StandaloneConfig
 from node.standalone import Standalone
 
 elapse = asyncio.sleep  # virtual time: nobody waits

@@ -7,12 +7,12 @@ from msgspec.structs import replace
 from lnsim.metrics.recorder import Recorder
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
-from lnsim.world.loop import run
-from lnsim.world.overheard import MAX_SAME, Overheard
-from lnsim.world.stage import WorldStage
+from lnsim.stages.world.checks.overheard import MAX_SAME, Overheard
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.stage import WorldStage
 from node.backend.store.tables import FORWARDS, NOT_FORWARDED, ForwardRow, NotForwardedRow
 from node.runtime import logs
-from node.runtime.config import LogConfig
+from node.runtime.config.model import LogConfig
 from node.wire.bolt4 import FeeInsufficient
 
 TOPOLOGY = Topology(

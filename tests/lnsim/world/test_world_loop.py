@@ -6,10 +6,10 @@ import threading
 
 import pytest
 
-from lnsim.world import loop as world_loop
-from lnsim.world import patience as world_patience
-from lnsim.world.loop import Stuck, VirtualLoop, run
-from lnsim.world.patience import patience
+from lnsim.stages.world import loop as world_loop
+from lnsim.stages.world import patience as world_patience
+from lnsim.stages.world.loop import Stuck, VirtualLoop, run
+from lnsim.stages.world.patience import patience
 
 elapse = asyncio.sleep  # virtual time: nobody waits
 

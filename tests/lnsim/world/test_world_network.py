@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from lnsim.world.loop import run
-from lnsim.world.transport import WAY_BYTES
-from lnsim.world.world import World
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.transport import WAY_BYTES
+from lnsim.stages.world.world import World
 from node.errors import Refused
 
 ADDRESS = "127.0.0.1:9735"

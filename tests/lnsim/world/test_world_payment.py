@@ -8,9 +8,9 @@ import sys
 import pytest
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.world.loop import run
-from lnsim.world.world import World
-from node.runtime.config import BackendConfig, ChannelConfig, StandaloneConfig
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.world import World
+from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.standalone import Standalone
 
 pytestmark = pytest.mark.exploration

@@ -7,7 +7,7 @@ from town import DATABASE, Town, elapse
 
 from lnsim.chain.model import COIN
 from lnsim.chain.rpc.protocol import call
-from lnsim.world.loop import run
+from lnsim.stages.world.loop import run
 from node.backend.recovery.static_backups import FILE
 
 US, PEERS = "us", ("alice", "bob", "carol")

@@ -6,9 +6,9 @@ import hashlib
 import pytest
 from built_world import built
 
-from lnsim.cluster.cluster import wait_until
-from lnsim.world.loop import run
-from lnsim.world.rehearsal import Rehearsal
+from lnsim.process.waiting import wait_until
+from lnsim.stages.world.checks.rehearsal import Rehearsal
+from lnsim.stages.world.loop import run
 
 HELD_MSAT = 20_000_000
 

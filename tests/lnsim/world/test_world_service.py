@@ -2,9 +2,9 @@
 
 import asyncio
 
-from lnsim.world.loop import run
-from lnsim.world.service import Service
-from lnsim.world.world import World
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.service import Service
+from lnsim.stages.world.world import World
 
 elapse = asyncio.sleep  # virtual time: nobody waits
 

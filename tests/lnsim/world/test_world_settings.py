@@ -6,7 +6,7 @@ from built_world import built
 from lnsim.chain.rpc.protocol import call
 from lnsim.scenario.check import check
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology, WalletSpec
-from lnsim.world.loop import run
+from lnsim.stages.world.loop import run
 from node.errors import Refused
 
 

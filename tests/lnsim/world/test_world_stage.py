@@ -8,19 +8,19 @@ from pathlib import Path
 
 import pytest
 
-from lnsim.api_client import CallFailed, Unreachable
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
 from lnsim.metrics.recorder import Recorder
+from lnsim.process.api_client import CallFailed, Unreachable
 from lnsim.run.builder import Builder
 from lnsim.run.runner import Origin
-from lnsim.run.show import Quiet
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.metrics import is_metric
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, GraphSpec, PeersSpec, Scenario, Topology
-from lnsim.stage import LinkState
-from lnsim.world.loop import run
-from lnsim.world.main import run_world
-from lnsim.world.service import RESTART_PAUSE_S
-from lnsim.world.stage import WorldStage
+from lnsim.scenario.stage import LinkState
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.service import RESTART_PAUSE_S
+from lnsim.stages.world.stage import WorldStage
 
 pytestmark = pytest.mark.exploration
 

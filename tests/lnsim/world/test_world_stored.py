@@ -4,8 +4,8 @@ import pytest
 from built_world import built
 from msgspec.structs import replace
 
-from lnsim.world.loop import run
-from lnsim.world.stored import unstored
+from lnsim.stages.world.checks.stored import unstored
+from lnsim.stages.world.loop import run
 from node.backend.store.tables import CHANNELS
 
 

@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 from lnsim.chain.embedded import EmbeddedNode
 from node.backend.backend import Backend
+from node.backend.features import FEATURES
 from node.backend.link.links import FrontendLink
-from node.backend.store.identity import FEATURES
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import Store
 from node.channel import effects as fx
@@ -26,7 +26,7 @@ from node.crypto.keys import public_key
 from node.link import frames
 from node.link import messages as lm
 from node.peer.handshake import Initiator
-from node.runtime.config import BackendConfig, ChannelConfig
+from node.runtime.config.model import BackendConfig, ChannelConfig
 from node.wire import bolt1, bolt2, codec
 from node.wire.bolt7 import AnnouncementSignatures
 from node.wire.features import ChannelType

@@ -8,7 +8,7 @@ from node.channel import events as ev
 from node.channel.commitments import published
 from node.crypto.hashes import sha256
 from node.payment import invoice as bolt11
-from node.runtime.config import BitcoindConfig
+from node.runtime.config.model import BitcoindConfig
 from node.wire.bolt4 import HopPayload, PaymentData
 
 

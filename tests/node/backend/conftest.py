@@ -9,7 +9,7 @@ from databases import PostgresPlace, SqlitePlace
 from ledgers import CoreLedger, EmbeddedLedger
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.foreign.programs import find
+from lnsim.peers.foreign.programs import find
 
 
 def started_core(directory):

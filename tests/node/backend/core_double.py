@@ -8,8 +8,8 @@ from collections.abc import Callable
 from typing import Any
 
 from lnsim.chain.embedded import EmbeddedNode
-from node.backend.chain.bitcoind import Bitcoind
-from node.backend.chain.bitcoind_rpc import BitcoindRpc
+from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.rpc import BitcoindRpc
 
 LOADING = (-28, "Verifying blocks…")
 NO_WALLET = (-18, "Requested wallet does not exist or is not loaded")

@@ -14,8 +14,8 @@ from ledgers import sat
 from lnsim.chain.chain import Chain
 from lnsim.chain.keys import address_of
 from lnsim.chain.model import Coin
-from node.backend.chain.bitcoind import Bitcoind
-from node.backend.chain.bitcoind_rpc import BitcoindRpc
+from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.bitcoin.block import ChainTransaction, parse_transaction
 
 ON_BOTH_CHAINS = pytest.mark.parametrize("chain", ["embedded", "core"], indirect=True, scope="module")

@@ -7,8 +7,8 @@ or does not: then it was the host that died.
 from collections import deque
 from functools import partial
 
+from node.backend.features import FEATURES
 from node.backend.link.session import SessionState
-from node.backend.store.identity import FEATURES
 from node.link import frames
 from node.link import messages as lm
 from node.link.flow import ReceiveWindow, SendWindow

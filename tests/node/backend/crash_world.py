@@ -16,7 +16,7 @@ from node.backend.payments.receiving import Received
 from node.backend.store.sqlite_store import SqliteStore
 from node.channel.model import Link
 from node.payment.send import Payment
-from node.runtime.config import BackendConfig, BitcoindConfig, ChannelConfig
+from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig
 from node.runtime.runtime import SystemRuntime
 
 NOW_S = 1_700_000_000.0

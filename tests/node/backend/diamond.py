@@ -10,10 +10,10 @@ from contextlib import aclosing, asynccontextmanager
 import msgspec
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.worker.worker import typed
-from lnsim.world.loop import run
-from lnsim.world.world import World
-from node.runtime.config import BackendConfig, ChannelConfig, StandaloneConfig
+from lnsim.peers.worker.worker import typed
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.world import World
+from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.standalone import Standalone
 
 elapse = asyncio.sleep  # virtual time: nobody waits

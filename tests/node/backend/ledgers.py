@@ -14,8 +14,8 @@ import time
 from ports import HOST, free_port
 
 from lnsim.chain.embedded import EmbeddedNode
-from node.backend.chain.bitcoind import Bitcoind
-from node.backend.chain.bitcoind_rpc import BitcoindRpc
+from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.transaction import Input, Output
 

@@ -14,7 +14,7 @@ from node.backend.store import leadership
 from node.backend.store import lease as leases
 from node.backend.store.store import StoreAway
 from node.runtime import postgres as connections
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import SystemRuntime
 
 PATIENCE_S = 30

@@ -8,7 +8,7 @@ from backend_bench import Bench
 from node.backend.api.calls.calls import Calls
 from node.backend.api.spending import LimitedCommands
 from node.errors import Already, Refused
-from node.runtime.allowance_config import AllowanceConfig
+from node.runtime.config.allowance import AllowanceConfig
 
 BOB = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
 DAY_S = 86_400

@@ -6,12 +6,12 @@ import json
 import aiohttp
 import pytest
 
-from lnsim.api_client import NodeApi, Unreachable
+from lnsim.process.api_client import NodeApi, Unreachable
 from node.backend.api.api import Api
 from node.backend.api.commands import CALLS, READS, TELLS, Commands
 from node.errors import Already, Missing, Refused
-from node.runtime.http_body import MAX_BODY
-from node.runtime.http_server import HttpServer
+from node.runtime.http.body import MAX_BODY
+from node.runtime.http.server import HttpServer
 
 
 class FewCommands(Commands):

@@ -3,8 +3,8 @@
 import pytest
 from backend_bench import Bench
 
-from lnsim.graph_generator import TIMESTAMP, generate, message_of
-from lnsim.swarm.invented import announcement
+from lnsim.peers.swarm.invented import announcement
+from lnsim.scenario.graph_generator import TIMESTAMP, generate, message_of
 from node.gossip.graph import ChannelAdded
 from node.gossip.validation import Verdict
 from node.link import frames

@@ -15,8 +15,8 @@ from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import COPY
 from node.backend.store.tables import META
 from node.errors import Refused
-from node.runtime.config import BackendConfig
-from node.runtime.http_server import HttpServer
+from node.runtime.config.model import BackendConfig
+from node.runtime.http.server import HttpServer
 
 LNNODE = Path(sys.executable).with_name("lnnode")
 

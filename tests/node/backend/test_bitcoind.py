@@ -7,12 +7,12 @@ from core_double import CoreDouble
 
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.chain.server import ChainServer, ServerOptions
-from node.backend.chain.bitcoind import Bitcoind
-from node.backend.chain.bitcoind_rpc import BitcoindRpc, cookie
-from node.backend.chain.chain_client import BlockId, ChainUnavailable, RpcError, UnspentOutput
+from node.backend.chain.bitcoind.chain_client import BlockId, ChainUnavailable, RpcError, UnspentOutput
+from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.rpc import BitcoindRpc, cookie
 from node.bitcoin.block import parse_block, parse_transaction, serialize_transaction
 from node.bitcoin.transaction import Input, Output
-from node.runtime.http_client import HttpClient
+from node.runtime.http.client import HttpClient
 
 START_S = 1_700_000_000.0
 P2WSH = b"\x00\x20" + bytes(31) + b"\x07"

@@ -3,7 +3,7 @@
 import pytest
 from contract_kit import ANYONES, ELSEWHERE, NO_SUCH_HASH, Tx, Wallet, confirmed, mempool, pay, send, spend
 
-from node.backend.chain.chain_client import BlockId, RpcError, UnspentOutput
+from node.backend.chain.bitcoind.chain_client import BlockId, RpcError, UnspentOutput
 from node.bitcoin.block import parse_block
 from node.bitcoin.transaction import Output
 from node.errors import Refused

@@ -14,7 +14,7 @@ from node.crypto.failures import unwrap_failure
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.payment import invoice as bolt11
-from node.runtime.config import BitcoindConfig
+from node.runtime.config.model import BitcoindConfig
 from node.runtime.metrics import registry
 from node.wire import bolt1, bolt2, codec
 from node.wire.bolt4 import HopPayload, PaymentData, TemporaryNodeFailure, encode_failure

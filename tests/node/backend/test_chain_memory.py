@@ -7,13 +7,13 @@ from backend_bench import Bench
 from msgspec.structs import replace
 from test_crash import onion
 
-from node.backend.chain.recall import undone
-from node.backend.chain.trail import NOWHERE, Trail
+from node.backend.chain.watch.recall import undone
+from node.backend.chain.watch.trail import NOWHERE, Trail
 from node.bitcoin.transaction import Input, Output, Transaction, parse, txid
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.channel.model import Phase, SecondStage, Spent
-from node.channel.onchain import IRREVOCABLE_BLOCKS
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.crypto.hashes import sha256
 from node.wire.bolt4 import HopPayload
 

@@ -6,14 +6,14 @@ import pytest
 from backend_bench import Bench
 from core_double import LOADING, NO_KEYS, NO_WALLET, WHICH_WALLET, CoreDouble
 
-from lnsim.cluster.cluster import wait_until
+from lnsim.process.waiting import wait_until
 from node.backend.chain import chain_start
-from node.backend.chain.chain_client import ChainUnavailable
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.backend.chain.chain_start import ChainStart
 from node.backend.health import complaints
 from node.backend.store.identity import CHAIN_HASHES
 from node.errors import Misconfigured
-from node.runtime.config import BackendConfig, BitcoindConfig
+from node.runtime.config.model import BackendConfig, BitcoindConfig
 from node.standalone import chain_client
 
 PATIENCE_S = 10.0  # only a failing test waits for so long

@@ -13,8 +13,8 @@ from node.channel.model import Phase
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.gossip.graph import ChannelAdded, ChannelRemoved
-from node.operations import doctor_backend
-from node.runtime.config import BitcoindConfig
+from node.operations.doctor import backend as doctor_backend
+from node.runtime.config.model import BitcoindConfig
 
 on_core = pytest.mark.parametrize("ledger", ["core"], indirect=True)
 on_embedded = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)

@@ -9,20 +9,20 @@ from hypothesis import strategies as st
 
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.chain.server import ChainServer
-from node.backend.chain.block_follower import (
+from node.backend.chain.bitcoind.chain_client import BlockId, ChainUnavailable, RpcError
+from node.backend.chain.channel_lookup import ChannelLookup, FundingOutput
+from node.backend.chain.watch.block_follower import (
     TRANSACTIONS_A_TURN,
     BlockConnected,
     BlockDisconnected,
     BlockFollower,
     read_block,
 )
-from node.backend.chain.chain_client import BlockId, ChainUnavailable, RpcError
-from node.backend.chain.chain_watcher import ChainWatcher
-from node.backend.chain.channel_lookup import ChannelLookup, FundingOutput
-from node.backend.chain.look_back import WATCHES_AT_ONCE
-from node.backend.chain.mempool_turns import MAX_PATIENT
-from node.backend.chain.trail import Trail
-from node.backend.chain.watches import Confirmed, NewTip, Spent, Unconfirmed, Unspent
+from node.backend.chain.watch.chain_watcher import ChainWatcher
+from node.backend.chain.watch.look_back import WATCHES_AT_ONCE
+from node.backend.chain.watch.mempool_turns import MAX_PATIENT
+from node.backend.chain.watch.trail import Trail
+from node.backend.chain.watch.watches import Confirmed, NewTip, Spent, Unconfirmed, Unspent
 from node.bitcoin.block import (
     HEADER_SIZE,
     compact_size,
@@ -32,7 +32,7 @@ from node.bitcoin.block import (
 )
 from node.bitcoin.transaction import Input, Output
 from node.errors import Misconfigured
-from node.runtime.http_client import HttpClient
+from node.runtime.http.client import HttpClient
 from node.runtime.zmq_client import ZmqHints
 
 START_S = 1_700_000_000.0
@@ -397,8 +397,8 @@ async def test_hints_make_polling_unnecessary(node):
 
 async def test_over_http_and_zmq():
     async with ChainServer(lambda: START_S) as server, HttpClient(server.endpoint.rpc_url) as http:
-        from node.backend.chain.bitcoind import Bitcoind
-        from node.backend.chain.bitcoind_rpc import BitcoindRpc
+        from node.backend.chain.bitcoind.client import Bitcoind
+        from node.backend.chain.bitcoind.rpc import BitcoindRpc
 
         node = server.node
         client = Bitcoind(BitcoindRpc(http, lambda: (server.endpoint.user, server.endpoint.password)))

@@ -6,7 +6,7 @@ import pytest
 from contract_kit import ELSEWHERE
 
 from node.backend.api.wanted import Options
-from node.backend.chain import wallet_health
+from node.backend.chain.wallet import health as wallet_health
 from node.backend.store.store import StoreAway
 from node.backend.store.tables import META
 from node.bitcoin.addresses import address_of

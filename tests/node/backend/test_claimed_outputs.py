@@ -8,10 +8,10 @@ from test_chain_gate import PREIMAGE, forward
 from node.bitcoin.transaction import parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.claims import claims
 from node.channel.commitments import published
 from node.channel.model import Phase
-from node.channel.onchain import IRREVOCABLE_BLOCKS, SETTLED_BLOCKS
+from node.channel.onchain.claims import claims
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, SETTLED_BLOCKS
 from node.crypto.hashes import sha256
 from node.wire.features import ChannelType
 

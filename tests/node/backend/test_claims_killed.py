@@ -8,7 +8,7 @@ from test_chain_gate import PREIMAGE, forward
 from test_claimed_outputs import close, left, mine
 
 from node.channel import effects as fx
-from node.channel.onchain import SETTLED_BLOCKS
+from node.channel.onchain.spends import SETTLED_BLOCKS
 from node.wire.features import ChannelType
 
 pytestmark = pytest.mark.exploration

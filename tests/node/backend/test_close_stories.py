@@ -12,23 +12,23 @@ from core_node import ON_BOTH_CHAINS
 from road import AMOUNT_MSAT, Road
 from test_claimed_outputs import close, mine, rest, send
 
-from node.backend.chain.chain_client import RpcError
-from node.backend.chain.pusher import CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT
+from node.backend.chain.bitcoind.chain_client import RpcError
+from node.backend.chain.sweep.anchor_cpfp import CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT
 from node.backend.store.store import StoreAway
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import Input, Output, Transaction, parse, txid
 from node.channel import deadlines
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.claim_witness import signed
-from node.channel.claims import anchor, claims
 from node.channel.commitments import published
 from node.channel.model import Phase
-from node.channel.onchain import SETTLED_BLOCKS
+from node.channel.onchain.claim_witness import signed
+from node.channel.onchain.claims import anchor, claims
+from node.channel.onchain.spends import SETTLED_BLOCKS
 from node.channel.parameters import Policy
 from node.channel.step import step
 from node.crypto.hashes import sha256
-from node.runtime.config import BitcoindConfig
+from node.runtime.config.model import BitcoindConfig
 
 pytestmark = ON_BOTH_CHAINS
 

@@ -5,7 +5,7 @@ from backend_bench import Bench
 from core_node import ON_BOTH_CHAINS
 from test_claimed_outputs import close, left, rest, send
 
-from node.backend.chain.reserve import SAT_PER_CHANNEL
+from node.backend.chain.wallet.reserve import SAT_PER_CHANNEL
 from node.channel.commitments import published
 from node.errors import Refused
 from node.wire.features import ChannelType

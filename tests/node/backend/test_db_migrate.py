@@ -20,7 +20,7 @@ from node.backend.store.tables import GOSSIP, META, TABLES
 from node.backend.store.watermark import FILE, Watermark
 from node.channel.model import Phase
 from node.errors import Refused
-from node.runtime.config import BackendConfig
+from node.runtime.config.model import BackendConfig
 
 
 class KilledError(Exception):

@@ -12,7 +12,7 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import Phase
 from node.crypto.hashes import sha256
-from node.runtime.config import FeeConfig
+from node.runtime.config.model import FeeConfig
 from node.wire.bolt4 import HopPayload
 
 

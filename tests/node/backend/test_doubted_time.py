@@ -2,7 +2,7 @@
 
 from backend_bench import START_S, Bench
 
-from lnsim.graph_generator import message_of, messages, shape
+from lnsim.scenario.graph_generator import message_of, messages, shape
 from node.gossip.graph import ChannelAdded
 from node.link import frames
 

@@ -2,8 +2,8 @@
 
 from backend_bench import Bench
 
-from lnsim.graph_generator import REGTEST
-from node.backend.chain.chain_client import ChainUnavailable
+from lnsim.scenario.graph_generator import REGTEST
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.bitcoin.scripts import funding_script, p2wsh
 from node.bitcoin.transaction import (
     Input,

@@ -6,8 +6,8 @@ import pytest
 
 from node.bitcoin.transaction import Input, Output, Transaction, parse
 from node.channel import events as ev
-from node.channel.claim_witness import signed
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS
+from node.channel.onchain.claim_witness import signed
 from node.crypto.hashes import sha256
 
 EMBEDDED = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)

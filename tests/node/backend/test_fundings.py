@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from test_crash import DoomedStore
 
 from lnsim.chain.embedded import EmbeddedNode
-from node.backend.chain.fundings import KEY, Notes
+from node.backend.chain.wallet.fundings import KEY, Notes
 from node.bitcoin.transaction import parse
 from node.channel.model import Phase
 from node.errors import Refused

@@ -2,7 +2,7 @@
 
 from backend_bench import Bench
 
-from lnsim.graph_generator import TIMESTAMP, generate, message_of, node_secret
+from lnsim.scenario.graph_generator import TIMESTAMP, generate, message_of, node_secret
 from node.crypto.keys import public_key
 from node.gossip.graph import ChannelAdded
 from node.link import frames

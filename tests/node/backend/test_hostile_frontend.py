@@ -8,7 +8,7 @@ from backend_bench import Bench, Frontend
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from lnsim.graph_generator import TIMESTAMP, generate, message_of
+from lnsim.scenario.graph_generator import TIMESTAMP, generate, message_of
 from node.backend.link.greeting import MAX_FRONTENDS
 from node.backend.link.session import SessionState
 from node.channel.model import Phase

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from node.backend.channels.openings import OPEN_TIMEOUT_S
 from node.backend.channels.places import OVERFLOW
+from node.backend.features import FEATURES
 from node.backend.peers.offers import PER_S
-from node.backend.store.identity import FEATURES
 from node.channel import events as ev
 from node.channel.model import Phase
 from node.link import frames

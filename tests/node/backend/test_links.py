@@ -17,8 +17,8 @@ from node.crypto.keys import public_key
 from node.link import frames
 from node.link import messages as m
 from node.peer.handshake import Initiator, Responder
-from node.runtime.certificates import Role, issue, new_authority, new_shared, read_certificate
 from node.runtime.handshakes import Handshakes
+from node.runtime.tls.certificates import Role, issue, new_authority, new_shared, read_certificate
 
 NODE_SECRET, PEER_SECRET = b"\x11" * 32, b"\x22" * 32
 NODE_ID, PEER_ID = public_key(NODE_SECRET), public_key(PEER_SECRET)

@@ -17,7 +17,7 @@ from lndapi.table import CALLS
 from node.backend.api.api import Api
 from node.bitcoin.addresses import address_of
 from node.errors import Refused
-from node.runtime.http_server import HttpServer
+from node.runtime.http.server import HttpServer
 
 ADDRESS = address_of(ELSEWHERE, "regtest")
 EMBEDDED = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)

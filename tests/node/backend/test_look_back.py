@@ -7,10 +7,10 @@ from core_double import CoreDouble
 from test_chain_watcher import START_S, Watch, funded, tip_of
 
 from lnsim.chain.embedded import EmbeddedNode
-from node.backend.chain.chain_client import RpcError
-from node.backend.chain.look_back import MAX_SKIPPED, WATCHES_AT_ONCE
-from node.backend.chain.trail import Trail
-from node.backend.chain.watches import Forget, NewTip, Register, SpendWatch, Spent, Watches, step
+from node.backend.chain.bitcoind.chain_client import RpcError
+from node.backend.chain.watch.look_back import MAX_SKIPPED, WATCHES_AT_ONCE
+from node.backend.chain.watch.trail import Trail
+from node.backend.chain.watch.watches import Forget, NewTip, Register, SpendWatch, Spent, Watches, step
 from node.bitcoin.block import parse_transaction
 
 

@@ -10,7 +10,7 @@ import pytest
 from backend_bench import Bench
 from test_older_copy import update
 
-from node.backend.store.identity import FEATURES
+from node.backend.features import FEATURES
 from node.channel import events as ev
 from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.model import Phase

@@ -19,10 +19,11 @@ from node.backend.api.api import Api
 from node.backend.members import tokens
 from node.errors import ErrorCode, Refused
 from node.frontend.health import complaints
-from node.runtime import certificates, joining
 from node.runtime.addresses import split_address
-from node.runtime.http_server import HttpServer
-from node.runtime.member_files import read_member, read_roster
+from node.runtime.http.server import HttpServer
+from node.runtime.membership import joining
+from node.runtime.membership.files import read_member, read_roster
+from node.runtime.tls import certificates
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
 
@@ -31,7 +32,7 @@ DAY_S = 86_400
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    monkeypatch.setattr("node.runtime.join_protocol.SYNC_INTERVAL_S", 0.1)
+    monkeypatch.setattr("node.runtime.membership.join_protocol.SYNC_INTERVAL_S", 0.1)
     monkeypatch.setattr("node.backend.members.membership.UPKEEP_INTERVAL_S", 0.05)
 
 

@@ -8,7 +8,7 @@ import pytest
 from node.backend.store import identity
 from node.operations.render.containers import RPC_PORTS
 from node.operations.render.membership import NETWORKS
-from node.runtime.config import BackendConfig, load
+from node.runtime.config.model import BackendConfig, load
 
 
 @pytest.mark.parametrize("network", NETWORKS)

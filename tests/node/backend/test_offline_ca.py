@@ -13,12 +13,12 @@ from typer.testing import CliRunner
 
 from node import certs
 from node.errors import Refused
-from node.runtime import tls
 from node.runtime.addresses import split_address
-from node.runtime.certificates import Role
-from node.runtime.config import BackendConfig, FrontendConfig, TlsConfig
-from node.runtime.http_server import HttpServer
+from node.runtime.config.model import BackendConfig, FrontendConfig, TlsConfig
+from node.runtime.http.server import HttpServer
 from node.runtime.standby import Standby
+from node.runtime.tls import mutual as tls
+from node.runtime.tls.certificates import Role
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
 
@@ -119,7 +119,7 @@ async def test_a_proxy_header_on_the_wrong_port_is_logged(cluster, header):
 
 
 async def test_a_standby_does_not_wait_with_a_certificate_that_cannot_lead(cluster, ca, monkeypatch):
-    monkeypatch.setattr("node.runtime.join_protocol.SYNC_INTERVAL_S", 0.02)
+    monkeypatch.setattr("node.runtime.membership.join_protocol.SYNC_INTERVAL_S", 0.02)
     monkeypatch.setattr("node.runtime.standby.UNUSABLE_GRACE_S", 0.0)
     with pytest.raises(Refused, match="is that of a frontend"):
         Standby(BackendConfig(tls=TlsConfig(**ca.files("f1"))), cluster.runtime)

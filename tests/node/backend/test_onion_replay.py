@@ -4,7 +4,7 @@ import pytest
 from backend_bench import Bench, FastStore
 from road import AMOUNT_MSAT, DELTA, FEE_MSAT, Road
 
-from node.backend.channels import replay_log
+from node.backend.relay import replay_log
 from node.backend.store.tables import FORWARDS, SEEN_ONIONS
 from node.channel import effects as fx
 from node.channel import events as ev

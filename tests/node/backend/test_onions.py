@@ -10,15 +10,15 @@ import pytest
 from msgspec.structs import replace
 
 from node.backend.api.commands import Commands
-from node.backend.books.once import Once
+from node.backend.books.idempotency import Once
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.onions import CHANGE_EVERY_S, GONE_AFTER_S, MAX_CHANGES, MAX_ONIONS
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.gossip.raw import node_addresses, node_timestamp
 from node.gossip.validation import is_signed_by
-from node.runtime.config import BackendConfig
-from node.runtime.tor_config import TorConfig
+from node.runtime.config.model import BackendConfig
+from node.runtime.config.tor import TorConfig
 from node.wire.addresses import decode_addresses
 from node.wire.codec import decode, encode
 from node.wire.features import Features

@@ -9,8 +9,8 @@ from test_api import FewCommands
 from node.backend.api.commands import CALLS, READS
 from node.backend.api.page import CONTROLS, Page
 from node.errors import Refused
-from node.runtime.http_server import HttpServer
-from node.runtime.web_config import WebConfig, check_web
+from node.runtime.config.web import WebConfig, check_web
+from node.runtime.http.server import HttpServer
 
 OURS = {"X-Asked-By": "page"}
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from test_sending_room import PEER, US, Node
 
-from node.backend.channels.htlcs import HtlcKey
+from node.backend.relay.htlcs import HtlcKey
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.payment.send import Payment

@@ -8,8 +8,8 @@ from node.backend.channels.past import Past
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.tables import GONE_HTLCS, GONE_HTLCS_OF_NUMBER, TABLES, GoneHtlcRow
 from node.channel.model import Phase, RevokedHtlc
-from node.channel.onchain import IRREVOCABLE_BLOCKS
-from node.channel.revoked import GoneHtlc, encode
+from node.channel.onchain.revoked import GoneHtlc, encode
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.crypto.hashes import ripemd160
 from node.wire.features import ChannelType
 

@@ -8,10 +8,10 @@ from node.backend.channels.places import LOOK_INTERVAL_S, PATIENCE_S
 from node.backend.peers.offers import AT_ONCE, ONE_OFFER, PER_S
 from node.bitcoin.transaction import Input, Output, Transaction
 from node.channel import events as ev
-from node.channel.closing_model import Feerates
-from node.channel.closing_simple import begin_simple
+from node.channel.closing.model import Feerates
+from node.channel.closing.simple import begin_simple
 from node.crypto.hashes import sha256
-from node.runtime.config import ChannelConfig
+from node.runtime.config.model import ChannelConfig
 from node.wire import bolt1, bolt2, codec
 
 CONFIG = ChannelConfig(minimum_depth=1, max_pending_per_peer=2, max_pending=6)

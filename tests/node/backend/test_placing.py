@@ -8,7 +8,7 @@ from node.backend.graph.graph_ages import GraphAges
 from node.backend.peers.placing import dialling, is_reached, place
 from node.errors import Refused
 from node.link.messages import OWN_PROXY, PROXIES, Dialling
-from node.runtime.tor_config import TorConfig
+from node.runtime.config.tor import TorConfig
 
 NEW = ("ipv4", "ipv6", "dns", "onion", PROXIES)  # what a frontend of this release says by default
 ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion:9735"

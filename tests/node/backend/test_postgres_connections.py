@@ -25,10 +25,10 @@ from node.backend.store import lease as leases  # noqa: E402 - likewise
 from node.backend.store.postgres_store import prepare  # noqa: E402 - likewise
 from node.backend.store.store import SCHEMA_VERSION, StoreAway  # noqa: E402 - likewise
 from node.errors import Refused  # noqa: E402 - likewise
-from node.operations import doctor_backend  # noqa: E402 - likewise
-from node.operations.finding import Level  # noqa: E402 - likewise
+from node.operations.doctor import backend as doctor_backend  # noqa: E402 - likewise
+from node.operations.doctor.finding import Level  # noqa: E402 - likewise
 from node.runtime import postgres as connections  # noqa: E402 - likewise
-from node.runtime.config import BackendConfig  # noqa: E402 - likewise
+from node.runtime.config.model import BackendConfig  # noqa: E402 - likewise
 from node.runtime.postgres_url import hosts_of  # noqa: E402 - likewise
 
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"

@@ -28,7 +28,7 @@ from node.backend.store.postgres_store import prepare
 from node.backend.store.store import COPY, Position
 from node.backend.store.watermark import Watermark
 from node.errors import Ended, Refused
-from node.operations.finding import Level
+from node.operations.doctor.finding import Level
 from node.runtime import postgres as connections
 
 LEASE_S = 1.0

@@ -12,7 +12,7 @@ from test_close_stories import seen, spending
 
 from node.channel import events as ev
 from node.channel.model import Phase
-from node.channel.onchain import IRREVOCABLE_BLOCKS
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.wire.features import ChannelType

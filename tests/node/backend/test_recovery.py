@@ -7,14 +7,14 @@ import pytest
 from backend_bench import Bench, FastStore
 from test_older_copy import update
 
-from node.backend.recovery.depot import FORGET_AFTER_BLOCKS, Depot
+from node.backend.recovery.peer_storage import FORGET_AFTER_BLOCKS, Depot
 from node.backend.recovery.static_backups import FILE
 from node.backend.store.identity import backup_secret
 from node.backend.store.store import StoreAway
 from node.channel.model import Phase
 from node.channel.static_backup import MAX_BLOB_SIZE, pack, unpack
 from node.errors import Refused
-from node.runtime.backup_config import ChannelBackupConfig
+from node.runtime.config.backup import ChannelBackupConfig
 from node.wire.bolt1 import PeerStorage, PeerStorageRetrieval
 from node.wire.bolt2 import ChannelReestablish
 from node.wire.codec import Message, encode

@@ -18,12 +18,12 @@ from node.channel import deadlines
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import Phase
-from node.channel.onchain import SETTLED_BLOCKS
+from node.channel.onchain.spends import SETTLED_BLOCKS
 from node.crypto import sphinx
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Invalid, Refused
 from node.payment import invoice as bolt11
-from node.runtime.http_server import HttpServer
+from node.runtime.http.server import HttpServer
 from node.wire.bolt4 import HopPayload, PaymentData
 from node.wire.codec import encode_tlvs, split_tlvs
 from node.wire.features import Feature, Features

@@ -12,7 +12,7 @@ from node.backend.api.calls.channel_calls import Wanted
 from node.channel import events as ev
 from node.crypto.hashes import sha256
 from node.errors import Invalid
-from node.operations import care, daily, history, routing, wallet
+from node.operations import daily, history, maintenance, routing, wallet
 from node.operations.records import custom_records, purpose
 
 LONG = "a description that is far too long for one line of any terminal, 漢字 included " * 2
@@ -57,7 +57,7 @@ async def test_no_table_loses_a_cell_in_80_columns(rig):
     await rig.seen()
     for command, options in (
         *((each, {}) for each in (daily.peers, daily.channels, daily.payments, daily.invoices, routing.fees)),
-        *((each, {}) for each in (care.closes, care.htlcs, history.forwards)),
+        *((each, {}) for each in (maintenance.closes, maintenance.htlcs, history.forwards)),
         *((each, {"since": EPOCH}) for each in (history.earned, history.history)),
         (history.forwards, {"failed": True}),
         (wallet.wallet, {"coins": True}),
@@ -106,14 +106,14 @@ async def test_a_fresh_force_close_shows_what_is_to_come(rig, closer):
         rig.ledger.rpc("sendrawtransaction", rig.commitment_of(rig.bob).hex())
     await rig.bench.until(lambda: rig.channel(rig.bob).spent)
     assert (await states(rig), await owned_sat(rig)) == (["normal", "force closing"], 100_800_000)
-    shown = await lnnode(rig.ask, care.closes)
+    shown = await lnnode(rig.ask, maintenance.closes)
     assert re.search(
         r"350,000 .*144 blocks after" if closer == "we" else r"350,000 .*once the commitment", shown
     )
     assert re.search(rf"50,000 .*from block {rig.height + 51}", shown)
     await rig.blocks(1)
     assert (await states(rig), await owned_sat(rig)) == (["normal", "force closed"], 100_800_000)
-    assert "commitment confirms" not in await lnnode(rig.ask, care.closes)
+    assert "commitment confirms" not in await lnnode(rig.ask, maintenance.closes)
 
 
 async def test_a_keysends_records_are_shown_as_text(rig):

@@ -3,8 +3,8 @@
 import asyncio
 
 from node.backend.books.books import Books
-from node.backend.channels.htlcs import HtlcKey
 from node.backend.payments.sending import Sending
+from node.backend.relay.htlcs import HtlcKey
 from node.crypto.keys import public_key
 from node.errors import ErrorCode
 from node.payment.order import pay_keysend

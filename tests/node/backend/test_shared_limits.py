@@ -8,7 +8,7 @@ import pytest
 from node.backend.link.shared_limits import SharedLimits
 from node.link import frames
 from node.link.messages import Shares, Status
-from node.runtime.limits_config import LimitsConfig
+from node.runtime.config.limits import LimitsConfig
 
 LIMIT = 1_000
 CONFIG = LimitsConfig(handshakes=LIMIT, connections=LIMIT, connections_per_s=100, gossip_bytes_per_s=1_000)

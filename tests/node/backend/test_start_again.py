@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 from backend_bench import Bench
 
-from node.backend.chain.chain_client import RpcError
+from node.backend.chain.bitcoind.chain_client import RpcError
 from node.backend.store.sqlite_store import SqliteStore
 from node.errors import Refused
 from node.link import frames

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from backend_bench import Bench, ask
 
-from node.backend.books.once import Once
-from node.backend.chain.chain_client import ChainUnavailable
+from node.backend.books.idempotency import Once
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.errors import Already, Refused
 
 

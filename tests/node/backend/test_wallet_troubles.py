@@ -9,7 +9,7 @@ from node.channel import events as ev
 from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.feerates import for_close
 from node.errors import Refused
-from node.runtime.config import BitcoindConfig
+from node.runtime.config.model import BitcoindConfig
 
 NO_WALLET, WHICH_WALLET, MISC_ERROR = -18, -19, -1
 WALLET_CALLS = (

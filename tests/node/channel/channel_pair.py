@@ -11,7 +11,7 @@ import msgspec
 from node.bitcoin import transaction
 from node.channel import effects as fx
 from node.channel import events
-from node.channel.closing_model import Feerates
+from node.channel.closing.model import Feerates
 from node.channel.events import Add, Connected, Disconnected, Fail, Fulfill, FundingConfirmed, Received, Sign
 from node.channel.model import Channel, Phase, decode, encode
 from node.channel.opening import open_incoming, open_outgoing, output_script

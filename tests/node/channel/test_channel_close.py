@@ -9,8 +9,8 @@ from node.bitcoin import transaction
 from node.bitcoin.closing import closing_transaction, closing_weight
 from node.channel import commitments
 from node.channel import effects as fx
-from node.channel.closing_legacy import payouts
-from node.channel.closing_model import Feerates
+from node.channel.closing.legacy import payouts
+from node.channel.closing.model import Feerates
 from node.channel.commitments import published
 from node.channel.events import Add, Block, ForceClose, FundingSpent, Received, Shutdown, Sign, UpdateFee
 from node.channel.model import Phase, decode

@@ -20,9 +20,9 @@ from node.channel.events import (
     Started,
 )
 from node.channel.model import Fulfilled, Phase, decode
-from node.channel.onchain import watched_outputs
+from node.channel.onchain.received import outcomes
+from node.channel.onchain.spends import watched_outputs
 from node.channel.opening import output_script
-from node.channel.received_on_chain import outcomes
 from node.wire import bolt1, bolt2
 
 

@@ -12,8 +12,8 @@ from node.channel.commitments import published
 from node.channel.events import Add, Fail, FailMalformed, Fulfill, Received, Sign, UpdateFee
 from node.channel.feerates import follow_chain
 from node.channel.model import Phase, RevokedHtlc, State
+from node.channel.onchain.revoked import held_by
 from node.channel.parameters import Policy, format_of
-from node.channel.revoked import held_by
 from node.crypto.hashes import ripemd160, sha256
 from node.wire import bolt2
 

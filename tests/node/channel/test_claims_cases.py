@@ -18,12 +18,12 @@ from node.bitcoin.transaction import (
 )
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.claim_fees import BUDGET_PERCENT, LAST_BUDGET_PERCENT, TARGETS, feerate_per_kw
-from node.channel.claim_witness import signed
-from node.channel.claims import claims
 from node.channel.commitments import published
 from node.channel.model import Phase
-from node.channel.onchain import IRREVOCABLE_BLOCKS, SETTLED_BLOCKS, revoked_unread
+from node.channel.onchain.claim_fees import BUDGET_PERCENT, LAST_BUDGET_PERCENT, TARGETS, feerate_per_kw
+from node.channel.onchain.claim_witness import signed
+from node.channel.onchain.claims import claims
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, SETTLED_BLOCKS, revoked_unread
 from node.wire import bolt2
 
 TYPES = pytest.mark.parametrize("kind", [ANCHORS, STATIC], ids=["anchors", "static_remotekey"])

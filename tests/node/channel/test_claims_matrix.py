@@ -16,11 +16,11 @@ from node.bitcoin.scripts import anchor, p2wsh
 from node.bitcoin.transaction import Input, Output, Transaction, parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.claim_witness import signed
-from node.channel.claims import claims
 from node.channel.commitments import published
 from node.channel.model import decode, encode
-from node.channel.onchain import SETTLED_BLOCKS, revoked_unread
+from node.channel.onchain.claim_witness import signed
+from node.channel.onchain.claims import claims
+from node.channel.onchain.spends import SETTLED_BLOCKS, revoked_unread
 from node.channel.step import step
 
 CLOSED_AT = HEIGHT + 10

@@ -10,14 +10,14 @@ from lnsim.chain.model import Coin
 from node.bitcoin.transaction import Input, Output, Transaction, parse
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.claim_fees import TARGETS, feerate_per_kw, push_feerate_per_kw
-from node.channel.claim_witness import signed
-from node.channel.claims import claims
-from node.channel.closing_model import Feerates
+from node.channel.closing.model import Feerates
 from node.channel.commitments import published
 from node.channel.feerates import follow_chain
 from node.channel.model import Phase
-from node.channel.onchain import IRREVOCABLE_BLOCKS, PATIENCE_BLOCKS
+from node.channel.onchain.claim_fees import TARGETS, feerate_per_kw, push_feerate_per_kw
+from node.channel.onchain.claim_witness import signed
+from node.channel.onchain.claims import claims
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, PATIENCE_BLOCKS
 from node.channel.parameters import Policy
 from node.crypto.hashes import sha256
 from node.wire import bolt1, bolt2

@@ -3,8 +3,8 @@
 import random
 
 from node.bitcoin.fees import DUST_P2WPKH_SAT
-from node.channel.claim_fees import fee_sat, paced
-from node.channel.fee_inputs import MAX_CHANGE_OUTPUTS, MAX_INPUTS, Need, Utxo, select
+from node.channel.onchain.claim_fees import fee_sat, paced
+from node.channel.onchain.fee_inputs import MAX_CHANGE_OUTPUTS, MAX_INPUTS, Need, Utxo, select
 
 P2WPKH = b"\0\x14" + bytes(20)
 

@@ -5,10 +5,10 @@ from channel_pair import ANCHORS, CHAIN, HEIGHT, STATIC, Pair, assert_agree
 
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.claims import claims
 from node.channel.commitments import published
 from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.model import Phase
+from node.channel.onchain.claims import claims
 from node.channel.static_backup import (
     MAX_BLOB_SIZE,
     Remains,

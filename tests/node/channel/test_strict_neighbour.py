@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant
 from test_channel_properties import Channels
 
-from lnsim.neighbour.forwards import Asked, Forwards
-from lnsim.neighbour.listener import Neighbour
+from lnsim.conformance.forwards import Asked, Forwards
+from lnsim.conformance.listener import Neighbour
 from node.link import frames
 from node.link.messages import CloseSession, Hello
 

@@ -2,7 +2,7 @@
 
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
-from node.crypto.spoken import sign_text, speaker
+from node.crypto.signmessage import sign_text, speaker
 
 SECRET = sha256(b"a node")
 # Of Core Lightning's manual for checkmessage: lightning-checkmessage(7).

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from noise_client import Site
 
-from lnsim.graph_generator import generate
+from lnsim.scenario.graph_generator import generate
 from node.frontend import frontend
 from node.gossip.graph import Delta
 

@@ -10,9 +10,9 @@ from typing import Any
 from msgspec import Struct, msgpack
 from noise_client import GraphTime, NoiseClient
 
-from lnsim.cluster.cluster import wait_until
-from lnsim.graph_generator import REGTEST, generate, message_of
-from node.backend.store.identity import FEATURES
+from lnsim.process.waiting import wait_until
+from lnsim.scenario.graph_generator import REGTEST, generate, message_of
+from node.backend.features import FEATURES
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.frontend.frontend import Frontend

@@ -5,12 +5,12 @@ from typing import Any
 
 from scripted_backend import FEATURES
 
-from lnsim.graph_generator import REGTEST, TIMESTAMP
+from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP
 from node.frontend.connection import PeerConnection
 from node.frontend.frontend import Frontend
 from node.link import frames
 from node.link.messages import Established, Welcome
-from node.runtime.config import FrontendConfig
+from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import SystemRuntime
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from scripted_backend import FEATURES, PATIENCE_S, Heard, ScriptedBackend
 
-from lnsim.graph_generator import REGTEST, TIMESTAMP
+from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.frontend.frontend import Frontend
@@ -13,7 +13,7 @@ from node.link.messages import Known, SessionReady
 from node.peer.connection import NoiseConnection
 from node.peer.handshake import Initiator, Responder
 from node.runtime.addresses import split_address
-from node.runtime.config import FrontendConfig
+from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import SystemRuntime
 from node.wire import bolt1
 from node.wire.codec import decode, encode, message_type

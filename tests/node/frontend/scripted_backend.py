@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, TypeVar
 
-from lnsim.graph_generator import REGTEST
+from lnsim.scenario.graph_generator import REGTEST
 from node.crypto.keys import public_key
 from node.gossip.graph import Delta
 from node.link import frames

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from noise_client import INIT, NoiseClient, Site
 from scripted_backend import PeerFrame
 
-from lnsim.graph_generator import REGTEST, message_of
+from lnsim.scenario.graph_generator import REGTEST, message_of
 from node.frontend.health import complaints
 from node.frontend.metrics import gather
 from node.link import frames

@@ -5,12 +5,12 @@ import asyncio
 import pytest
 from noise_client import INIT, NoiseClient, Site
 
-from lnsim.graph_generator import REGTEST
+from lnsim.scenario.graph_generator import REGTEST
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.link.messages import HandshakeDone, HandshakeStarted, SessionReady, Shares, Status
 from node.runtime.addresses import split_address
-from node.runtime.config import NodeKeyConfig
+from node.runtime.config.model import NodeKeyConfig
 from node.wire import bolt1, bolt7
 from node.wire.codec import decode, encode
 
@@ -181,7 +181,7 @@ async def test_another_nodes_key_ends_the_process(site: Site, tmp_path) -> None:
 
 @pytest.mark.parametrize("field", ["proxy_from", "limits_exempt"])
 def test_a_network_that_is_none_is_named(field: str, tmp_path) -> None:
-    from node.runtime.config import FrontendConfig, load
+    from node.runtime.config.model import FrontendConfig, load
 
     path = tmp_path / "f.yaml"
     path.write_text(f"{field}: [10.0.0.0/40]")

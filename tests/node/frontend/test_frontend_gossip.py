@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from noise_client import FEATURES, INIT, Site
 from scripted_backend import OfferFrame
 
-from lnsim.graph_generator import REGTEST, message_of, node_secret
+from lnsim.scenario.graph_generator import REGTEST, message_of, node_secret
 from node.crypto.hashes import hash256
 from node.crypto.keys import public_key, sign
 from node.gossip import repairs, sync

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from noise_client import INIT, NoiseClient, Site
 from scripted_backend import PeerFrame
 
-from lnsim.graph_generator import REGTEST
+from lnsim.scenario.graph_generator import REGTEST
 from node.frontend.connection import Hold
 from node.link.messages import Act, HandshakeStarted
 from node.peer.handshake import HandshakeResult

@@ -3,7 +3,7 @@
 from noise_client import Site
 from scripted_backend import OfferFrame
 
-from lnsim.graph_generator import REGTEST, generate, message_of
+from lnsim.scenario.graph_generator import REGTEST, generate, message_of
 from node.frontend import inbox
 from node.gossip import repairs
 from node.gossip.graph import ChannelAdded

@@ -10,7 +10,7 @@ from node.frontend.frontend import Frontend
 from node.frontend.outgoing import Outgoing, leak
 from node.link.messages import DialFailed, Dialling, Hello, Status
 from node.runtime.addresses import split_address
-from node.runtime.config import FrontendConfig, NodeKeyConfig
+from node.runtime.config.model import FrontendConfig, NodeKeyConfig
 
 ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion:9735"
 ALL = ("ipv4", "ipv6", "dns", "onion", "proxy")

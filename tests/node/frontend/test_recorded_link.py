@@ -8,7 +8,7 @@ import pytest
 from link_recording import CHANNELS, DOWN, UP, Peers, Recording, StillRuntime, Then
 from today import LINK, backend_of_today, backend_steps, frontend_of_today
 
-from lnsim.api_client import CallFailed
+from lnsim.process.api_client import CallFailed
 from node.link import frames
 from node.link.messages import Hello, Welcome
 from node.wire import bolt2

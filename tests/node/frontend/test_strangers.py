@@ -8,12 +8,12 @@ from lone_parts import lone_connection, lone_frontend
 from msgspec.structs import replace
 from noise_client import Site
 
-from lnsim.graph_generator import REGTEST
+from lnsim.scenario.graph_generator import REGTEST
 from node.frontend import answers as answering
 from node.frontend import frontend as frontend_module
 from node.frontend.admission import GossipBudget
 from node.frontend.answers import MAX_QUEUED, SLICE_BYTES, Answers
-from node.frontend.shaking import Shaking
+from node.frontend.pending_handshakes import Shaking
 from node.frontend.strangers import BURST, DEAR_COST, SITE_BURST, Strangers
 from node.link.messages import Known, SessionEnded, Shares
 from node.runtime.addresses import split_address

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from noise_client import INIT, Site
 from scripted_backend import ScriptedBackend
 
-from lnsim.graph_generator import message_of
+from lnsim.scenario.graph_generator import message_of
 from node.gossip.graph import ChannelRemoved
 from node.link import frames
 from node.link.messages import (

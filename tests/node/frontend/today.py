@@ -7,10 +7,10 @@ from link_recording import ALICE, BOB, BOBS_DOOR, StillRuntime
 from noise_client import NoiseClient
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.graph_generator import TIMESTAMP
+from lnsim.scenario.graph_generator import TIMESTAMP
 from node.backend.backend import Backend
 from node.frontend.frontend import Frontend
-from node.runtime.config import BackendConfig, FrontendConfig
+from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.standalone import open_store
 
 LINK = "unix:link.sock"

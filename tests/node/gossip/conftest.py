@@ -5,7 +5,7 @@ from struct import pack
 
 import pytest
 
-from lnsim.graph_generator import REGTEST, generate
+from lnsim.scenario.graph_generator import REGTEST, generate
 from node.crypto.hashes import hash256, sha256
 from node.crypto.keys import public_key, sign
 from node.gossip.graph import Delta, Graph

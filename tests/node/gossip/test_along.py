@@ -2,9 +2,9 @@
 
 from test_routes import NOW_S, diamond, net
 
-from node.gossip.along import route_along
-from node.gossip.routes import Hop, LocalChannel
-from node.gossip.topology import Topology
+from node.pathfinding.along import route_along
+from node.pathfinding.routes import Hop, LocalChannel
+from node.pathfinding.topology import Topology
 
 __all__ = ["diamond", "net"]
 

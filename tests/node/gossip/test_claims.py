@@ -2,11 +2,11 @@
 
 import pytest
 
-from lnsim.graph_generator import REGTEST
-from node.gossip import claims
-from node.gossip.claims import Claims
+from lnsim.scenario.graph_generator import REGTEST
 from node.gossip.graph import Graph
-from node.gossip.topology import Topology
+from node.pathfinding import failure_updates
+from node.pathfinding.failure_updates import Claims
+from node.pathfinding.topology import Topology
 
 SCID, PRIVATE = 600_000 << 40, 77
 
@@ -66,7 +66,7 @@ def test_what_is_not_believed(pen, graph, topology):
 
 
 def test_terms_of_a_channel_that_only_a_route_hint_names(pen, graph, topology, monkeypatch):
-    monkeypatch.setattr(claims, "MAX_CLAIMS", 2)
+    monkeypatch.setattr(failure_updates, "MAX_CLAIMS", 2)
     heard, a, b = Claims(graph, topology), pen.node("A"), pen.node("B")
     heard.hear(update(pen, PRIVATE, base_msat=9), a)
     assert heard.terms(PRIVATE, a, b).fee_base_msat == 9

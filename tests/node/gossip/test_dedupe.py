@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from lnsim.graph_generator import REGTEST
+from lnsim.scenario.graph_generator import REGTEST
 from node.gossip import dedupe
 from node.gossip.dedupe import Aggregation, Answer, Pending
 from node.gossip.graph import Graph

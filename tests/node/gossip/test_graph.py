@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from lnsim.graph_generator import REGTEST, generate
+from lnsim.scenario.graph_generator import REGTEST, generate
 from node.errors import MalformedMessage
 from node.gossip import raw as gossip
 from node.gossip.graph import (

@@ -5,7 +5,7 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from lnsim.graph_generator import REGTEST
+from lnsim.scenario.graph_generator import REGTEST
 from node.gossip import raw as gossip
 from node.gossip import rebroadcast
 from node.gossip.rebroadcast import Rebroadcast

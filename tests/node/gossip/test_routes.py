@@ -8,12 +8,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from lnsim.graph_generator import REGTEST, generate
+from lnsim.scenario.graph_generator import REGTEST, generate
 from node.gossip import raw as gossip
 from node.gossip.graph import ChannelAdded, ChannelRemoved, ChannelUpdated, Graph
-from node.gossip.liquidity import HALF_LIFE_S, Liquidity
-from node.gossip.routes import Hop, LocalChannel, Request, fee_msat, find_routes
-from node.gossip.topology import REBUILD_INTERVAL_S, Topology
+from node.pathfinding.liquidity import HALF_LIFE_S, Liquidity
+from node.pathfinding.routes import Hop, LocalChannel, Request, fee_msat, find_routes
+from node.pathfinding.topology import REBUILD_INTERVAL_S, Topology
 from node.payment.invoice_fields import HintHop
 
 BLOCK = 600_000 << 40
@@ -330,7 +330,7 @@ def test_bounds_of_liquidity(diamond):
 
 
 def test_liquidity_is_bounded(diamond, monkeypatch):
-    monkeypatch.setattr("node.gossip.liquidity.MAX_ENTRIES", 100)
+    monkeypatch.setattr("node.pathfinding.liquidity.MAX_ENTRIES", 100)
     liquidity, topology, scid = Liquidity(), Topology(diamond.graph), diamond.scids["BC"]
     for n in range(500):
         liquidity.observe(n, n & 1, 5, n, succeeded=False)

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from lnsim.graph_generator import REGTEST, generate
+from lnsim.scenario.graph_generator import REGTEST, generate
 from node.gossip import queries, sync
 from node.gossip import raw as gossip
 from node.gossip.graph import ChannelAdded, Graph

@@ -2,11 +2,10 @@
 
 import pytest
 
-from lnsim.graph_generator import REGTEST
+from lnsim.scenario.graph_generator import REGTEST
 from node.bitcoin.scripts import funding_script, p2wsh
 from node.gossip import raw as gossip
 from node.gossip.graph import Graph
-from node.gossip.topology import Topology
 from node.gossip.validation import (
     MAX_ASSUMED_CHANNELS,
     FundingOutput,
@@ -15,6 +14,7 @@ from node.gossip.validation import (
     assumed_funding,
     check,
 )
+from node.pathfinding.topology import Topology
 
 SCID = 600_000 << 40 | 1 << 16
 CAPACITY_SAT = 2_000_000

@@ -6,7 +6,7 @@ import pytest
 
 from node.errors import Refused
 from node.inputs.addresses import parse_address
-from node.runtime.config import BackendConfig, StandaloneConfig, load
+from node.runtime.config.model import BackendConfig, StandaloneConfig, load
 
 
 @pytest.mark.parametrize(

@@ -4,13 +4,13 @@ import pytest
 from typer.testing import CliRunner
 
 from node.cli import app
-from node.runtime import default_config
+from node.runtime.config import default_files
 
 
 @pytest.fixture
 def etc(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr(default_config, "SYSTEM_DIRECTORY", tmp_path / "etc")
+    monkeypatch.setattr(default_files, "SYSTEM_DIRECTORY", tmp_path / "etc")
     for name in ("etc", ".lnnode"):
         (tmp_path / name).mkdir()
     (tmp_path / "etc" / "backend.yaml").write_text(f"{{data_dir: {tmp_path}/system, bitcoind: {{user: a}}}}")

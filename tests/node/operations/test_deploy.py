@@ -10,7 +10,7 @@ import msgspec
 import pytest
 import yaml
 
-from node.runtime.config import BackendConfig, FrontendConfig, Section
+from node.runtime.config.model import BackendConfig, FrontendConfig, Section
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 

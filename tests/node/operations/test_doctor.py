@@ -10,11 +10,12 @@ from ports import free_port
 from typer.testing import CliRunner
 
 from node.cli import app
-from node.operations import doctor_backend, doctor_tor
-from node.operations.doctor import patient
-from node.operations.finding import Level
+from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor import tor as doctor_tor
+from node.operations.doctor.checks import patient
+from node.operations.doctor.finding import Level
 from node.runtime.addresses import join_address
-from node.runtime.tor_config import TorConfig
+from node.runtime.config.tor import TorConfig
 
 
 @pytest.fixture(autouse=True)

@@ -11,10 +11,10 @@ from node.backend.store import identity
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Position
 from node.backend.store.watermark import Watermark
-from node.operations import doctor_backend
-from node.operations.doctor_state import node_id_of
-from node.operations.finding import Level
-from node.runtime.config import BackendConfig
+from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor.finding import Level
+from node.operations.doctor.state import node_id_of
+from node.runtime.config.model import BackendConfig
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 from node.cli import app
 from node.errors import Invalid
 from node.inputs.console import reporting
-from node.runtime.api_client import Api, NobodyAnswers, api_in, call
+from node.runtime.http.api_client import Api, NobodyAnswers, api_in, call
 
 
 @pytest.fixture(params=["backend", "standalone"])

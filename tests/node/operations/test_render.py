@@ -17,7 +17,7 @@ from node.cli import app
 from node.errors import Refused
 from node.operations import units
 from node.operations.templating import TEMPLATES
-from node.runtime.config import BackendConfig, FrontendConfig, load
+from node.runtime.config.model import BackendConfig, FrontendConfig, load
 
 
 def backend(name: str, host: str) -> dict:

@@ -6,8 +6,8 @@ from urllib.request import urlopen
 import pytest
 
 from node.errors import Refused
-from node.runtime.admin import admin
 from node.runtime.histogram import Histogram
+from node.runtime.http.admin import admin
 from node.runtime.metrics import counters, gauge, histogram, registry
 from node.runtime.runtime import SystemRuntime
 

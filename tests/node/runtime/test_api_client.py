@@ -12,9 +12,9 @@ from typer.testing import CliRunner
 
 from node import certs
 from node.errors import Refused
-from node.runtime.api_client import Api, NobodyAnswers, api_of, call
-from node.runtime.config import BackendConfig, TlsConfig, load
-from node.runtime.http_server import HttpServer
+from node.runtime.config.model import BackendConfig, TlsConfig, load
+from node.runtime.http.api_client import Api, NobodyAnswers, api_of, call
+from node.runtime.http.server import HttpServer
 
 
 async def say(request) -> Response:

@@ -12,14 +12,8 @@ import yaml
 
 from node.errors import Refused
 from node.runtime.addresses import join_address, split_address
-from node.runtime.config import (
-    KINDS,
-    BackendConfig,
-    FrontendConfig,
-    StandaloneConfig,
-    load,
-)
-from node.runtime.documented import documented_defaults
+from node.runtime.config.documented import documented_defaults
+from node.runtime.config.model import KINDS, BackendConfig, FrontendConfig, StandaloneConfig, load
 from node.runtime.runtime import SystemRuntime
 
 

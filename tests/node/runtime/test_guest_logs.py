@@ -3,7 +3,7 @@
 import structlog
 
 from node.runtime import logs
-from node.runtime.config import LogConfig
+from node.runtime.config.model import LogConfig
 
 
 def test_a_guest_leaves_logging_as_it_was():

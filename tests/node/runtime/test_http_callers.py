@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from node.runtime import http_callers
 from node.runtime.addresses import split_address
-from node.runtime.http_server import HttpServer
+from node.runtime.http import callers as http_callers
+from node.runtime.http.server import HttpServer
 
 
 async def hello(scope, receive, send) -> None:

@@ -8,7 +8,7 @@ from moto.server import ThreadedMotoServer
 
 from node.crypto.derivation import node_secret
 from node.errors import Refused
-from node.runtime.config import NodeKeyConfig
+from node.runtime.config.model import NodeKeyConfig
 from node.runtime.node_key import load
 
 KEY = bytes(range(1, 33))

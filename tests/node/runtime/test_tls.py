@@ -17,14 +17,14 @@ from typer.testing import CliRunner
 
 from node import certs
 from node.errors import Refused
-from node.runtime import certificates as made
 from node.runtime.addresses import split_address
-from node.runtime.certificates import Role
-from node.runtime.config import BackendConfig, FrontendConfig, TlsConfig, load
-from node.runtime.http_server import HttpServer
+from node.runtime.config.model import BackendConfig, FrontendConfig, TlsConfig, load
+from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime
-from node.runtime.tls import Tls, peer_of
-from node.runtime.tls_listener import MAX_HANDSHAKES
+from node.runtime.tls import certificates as made
+from node.runtime.tls.certificates import Role
+from node.runtime.tls.listener import MAX_HANDSHAKES
+from node.runtime.tls.mutual import Tls, peer_of
 
 LOOPS = [asyncio.new_event_loop, uvloop.new_event_loop]
 PATIENCE_S = 10.0
@@ -177,7 +177,7 @@ async def stranger(port: Port, context: ssl.SSLContext | None, says: bytes = b""
 @pytest.mark.parametrize("new_loop", LOOPS)
 @pytest.mark.parametrize("what", ["plain bytes", "silence", "no certificate", "TLS 1.2"])
 def test_a_stranger_is_let_go_without_a_trace(place, tmp_path, new_loop, what, monkeypatch) -> None:
-    monkeypatch.setattr("node.runtime.tls_listener.HANDSHAKE_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("node.runtime.tls.listener.HANDSHAKE_TIMEOUT_S", 0.5)
 
     async def work() -> None:
         async with Port(backend(place)) as port:
@@ -221,7 +221,7 @@ def test_strangers_who_hold_every_place_do_not_keep_members_out(place, new_loop)
 
 @pytest.mark.parametrize("new_loop", LOOPS)
 def test_a_tls_hello_that_comes_drop_by_drop_has_its_time_and_no_more(place, new_loop, monkeypatch) -> None:
-    monkeypatch.setattr("node.runtime.tls_listener.HANDSHAKE_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("node.runtime.tls.listener.HANDSHAKE_TIMEOUT_S", 0.3)
     hello = ssl.MemoryBIO()
     client = client_context(place, certificate=True).wrap_bio(ssl.MemoryBIO(), hello)
     with pytest.raises(ssl.SSLWantReadError):

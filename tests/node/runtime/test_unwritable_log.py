@@ -9,7 +9,7 @@ import pytest
 import structlog
 
 from node.runtime import logs
-from node.runtime.config import LogConfig
+from node.runtime.config.model import LogConfig
 
 LINES = 3_000  # of a kilobyte: more than a pipe and the queue hold
 PROGRAM = f"""

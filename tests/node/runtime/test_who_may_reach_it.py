@@ -9,8 +9,8 @@ import uvloop
 
 from node.errors import Refused
 from node.runtime.addresses import split_address
-from node.runtime.config import BackendConfig, FrontendConfig, StandaloneConfig, load
-from node.runtime.http_server import HttpServer
+from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, load
+from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime
 
 

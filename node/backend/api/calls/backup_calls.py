@@ -3,7 +3,7 @@
 from node.backend.api.calls.calls import Calls
 from node.backend.api.listing import listed
 from node.backend.api.views import View
-from node.backend.chain.fundings import named
+from node.backend.chain.wallet.fundings import named
 from node.channel.static_backup import Remains, StaticBackup
 from node.errors import Invalid, MalformedMessage
 

@@ -13,9 +13,9 @@ from node.backend.channels.channels import Record
 from node.backend.store.tables import Rows
 from node.channel.limits import receivable_msat
 from node.errors import Already, ErrorCode, Refused
-from node.gossip.pair_history import Pair
 from node.gossip.raw import node_features
-from node.gossip.topology import needs_unknown
+from node.pathfinding.pair_history import Pair
+from node.pathfinding.topology import needs_unknown
 from node.payment.invoice import HintHop
 from node.payment.order import WayIn
 from node.payment.send import Payment

@@ -11,7 +11,7 @@ from node.backend.api import given, views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
 from node.backend.api.wanted import Options, Wanted, checked_label, purse_of
-from node.backend.chain.pusher import bump_cost_sat
+from node.backend.chain.sweep.anchor_cpfp import bump_cost_sat
 from node.backend.channels.batch import Batch, Purse
 from node.backend.channels.channels import Record
 from node.backend.channels.openings import Choices
@@ -20,10 +20,10 @@ from node.backend.store.tables import LABELS, LabelRow
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import Output, parse
 from node.channel import events as ev
-from node.channel.claim_fees import MAX_FEERATE_PER_KW, fee_sat
-from node.channel.closing_model import Feerates
+from node.channel.closing.model import Feerates
 from node.channel.feerates import for_close
 from node.channel.model import ENDED
+from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW, fee_sat
 from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import ErrorCode, Invalid, Refused

@@ -7,8 +7,8 @@ from node.backend.api.calls.calls import Calls
 from node.backend.api.listing import listed
 from node.backend.api.views import View
 from node.backend.api.wanted import checked_label
-from node.backend.chain.chain_client import WalletDetails
-from node.backend.chain.fundings import named
+from node.backend.chain.bitcoind.chain_client import WalletDetails
+from node.backend.chain.wallet.fundings import named
 from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow
 from node.bitcoin.addresses import address_of
 from node.bitcoin.transaction import parse, txid

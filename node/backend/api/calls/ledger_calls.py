@@ -10,8 +10,8 @@ from node.backend.books.entries import Entry, Kind
 from node.backend.books.ledger import Ledger
 from node.backend.store.tables import CLOSED_CHANNELS, LABELS, ChannelRow, Rows
 from node.bitcoin.addresses import address_of
-from node.channel.claims import outputs
 from node.channel.model import Channel, decode
+from node.channel.onchain.claims import outputs
 from node.runtime.in_turns import in_turns
 from node.wire.ids import ChannelId
 

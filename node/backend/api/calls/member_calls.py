@@ -8,7 +8,7 @@ from node.backend.members.tokens import id_of
 from node.errors import Invalid, Misconfigured
 from node.runtime import logs
 from node.runtime.addresses import split_address
-from node.runtime.join_protocol import Token, TokenRole
+from node.runtime.membership.join_protocol import Token, TokenRole
 
 log = logs.get("members")
 

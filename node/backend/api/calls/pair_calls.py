@@ -10,7 +10,7 @@ from node.backend.api.calls.calls import Calls
 from node.backend.api.listing import listed
 from node.backend.api.views import View
 from node.errors import Invalid
-from node.gossip.pair_history import MAX_PAIRS, Pair, PairResult
+from node.pathfinding.pair_history import MAX_PAIRS, Pair, PairResult
 from node.payment.invoice import MAX_AMOUNT_MSAT
 
 Amount = Annotated[int, Meta(ge=0, le=MAX_AMOUNT_MSAT)]

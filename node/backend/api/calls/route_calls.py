@@ -14,7 +14,7 @@ from node.backend.api.given_routes import GivenConstraints
 from node.backend.api.views import View
 from node.channel.limits import MAX_CLTV_EXPIRY, receivable_msat, spendable_msat
 from node.errors import ErrorCode, Invalid, Missing, Refused
-from node.gossip.search import MAX_HOPS
+from node.pathfinding.search import MAX_HOPS
 from node.payment import order
 from node.payment.invoice import MAX_AMOUNT_MSAT
 from node.payment.order import BLOCK_MARGIN, KEYSEND_EXPIRY_DELTA

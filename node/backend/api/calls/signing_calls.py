@@ -2,7 +2,7 @@
 
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
-from node.crypto.spoken import speaker
+from node.crypto.signmessage import speaker
 from node.errors import Invalid
 
 MAX_TEXT = 4_096  # characters that are signed; bytes, if given in hex

@@ -7,8 +7,8 @@ from node.backend.api import given
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
 from node.backend.api.wanted import MAX_SAT, checked_label, purse_of
-from node.backend.chain.chain_client import AddressType, ChainUnavailable
-from node.backend.chain.fundings import named
+from node.backend.chain.bitcoind.chain_client import AddressType, ChainUnavailable
+from node.backend.chain.wallet.fundings import named
 from node.backend.channels.batch import Purse
 from node.backend.store.tables import LABELS, LabelRow
 from node.bitcoin.transaction import Output, parse

@@ -1,0 +1,1 @@
+"""The `lnsim` command line, and what only its commands use."""

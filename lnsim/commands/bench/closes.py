@@ -1,0 +1,148 @@
+"""Many channels closed by force in one block: how soon we bid for what is urgent, and what else the backend does meanwhile."""
+
+import asyncio
+import secrets
+import time
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from lnsim.chain.keys import address_of
+from lnsim.chain.model import COIN
+from lnsim.commands.bench.fixtures.closing_channels import CAPACITY_SAT, FUNDING_DEPTH, Closing, Pair, Us
+from lnsim.commands.bench.fixtures.watch import Watch
+from lnsim.commands.bench.plan import Plan
+from lnsim.peers.hub import HUB, MAX_OUTPUTS, Hub, Purse
+from lnsim.peers.peer import bitcoind_config
+from lnsim.process.loop import new_runtime
+from lnsim.process.loop import run as run_loop
+from lnsim.process.waiting import wait_until
+from node.backend.backend import Backend
+from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
+from node.backend.store import identity
+from node.backend.store.tables import CHANNELS
+from node.bitcoin.transaction import parse
+from node.crypto.derivation import node_secret
+from node.runtime import collector, logs
+from node.runtime.config.model import BackendConfig, LogConfig
+from node.runtime.release import release
+from node.runtime.zmq_client import ZmqHints
+from node.standalone import chain_client, open_store
+
+CHEATS_EVERY = 4  # one peer in so many publishes a revoked commitment
+BLOCK_S = 600.0
+POLL_S = 0.25  # more often, the question would be part of the load
+ASKED_AT_ONCE = 100
+
+Figures = dict[str, Any]
+
+
+def run(plan: Plan) -> Figures:
+    """A backend with SQLite on disk and a chain in a process of its own; 1,000 peers close their channels in one block.
+
+    Each channel holds one HTLC of ours and two of the peer's, whose preimages we know; every fourth peer publishes a
+    revoked commitment. `urgent_s` is the time from that block until the mempool has a bid for everything that somebody
+    else may have later. `blocked_ms` is the longest that another task of the backend had to wait for its turn, from
+    before the block until the next one has taken the claims; `turn_cpu_ms` what the loop's thread computed meanwhile.
+    """
+    with logs.for_a_while(LogConfig(level="critical")):  # whoever cheats is told of, by the hundred
+        return run_loop(_run(plan))
+
+
+async def _run(plan: Plan) -> Figures:
+    hub = Hub(plan.scratch("closes"), 0, _ignore)
+    try:
+        coins = plan.closes * CAPACITY_SAT // COIN + 2
+        await hub.start_chain({HUB: Purse(coins=coins)})
+        config = BackendConfig(
+            data_dir=str(hub.directory / HUB),
+            reconnect=False,
+            bitcoind=msgspec.convert(bitcoind_config(hub.endpoint, HUB), type(BackendConfig().bitcoind)),
+        )
+        closings = await _channels(hub, config.directory, plan.closes)
+        store = open_store(config)
+        store.commit([(CHANNELS.put, [closing.row for closing in closings])])
+        client, http = chain_client(config.bitcoind)
+        hints = ZmqHints(config.bitcoind.zmq)
+        others = asyncio.all_tasks()
+        backend = Backend(new_runtime(), config, client, store, release(), hints)
+        try:
+            await backend.start()
+            collector.spare()  # as `lnnode backend` does
+            return await _measure(hub, backend, client, closings)
+        finally:
+            await backend.stop()
+            left = asyncio.all_tasks() - others  # as a rule its process ends now
+            for task in left:
+                task.cancel()
+            await asyncio.gather(*left, return_exceptions=True)
+            hints.close()
+            await http.close()
+    finally:
+        await hub.stop()
+
+
+def _ignore(kind: str, text: str) -> None:
+    """Whatever goes wrong shows in the figures' absence."""
+
+
+async def _channels(hub: Hub, directory: Path, count: int) -> list[Closing]:
+    """All funded by few transactions, in one block."""
+    seed = identity.load_seed(directory, secrets.token_bytes(identity.SEED_SIZE), first=True)
+    us = Us(node_secret(seed), identity.channel_seed(seed))
+    height: int = await hub.chain.call("getblockcount")
+    pairs = {pair.script: pair for pair in (Pair(us, number, height) for number in range(count))}
+    scripts, txs = list(pairs), []
+    for start in range(0, count, MAX_OUTPUTS):
+        amounts = {address_of(script): CAPACITY_SAT / COIN for script in scripts[start : start + MAX_OUTPUTS]}
+        name = await hub.wallet(HUB).call("sendmany", "", amounts)
+        txs.append(bytes.fromhex(await hub.chain.call("getrawtransaction", name)))
+    await hub.mine(FUNDING_DEPTH)
+    for tx in txs:
+        for index, output in enumerate(parse(tx).outputs):
+            if output.script in pairs:
+                pairs[output.script].fund(tx, index, height + 1)
+    return [pair.use(cheats=number % CHEATS_EVERY == 0) for number, pair in enumerate(pairs.values())]
+
+
+async def _measure(hub: Hub, backend: Backend, client: ChainClient, closings: Sequence[Closing]) -> Figures:
+    watch = Watch()
+
+    async def wait_for_bids(outpoints: Iterable[frozenset[Outpoint]]) -> None:
+        missing = [outpoint for each in outpoints for outpoint in sorted(each)]
+
+        async def are_out() -> bool:
+            while missing and None not in await client.mempool_spenders(missing[-ASKED_AT_ONCE:]):
+                del missing[-ASKED_AT_ONCE:]
+            return not missing
+
+        await wait_until(are_out, BLOCK_S, "a bid for each output", POLL_S)
+
+    async def has_looked() -> bool:
+        return backend.chain.sweeper.open.claims > 0
+
+    async def all_is_taken() -> bool:
+        return not backend.chain.sweeper.open.claims
+
+    await backend.journal.settled()
+    watching = asyncio.create_task(watch.run())
+    try:
+        commitments = [closing.commitment.hex() for closing in closings]
+        await hub.chain.call("generateblock", await client.new_address(), commitments)
+        began_s = time.monotonic()
+        await wait_for_bids(closing.urgent for closing in closings)
+        urgent_s = time.monotonic() - began_s
+        await wait_for_bids(closing.calm for closing in closings)
+        await wait_until(has_looked, BLOCK_S, "all claims seen", POLL_S)
+        await hub.mine(1)
+        await wait_until(all_is_taken, BLOCK_S, "nothing left to claim", POLL_S)
+        await asyncio.sleep(POLL_S)  # what the last turn took counts as well
+    finally:
+        watching.cancel()
+    return {
+        "urgent_s": urgent_s,
+        "blocked_ms": watch.blocked_s * 1_000,
+        "turn_cpu_ms": watch.cpu_s * 1_000,
+    }

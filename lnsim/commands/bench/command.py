@@ -1,0 +1,141 @@
+"""`lnsim bench`: run benchmarks, show them to people, hand them to machines."""
+
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, NoReturn
+
+import msgspec
+import typer
+from msgspec.structs import replace
+from rich.console import Console
+
+from lnsim.commands.bench import plan as plans
+from lnsim.commands.bench import table
+from lnsim.commands.bench.registry import BENCHMARKS, Figures
+from lnsim.report.time_left import TimeLeft
+from lnsim.scenario.graph_generator import CHANNELS
+from lnsim.stages.target.target import ChainEndpoint, Target
+from node.errors import Refused
+
+BAD_USAGE = 2
+
+app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
+
+
+def main(arguments: list[str]) -> None:
+    """Run with the arguments of a command line; ends the process."""
+    app(arguments, prog_name="lnsim bench")
+
+
+@app.command()
+def bench(
+    names: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[NAME]...", help=f"Any of: {', '.join(BENCHMARKS)}. Default: all."),
+    ] = None,
+    *,
+    json: Annotated[bool, typer.Option("--json", help="Print JSON instead of a table.")] = False,
+    seconds: Annotated[
+        float | None, typer.Option("--seconds", min=0.05, help="Duration of each measurement.")
+    ] = None,
+    quick: Annotated[
+        bool, typer.Option("--quick", help="Use small sizes, for rough figures within a minute.")
+    ] = False,
+    database: Annotated[
+        str, typer.Option("--database", help="URL of an empty PostgreSQL database, for `store`.")
+    ] = "",
+    target: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NODE_ID@HOST:PORT", help="For `relay`: another node to compare with. Repeatable."
+        ),
+    ] = None,
+    chain: Annotated[
+        str, typer.Option(metavar="URL", help="http://USER:PASSWORD@HOST:PORT, the targets' regtest RPC.")
+    ] = "",
+    chain_cookie: Annotated[
+        Path | None, typer.Option(help="bitcoind's .cookie file, instead of a user and password.")
+    ] = None,
+    pid: Annotated[
+        list[int] | None,
+        typer.Option(help="A process of the target, if it cannot be found by its port. Repeatable."),
+    ] = None,
+) -> None:
+    """Benchmark the node, beside this machine's limits measured in the same run."""
+    chosen = list(dict.fromkeys(names or BENCHMARKS))
+    unknown = [name for name in chosen if name not in BENCHMARKS]
+    if unknown:
+        _refuse(f"no benchmark {unknown[0]!r}; there are {', '.join(BENCHMARKS)}")
+    try:
+        others = _others(target or (), chain, chain_cookie, pid or ())
+    except Refused as error:
+        _refuse(str(error))
+    # a short path: Unix sockets live in it
+    with tempfile.TemporaryDirectory(prefix="lnsim-bench-") as directory:
+        plan = plans.quick(Path(directory)) if quick else plans.Plan(directory=Path(directory))
+        plan = replace(
+            plan, seconds=plan.seconds if seconds is None else seconds, database=database, others=others
+        )
+        try:
+            figures = measure(chosen, plan)
+        except Refused as error:
+            _refuse(str(error))
+    if json:
+        typer.echo(msgspec.json.encode(_rounded(figures)).decode())
+    else:
+        _show(figures, plan)
+
+
+def _others(targets: Sequence[str], chain: str, cookie: Path | None, pids: Sequence[int]) -> plans.Others:
+    """Raises Refused for what makes no sense together."""
+    if bool(targets) != bool(chain):
+        raise Refused("--target and --chain go together: channels with another node need its regtest chain")
+    if pids and len(targets) != 1:
+        raise Refused("--pid needs exactly one --target; several targets are found by their ports")
+    if not targets:
+        return plans.Others()
+    return plans.Others(tuple(map(Target.parse, targets)), ChainEndpoint.parse(chain, cookie), tuple(pids))
+
+
+def _refuse(text: str) -> NoReturn:
+    typer.echo(f"lnsim: {text}", err=True)
+    raise typer.Exit(BAD_USAGE)
+
+
+def measure(names: list[str], plan: plans.Plan) -> dict[str, Figures]:
+    """Run them one after the other; who watches sees on stderr which one is running."""
+    console, time = Console(stderr=True), TimeLeft()
+    figures: dict[str, Figures] = {}
+    for done, name in enumerate(names):
+        text = f"{name}: {BENCHMARKS[name].about} ({done + 1} of {len(names)}{time.told(done / len(names))})"
+        if not console.is_terminal:
+            console.print(text)
+        with console.status(text):
+            figures[name] = BENCHMARKS[name].run(plan)
+    return figures
+
+
+def _show(figures: dict[str, Figures], plan: plans.Plan) -> None:
+    result = table.table()
+    for name, found in figures.items():
+        if BENCHMARKS[name].show is None:
+            table.add(result, BENCHMARKS[name], found)
+    console = Console()
+    if result.rows:
+        console.print(result)
+    for name, found in figures.items():
+        if (show := BENCHMARKS[name].show) is not None:
+            console.print(show(found))
+    if plan.channels < CHANNELS and any(BENCHMARKS[name].graph for name in figures):
+        console.print(
+            f"A graph of {plan.channels:,} channels: goals are meant for {CHANNELS:,}.", style="dim"
+        )
+
+
+def _rounded(figures: Figures) -> Figures:
+    """Five digits say more than is known."""
+    return {
+        name: _rounded(value) if isinstance(value, dict) else float(f"{value:.5g}")
+        for name, value in figures.items()
+    }

@@ -1,0 +1,143 @@
+"""Every benchmark, with the figure that it is to reach."""
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec import Struct
+from rich.console import RenderableType
+
+from lnsim.commands.bench import (
+    channels,
+    closes,
+    crowd,
+    forwards,
+    gossip_verify,
+    graph_dump,
+    graph_load,
+    handshakes,
+    history,
+    idle_peer,
+    link,
+    onion_replay,
+    relay,
+    route,
+    store,
+    transport,
+)
+from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.relay_table import relays
+
+Figures = dict[str, Any]
+
+
+class Goal(Struct, frozen=True):
+    """A figure, by its path, that should not be below or above a value (on two cores)."""
+
+    path: tuple[str, ...]
+    at_least: float | None = None
+    at_most: float | None = None
+
+    def met(self, value: float) -> bool:
+        return (self.at_least is None or value >= self.at_least) and (
+            self.at_most is None or value <= self.at_most
+        )
+
+
+class Benchmark(Struct, frozen=True):
+    name: str
+    about: str  # what is measured, in a few words
+    run: Callable[[Plan], Figures]
+    goals: tuple[Goal, ...] = ()
+    graph: bool = False  # whether it runs on a graph of the plan's size
+    show: Callable[[Figures], RenderableType] | None = None  # None: a line for each figure
+
+
+BENCHMARKS = {
+    benchmark.name: benchmark
+    for benchmark in (
+        Benchmark("handshakes", "BOLT 8, responder", handshakes.run, (Goal(("ratio",), at_least=0.7),)),
+        Benchmark(
+            "transport",
+            "138-byte messages encrypted",
+            transport.run,
+            (Goal(("messages_per_s",), at_least=250_000),),
+        ),
+        Benchmark(
+            "gossip_verify",
+            "announcements checked by a frontend",
+            gossip_verify.run,
+            (Goal(("ratio",), at_least=0.85),),
+        ),
+        Benchmark(
+            "graph_load",
+            "a frontend loads the graph",
+            graph_load.run,
+            (Goal(("s",), at_most=3.0), Goal(("rss_mb",), at_most=250.0)),
+            graph=True,
+        ),
+        Benchmark(
+            "graph_dump",
+            "a frontend sends the graph to a peer",
+            graph_dump.run,
+            (Goal(("messages_per_s",), at_least=150_000),),
+            graph=True,
+        ),
+        Benchmark("link", "200-byte messages between processes", link.run),
+        Benchmark(
+            "idle_peer",
+            "memory of a frontend for each idle peer",
+            idle_peer.run,
+            (Goal(("kib",), at_most=20.0),),
+        ),
+        Benchmark("store", "database commits of 1 and of 100 updates", store.run),
+        Benchmark("route", "routes found on the graph", route.run, graph=True),
+        Benchmark(
+            "forwards",
+            "payments through the cluster, by number in flight",
+            forwards.run,
+            (Goal(("1", "p50_ms"), at_most=40.0), Goal(("100", "backend_cpu_ms"), at_most=1.5)),
+        ),
+        Benchmark(
+            "onion_replay",
+            "a forward with onion replay protection, over one without",
+            onion_replay.run,
+            (Goal(("1", "ratio"), at_most=1.03), Goal(("100", "ratio"), at_most=1.03)),
+        ),
+        Benchmark(
+            "relay",
+            "payments of four peers through this node, and through others by --target",
+            relay.run,
+            (Goal(("lnsim", "settled_per_s"), at_least=300.0),),
+            show=relays,
+        ),
+        Benchmark(
+            "tls",
+            "a forward over TLS between frontends and backend",
+            forwards.run_tls,
+            (Goal(("ratio",), at_most=1.34),),
+        ),
+        Benchmark(
+            "closes",
+            "1,000 channels closed in one block",
+            closes.run,
+            (Goal(("urgent_s",), at_most=600.0), Goal(("blocked_ms",), at_most=50.0)),
+        ),
+        Benchmark(
+            "channels",
+            "a backend with a growing number of channels",
+            channels.run,
+            (
+                Goal(("50000", "start_s"), at_most=30.0),
+                Goal(("50000", "rss_mb"), at_most=2_000.0),
+                Goal(("50000", "blocked_ms"), at_most=50.0),
+            ),
+        ),
+        Benchmark("crowd", "20,000 idle peers at four frontends", crowd.run, (Goal(("late",), at_most=0.0),)),
+        Benchmark(
+            "history",
+            "a backend after ten million HTLCs and a million forwards",
+            history.run,
+            (Goal(("full", "day_ms"), at_most=100.0),),
+        ),
+    )
+}

@@ -1,0 +1,130 @@
+"""`lnsim explore`: random faults over many seeds in world mode; what breaks is made small and told how to see again."""
+
+import itertools
+import json as json_format
+import os
+import re
+import shlex
+from pathlib import Path
+from typing import Annotated, NoReturn
+
+import typer
+
+from lnsim.commands.explore.search import Found, Runs, Tried, search, smallest
+from lnsim.commands.explore.shrink import MAX_RUNS
+from lnsim.report.time_left import TimeLeft, spoken
+from lnsim.scenario.library import find
+from lnsim.scenario.load import dump, load
+from lnsim.scenario.model import Scenario
+from node.errors import Refused
+
+BROKEN = 1
+WRONG_FILE = 2
+TIME = re.compile(r"(\d+(?:\.\d+)?)(s|m|h)")
+SECONDS = {"s": 1, "m": 60, "h": 3_600}
+
+
+def explore(
+    file: Annotated[
+        Path | None, typer.Argument(help="Scenario to add faults to. Default: small random ones.")
+    ] = None,
+    *,
+    seeds: Annotated[
+        int | None, typer.Option(min=1, help="Number of seeds. Default: 100, or until --time is up.")
+    ] = None,
+    first: Annotated[int, typer.Option(min=0, help="The first seed; the others follow.")] = 0,
+    time_: Annotated[str, typer.Option("--time", help="Start no new seed after this time: 60s, 10m.")] = "",
+    jobs: Annotated[int, typer.Option(min=1, help="Number of processes.")] = os.cpu_count() or 1,
+    keep_going: Annotated[bool, typer.Option(help="Continue after a failure, without shrinking it.")] = False,
+    json: Annotated[bool, typer.Option("--json", help="Print only a JSON summary.")] = False,
+) -> None:
+    """Run deterministic simulations with random faults over many seeds, and shrink the first failure."""
+    from lnsim.commands.explore.world import what_breaks  # noqa: PLC0415 - a whole node, which no other command waits for
+
+    try:
+        scenario = None if file is None else load(find(file))
+        until_s = _seconds(time_) if time_ else None
+    except Refused as error:
+        _fail(str(error))
+    if seeds is None and until_s is None:
+        seeds = 100
+    numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
+    time, done, broken = TimeLeft(), 0, list[Tried]()
+    if not json:
+        typer.echo("the first seeds run", nl=False)
+    for tried in search(scenario, numbers, jobs, until_s, what_breaks):
+        done += 1
+        if tried.complaints:
+            broken.append(tried)
+            typer.echo(f"\nseed {tried.seed}: {'; '.join(tried.complaints)}", err=json)
+            typer.echo(f"  as it is: {_write(tried.scenario, tried.seed)}", err=json)
+            if not keep_going:
+                break
+        elif not json:
+            share = max(done / seeds if seeds else 0.0, time.passed_s / until_s if until_s else 0.0)
+            told = f"{done} seeds in {spoken(time.passed_s)}, {len(broken)} broken{time.told(share)}"
+            typer.echo(f"\r{told:60}", nl=False)
+    if not json:
+        typer.echo()
+    elapsed_s = time.passed_s
+    runs = what_breaks if json else _told(what_breaks)
+    lines = [] if keep_going else [_tell(smallest(tried, runs), quiet=json) for tried in broken]
+    if json:
+        summary = {
+            "seeds": done,
+            "seconds": elapsed_s,
+            "broken": [t.seed for t in broken],
+            "reproduce": lines,
+        }
+        typer.echo(json_format.dumps(summary))
+    else:
+        typer.echo(f"{done} seeds, {len(broken)} broken, {elapsed_s:.0f} s")
+    if broken:
+        raise typer.Exit(BROKEN)
+
+
+def _told(run: Runs) -> Runs:
+    """Making a failure small takes minutes: each run of it is told."""
+    turns = itertools.count(1)
+
+    def telling(scenario: Scenario, seed: int) -> tuple[str, ...]:
+        typer.echo(f"\rshrinking: run {next(turns)} of at most {MAX_RUNS} ", nl=False)
+        return run(scenario, seed)
+
+    return telling
+
+
+def _tell(found: Found, *, quiet: bool) -> str:
+    """Write the small scenario where we are, and say how to run it."""
+    line = _write(found.scenario, found.seed)
+    if not quiet:
+        typer.echo(f"\nshrunk in {found.runs} runs: {_size(found.scenario)}")
+        for complaint in found.complaints:
+            typer.echo(f"  {complaint}")
+        typer.echo(f"reproduce with: {line}")
+    return line
+
+
+def _write(scenario: Scenario, seed: int) -> str:
+    """Into the directory where we are; the command that runs it."""
+    path = Path(f"explore-{seed}.yaml")
+    path.write_text(dump(scenario))
+    return shlex.join(["lnsim", "run", str(path), "--world", "--seed", str(seed)])
+
+
+def _size(scenario: Scenario) -> str:
+    peers = sum(spec.count for spec in scenario.topology.peers.values())
+    frontends = scenario.topology.cluster.frontends
+    return f"{len(scenario.workloads)} workloads, {peers} peers, {frontends} frontends, {scenario.duration_s:g} s"
+
+
+def _seconds(text: str) -> float:
+    found = TIME.fullmatch(text)
+    if found is None:
+        raise Refused(f"--time {text}: write it as 60s, 10m or 2h")
+    return float(found[1]) * SECONDS[found[2]]
+
+
+def _fail(text: str) -> NoReturn:
+    typer.echo(f"lnsim: {text}", err=True)
+    raise typer.Exit(WRONG_FILE)

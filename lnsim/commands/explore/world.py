@@ -1,0 +1,43 @@
+"""One run of the virtual world, as `search` wants it: what broke."""
+
+import datetime as dt
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import MAX_SETTLING_S, run_world
+from lnsim.report.result import RunResult
+from lnsim.run.runner import Origin
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import Scenario
+
+MAX_RUN_S = 240.0  # of the processor's time: most take seconds, closes by force under slow disks a minute
+MAX_CALMING_S = (
+    900.0  # of the world, where no channel ends by force: a hang is then told after seconds, not minutes
+)
+WORLD_START = dt.datetime(2026, 1, 1, tzinfo=dt.UTC)
+
+
+def what_breaks(scenario: Scenario, seed: int) -> tuple[str, ...]:
+    """Broken invariants in words; expectations are for runs that somebody planned."""
+    origin = Origin("world", "", WORLD_START.isoformat())
+    return told(
+        lambda: run_world(scenario, seed, origin, Quiet(), most_s=MAX_RUN_S, settling_s=_settling_s(scenario))
+    )
+
+
+def _settling_s(scenario: Scenario) -> float:
+    if any(isinstance(each, wl.ByForce | wl.DataLoss) for each in scenario.workloads):
+        return MAX_SETTLING_S
+    lasting_s = (getattr(each, field, 0.0) for each in scenario.workloads for field in ("hold_s", "for_s"))
+    return MAX_CALMING_S + 2 * max(lasting_s, default=0.0)
+
+
+def told(run: Callable[[], RunResult]) -> tuple[str, ...]:
+    """Simulated peers are asked in our own process: a fault of the node that they run may end all of it."""
+    try:
+        return tuple(run().complaints)
+    except Exception as error:  # noqa: BLE001 - whatever it is, it was found
+        where = traceback.extract_tb(error.__traceback__)[-1]
+        return (f"{error!r} in {where.name}, {Path(where.filename).name}:{where.lineno}",)

@@ -1,0 +1,202 @@
+"""From a network to a scenario, with a note for each thing that was assumed, changed or left out."""
+
+import re
+import unicodedata
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain, count
+from statistics import fmean, median
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from lnsim.commands.importer.formats import Activity, Channel, Network, Range
+from lnsim.commands.importer.neighbourhood import cut
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.check import supply_complaints
+from lnsim.scenario.model import MAX_CAPACITY_SAT, BetweenSpec, FeeRule, PeersSpec, Policy, Scenario, Topology
+from lnsim.scenario.network import whole
+from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_DELTA_BLOCKS
+from node.errors import Refused
+from node.payment.terms import MAX_FEE
+
+MIN_CAPACITY_SAT = 20_000
+MAX_NAME = 16  # characters: a node's name is in the paths of its sockets
+RESERVED = frozenset({wl.HUB, wl.BACKEND, wl.STANDBY, wl.ANY_FRONTEND, "f", "rude", "worker"})
+DURATION_S = 300.0
+RATE_PER_S = 1.0
+MIN_AMOUNT_SAT, MAX_AMOUNT_SAT = 1_000, 1_000_000
+CAPACITY_SHARE = 20  # the largest payment is this part of the median channel
+
+
+class Imported(Struct, frozen=True):
+    scenario: Scenario
+    notes: list[str]
+    node_ids: dict[str, str]  # by group
+
+
+def convert(network: Network, hub: str, max_nodes: int, max_channels: int) -> Imported:
+    """Raises Refused where the hub has no channel that can be simulated."""
+    usable = {each.name: each for each in network.channels if _is_usable(each)}.values()
+
+    def fits(channels: list[Channel]) -> bool:
+        topology = _topology(channels, _groups(channels, hub, {}))
+        return len(channels) <= max_channels and not any(supply_complaints(topology))
+
+    kept = cut(list(usable), hub, max_nodes, fits)
+    groups = _groups(kept, hub, network.aliases)
+    if len(groups) < 3:
+        raise Refused(
+            f"--node {hub!r}: has fewer than two neighbours with a public, enabled channel, so nothing would be "
+            "forwarded; choose another node, or raise --max-channels"
+        )
+    by_name = groups | {alias: groups[node] for node, alias in network.aliases.items() if node in groups}
+    declared = [found for each in network.activity if (found := _workload(each, by_name))]
+    workloads = declared or [_random_traffic(kept, groups)]
+    scenario = Scenario(
+        duration_s=DURATION_S,
+        topology=replace(_topology(kept, groups), fees=(FeeRule(at=wl.HUB),)),
+        workloads=tuple(workloads),
+        claim=f"What the hub earns among {len(groups) - 1} of its neighbours.",
+    )
+    notes = chain(
+        _cut_notes(network, hub, kept, len(groups)),
+        _traffic_notes(workloads[0], len(declared), len(network.activity)),
+        _changes(kept),
+    )
+    return Imported(scenario, list(notes), {group: node for node, group in groups.items()})
+
+
+def _is_usable(channel: Channel) -> bool:
+    enabled = any(policy is not None and not policy.disabled for policy in channel.policies)
+    return channel.is_public and enabled and channel.nodes[0] != channel.nodes[1]
+
+
+def _groups(channels: Sequence[Channel], hub: str, aliases: Mapping[str, str]) -> dict[str, str]:
+    """A group of one for each node, by node id."""
+    groups = {hub: wl.HUB}
+    for node in chain.from_iterable(each.nodes for each in channels):
+        if node in groups:
+            continue
+        base = _slug(aliases.get(node, "")) or f"node_{_slug('x' + node)[1:9]}"
+        candidates = chain([base], (f"{base}_{number}" for number in count(2)))
+        # Its node is NAME1, so a final digit could make that another group's name.
+        names = (name + "_" if name[-1].isdigit() else name for name in candidates)
+        groups[node] = next(name for name in names if name not in RESERVED and name not in groups.values())
+    return groups
+
+
+def _slug(alias: str) -> str:
+    """Aliases are other people's text; only letters, digits and _ remain."""
+    plain = unicodedata.normalize("NFKD", alias).encode("ascii", "ignore").decode().lower()
+    name = re.sub(r"[^a-z0-9]+", "_", plain).strip("_")[:MAX_NAME].rstrip("_")
+    return f"n{name}" if name[:1].isdigit() else name
+
+
+def _topology(channels: Sequence[Channel], groups: Mapping[str, str]) -> Topology:
+    between = tuple(
+        BetweenSpec(
+            of=(groups[each.nodes[0]], groups[each.nodes[1]]),
+            capacity_sat=_capacity_sat(each),
+            name=each.name,
+            opener_fees=_policy(each.policies[0]),
+            acceptor_fees=_policy(each.policies[1]),
+        )
+        for each in channels
+    )
+    peers = {name: PeersSpec(count=1) for name in groups.values() if name != wl.HUB}
+    return whole(Topology(peers=peers, channels=between))
+
+
+def _capacity_sat(channel: Channel) -> int:
+    return min(max(channel.capacity_sat, MIN_CAPACITY_SAT), MAX_CAPACITY_SAT)
+
+
+def _policy(policy: Policy | None) -> Policy:
+    """Within what our nodes can announce."""
+    if policy is None:
+        return Policy(disabled=True)
+    most_msat = policy.htlc_maximum_msat
+    return replace(
+        policy,
+        base_msat=min(policy.base_msat or 0, MAX_FEE),
+        ppm=min(policy.ppm or 0, MAX_FEE),
+        cltv_delta=min(max(policy.cltv_delta or 0, MIN_DELTA_BLOCKS), MAX_EXPIRY_BLOCKS),
+        htlc_maximum_msat=most_msat and max(most_msat, policy.htlc_minimum_msat or 0),
+    )
+
+
+def _random_traffic(channels: Sequence[Channel], groups: Mapping[str, str]) -> wl.Payments:
+    others = tuple(name for name in groups.values() if name != wl.HUB)
+    most_sat = min(MAX_AMOUNT_SAT, int(median(map(_capacity_sat, channels))) // CAPACITY_SHARE)
+    amounts = 1_000 * MIN_AMOUNT_SAT, 1_000 * most_sat
+    return wl.Payments(payers=others, payees=others, rate_per_s=RATE_PER_S, amount_msat=amounts)
+
+
+def _workload(activity: Activity, groups: Mapping[str, str]) -> wl.Payments | None:
+    """None where it cannot happen in the cut network, or within the run."""
+    payer, payee = groups.get(activity.source), groups.get(activity.destination)
+    interval_s, amounts = fmean(_range(activity.interval_secs)), _range(activity.amount_msat)
+    start_s = activity.start_secs or 0
+    is_empty = not interval_s or not amounts[0] or activity.count == 0 or start_s >= DURATION_S
+    if payer is None or payee is None or payer == payee or is_empty:
+        return None
+    return wl.Payments(
+        payers=(payer,),
+        payees=(payee,),
+        rate_per_s=1 / interval_s,
+        arrivals="fixed",
+        amount_msat=amounts,
+        amounts="uniform",
+        keysend=1.0,
+        start_s=start_s,
+        count=activity.count,
+    )
+
+
+def _range(value: Range) -> tuple[int, int]:
+    return (value, value) if isinstance(value, int) else (min(value), max(value))
+
+
+def _cut_notes(network: Network, hub: str, kept: Sequence[Channel], nodes: int) -> Iterator[str]:
+    own, own_kept = ([each for each in some if hub in each.nodes] for some in (network.channels, kept))
+    share = sum(each.capacity_sat for each in own_kept) / max(1, sum(each.capacity_sat for each in own))
+    yield (
+        f"Kept: {nodes} nodes and {len(kept):,} of {len(network.channels):,} channels, "
+        f"among them {len(own_kept)} of the hub's {len(own):,} ({share:.0%} of its capacity)."
+    )
+    if unusable := sum(not _is_usable(each) for each in own):
+        yield f"Left out: {unusable} channels of the hub that are private, or disabled in both directions."
+    if len(kept) < len(network.channels):
+        yield "Routes through the other nodes do not exist, so the hub has less competition than in reality."
+    yield "Assumed: every channel starts half full (`balance`), and nobody rebalances."
+    yield "Assumed: all nodes are online and run this implementation, with its pathfinding and HTLC slots."
+
+
+def _traffic_notes(first: wl.Payments, declared: int, listed: int) -> Iterator[str]:
+    if declared:
+        yield f"Traffic: {declared} of the file's {listed} activities, each at its mean interval."
+        return
+    if listed:
+        yield f"Left out: the file's {listed} activities, of which none can run among these nodes."
+    least_sat, most_sat = (amount // 1_000 for amount in first.amount_msat)
+    yield (
+        f"Assumed: the neighbours pay each other at random, {least_sat:,} to {most_sat:,} sat, "
+        "for a fee of at most 1% or 10 sat. The file says nothing about real traffic."
+    )
+
+
+def _changes(kept: Sequence[Channel]) -> Iterator[str]:
+    counts = Counter[str]()
+    for each in kept:
+        limits = f"{MIN_CAPACITY_SAT:,} to {MAX_CAPACITY_SAT:,} sat"
+        counts[f"Changed: {{}} capacities, to lie within {limits}."] += (
+            _capacity_sat(each) != each.capacity_sat
+        )
+        counts["Left out: the inbound fees of {} channels."] += each.has_inbound_fees
+        for policy in each.policies:
+            if policy is None:
+                counts["Disabled: {} directions that have no policy."] += 1
+            elif _policy(policy) != policy:
+                counts[f"Changed: {{}} policies, such as a cltv_delta below {MIN_DELTA_BLOCKS}."] += 1
+    return (text.format(number) for text, number in counts.items() if number)

@@ -1,0 +1,1 @@
+"""`lnsim run`: its options and its live screen."""

@@ -1,0 +1,169 @@
+"""`lnsim sweep FILE --vary PATH=A,B,C`: repeated, interleaved runs, and one table of them."""
+
+import secrets
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import fmean
+from typing import Annotated, NoReturn
+
+import typer
+from msgspec import Struct
+from msgspec.structs import replace
+from rich.console import Console
+
+from lnsim.commands.run.command import FALLS_SHORT, MAX_SEED, WRONG_FILE, ChainCookie, ChainUrl, TargetNode
+from lnsim.commands.run.execute import Where, execute
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.sweep import page, store, summary
+from lnsim.commands.sweep.plan import Plan, Variant, plan
+from lnsim.report.directory import write_page
+from lnsim.report.outputs import writable
+from lnsim.report.result import RunResult
+from lnsim.report.time_left import spoken
+from lnsim.run.runner import STOPPED
+from lnsim.scenario.library import ScenarioFile, find
+from lnsim.scenario.load import dump
+from lnsim.stages.target.target import check as check_target
+from node.errors import Refused
+
+INTERRUPTED = 130
+MAX_REPEAT = 100
+PAGE = "sweep.html"
+SHARED = "topology.cluster.channels"  # simulated peers have these settings too
+
+
+class _Sweep(Struct, frozen=True):
+    plan: Plan
+    directory: Path
+    where: Where
+    seed: int
+    arguments: list[str]  # those that `lnsim run` takes too
+
+
+def sweep(
+    file: ScenarioFile,
+    *,
+    vary: Annotated[
+        list[str], typer.Option(metavar="PATH=A,B,C", help="The scenario field to vary, and its values.")
+    ],
+    repeat: Annotated[int, typer.Option(min=1, max=MAX_REPEAT, help="Runs of each value.")] = 5,
+    report: Annotated[
+        Path | None, typer.Option(help="Keep the runs and sweep.html in this directory. Default: NAME-sweep.")
+    ] = None,
+    metric: Annotated[
+        list[str] | None, typer.Option(help="Show this metric instead of the usual ones. Repeatable.")
+    ] = None,
+    seed: Annotated[
+        int | None, typer.Option(help="RNG seed of the first round. Default: the file's, or a random one.")
+    ] = None,
+    world: Annotated[
+        bool, typer.Option("--world", help="Run as deterministic simulations, on virtual time.")
+    ] = False,
+    set_: Annotated[
+        list[str] | None, typer.Option("--set", help="Override a field in every run: PATH=VALUE. Repeatable.")
+    ] = None,
+    target: TargetNode = "",
+    chain: ChainUrl = "",
+    chain_cookie: ChainCookie = None,
+) -> None:
+    """Run a scenario with several values of one field. The same command resumes an interrupted sweep."""
+    if len(vary) > 1:
+        _fail("--vary: a sweep varies one field; fix the others with --set", WRONG_FILE)
+    overrides = set_ or []
+    arguments = [
+        str(file),
+        *(["--world"] if world else []),
+        *(["--target", target] if target else []),
+        *(["--chain", "..."] if chain else []),  # it holds a password
+        *(word for each in overrides for word in ("--set", each)),
+    ]
+    try:
+        where = Where.of(
+            world=world, target=target, chain=chain, chain_cookie=chain_cookie, ray="", listen="", web=False
+        )
+        planned = plan(find(file), vary[0], overrides)
+        first = planned.variants[0].scenario
+        _check_mode(planned, where)
+        directory = report or Path(f"{first.name}-sweep")
+        writable(directory, "--report")
+        mode = where.mode if where.target is None else f"target {where.target.node_id}"
+        seed = store.begin(
+            directory, planned, mode, first.seed if seed is None else seed, secrets.randbelow(MAX_SEED)
+        )
+        results = _run_all(_Sweep(planned, directory, where, seed, arguments), repeat, metric or ())
+        found = summary.summarise(planned.path, results, metric or ())
+        again = ["lnsim", "sweep", *arguments, "--vary", vary[0]]
+        again += ["--repeat", str(repeat), "--seed", str(seed)]
+        write_page(page.render(found, shlex.join(again)), directory / PAGE)
+    except Refused as error:
+        _fail(str(error), WRONG_FILE)
+    except KeyboardInterrupt:
+        _fail("stopped; the finished runs are kept, and the same command resumes", INTERRUPTED)
+    Console().print(summary.render(found))
+    typer.echo(f"report: {directory / PAGE}")
+    if any(row.passed < row.runs for row in found.rows):
+        raise typer.Exit(FALLS_SHORT)
+
+
+def _check_mode(planned: Plan, where: Where) -> None:
+    """Raises Refused."""
+    first = planned.variants[0].scenario
+    if where.target is not None:
+        if planned.path.startswith("topology.cluster.") and not planned.path.startswith(SHARED):
+            _fail(f"--vary {planned.path}: a target is not started here; vary its load or peers", WRONG_FILE)
+        for variant in planned.variants:
+            check_target(variant.scenario, has_chain=where.chain is not None)
+    elif where.mode not in first.modes:
+        _fail(f"{first.name}: runs in {' and '.join(first.modes)} mode only (modes)", WRONG_FILE)
+
+
+def _run_all(job: _Sweep, repeat: int, metrics: Sequence[str]) -> dict[str, list[RunResult]]:
+    order = job.plan.order(repeat)
+    kept = [store.finished(job.directory, variant, turn) for turn, variant in order]
+    left = kept.count(None)
+    typer.echo(
+        f"seed {job.seed}: {len(order) - left} of {len(order)} runs are already in {job.directory}", err=True
+    )
+    results: dict[str, list[RunResult]] = {variant.value: [] for variant in job.plan.variants}
+    done: list[RunResult] = []
+    for (turn, variant), before in zip(order, kept, strict=True):
+        result = before
+        if result is None:
+            wait = f", about {spoken(left * fmean(run.wall_s for run in done))} left" if done else ""
+            typer.echo(
+                f"run {len(done) + 1}/{len(order)}: {job.plan.path}={variant.value}, round {turn}{wait}",
+                err=True,
+            )
+            result = _run_one(job, variant, turn)
+            left -= 1
+        results[variant.value].append(result)
+        done.append(result)
+        if len(done) == len(results):  # a misspelt metric costs one round, not the whole sweep
+            summary.chosen_metrics(done, metrics)
+    return results
+
+
+def _run_one(job: _Sweep, variant: Variant, turn: int) -> RunResult:
+    """All values of a round share a seed, so that they see the same traffic as far as they can."""
+    seed = job.seed + turn - 1
+    command = [
+        "lnsim",
+        "run",
+        *job.arguments,
+        "--set",
+        f"{job.plan.path}={variant.value}",
+        "--seed",
+        str(seed),
+    ]
+    result = execute(variant.scenario, seed, job.where, shlex.join(command), Quiet())
+    if STOPPED in result.complaints:  # the run took the Ctrl-C, and is no sample
+        raise KeyboardInterrupt
+    result = replace(result, scenario=dump(variant.scenario))
+    store.keep(job.directory, variant, turn, result)
+    return result
+
+
+def _fail(text: str, status: int) -> NoReturn:
+    typer.echo(f"lnsim: {text}", err=True)
+    raise typer.Exit(status)

@@ -1,0 +1,102 @@
+"""One run of a scenario in a world: real seconds pass only while something is computed."""
+
+import asyncio
+import contextlib
+import gc
+import math
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from lnsim.commands.run.show import Quiet, Show
+from lnsim.metrics.recorder import Recorder
+from lnsim.report.result import RunResult
+from lnsim.run.runner import STOPPED, Origin, Run
+from lnsim.run.timing import Clock
+from lnsim.scenario.model import Scenario
+from lnsim.stages.world.loop import Stuck, VirtualLoop, run
+from lnsim.stages.world.patience import patience
+from lnsim.stages.world.stage import WorldStage
+from node.runtime import logs
+from node.runtime.config.model import LogConfig
+
+# After a scenario's own time: a channel that ends by force takes hundreds of blocks, each with the time to act on it.
+MAX_SETTLING_S = 4 * 3_600.0
+COLLECTIONS = (50_000, 20, 100)  # gc's thresholds: a sixth of the time is saved
+
+
+def run_world(
+    scenario: Scenario,
+    seed: int,
+    origin: Origin,
+    show: Show,
+    trace_file: Path | None = None,
+    most_s: float = math.inf,
+    *,
+    may_be_stopped: bool = False,
+    settling_s: float = MAX_SETTLING_S,
+) -> RunResult:
+    """The same in every detail for the same scenario and seed; `trace_file` gets a line for each thing that happened.
+
+    A run that has not ended `settling_s` after its scenario has failed, also where it takes more than `most_s` of the
+    processor's time. Where it `may_be_stopped`, Ctrl-C ends the run and not its caller.
+    """
+    began_s = time.perf_counter()
+    with _rare_collections():
+        begun: list[Run] = []
+        work = _run(scenario, seed, origin, show, trace_file, most_s, begun)
+        try:
+            result = run(work, scenario.duration_s + settling_s)
+        except Stuck as stuck:
+            result = begun[0].broken_off(str(stuck))
+        except KeyboardInterrupt:
+            if not (may_be_stopped and begun):
+                raise
+            result = begun[0].broken_off(STOPPED)
+    return replace(result, wall_s=time.perf_counter() - began_s)
+
+
+@contextlib.contextmanager
+def _rare_collections() -> Iterator[None]:
+    """A world makes few cycles and many long-lived values, which the collector would look at again and again."""
+    thresholds = gc.get_threshold()
+    gc.freeze()
+    gc.set_threshold(*COLLECTIONS)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.unfreeze()
+
+
+async def _run(
+    scenario: Scenario,
+    seed: int,
+    origin: Origin,
+    show: Show,
+    trace_file: Path | None,
+    most_s: float,
+    begun: list[Run],
+) -> RunResult:
+    """`begun` gets the run, for whoever has to tell of one that did not end."""
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, VirtualLoop)
+    clock = Clock()
+    stage = WorldStage(scenario, seed, Recorder(clock.now_s), show.say, trace_file)
+    stage.overheard.is_silent = isinstance(show, Quiet)
+    told = Run(stage, clock, origin, show.say)
+    begun.append(told)
+    showing = asyncio.create_task(show.run(told), name="show")
+    try:
+        logging = logs.for_a_while(LogConfig(level="warning", format="text"), stage.overheard)
+        with logging, patience(loop, most_s):
+            result = await told.run()
+    finally:
+        showing.cancel()
+        await asyncio.gather(showing, return_exceptions=True)
+        stage.world.close()
+    trace = stage.world.trace
+    show.say("info", f"trace {trace.digest}: {trace.lines} lines of {loop.time():.1f} s")
+    return result

@@ -1,0 +1,291 @@
+"""BOLT 2 from its text: what both sides of one channel say, in the order in which one of them hears and says it.
+
+Whoever breaks a rule is named once; what follows on that channel means nothing any more.
+"""
+
+from collections.abc import Iterator
+from typing import assert_never
+
+from lnsim.conformance.commitment import SUCCESS_WEIGHT, Pending, State, Terms, objection
+from lnsim.conformance.half import Covered, Half, Htlc
+from node.crypto.hashes import sha256
+from node.crypto.keys import public_key
+from node.wire import bolt2
+
+US, PEER = 0, 1
+MAX_EXPIRY = 500_000_000
+
+Update = (
+    bolt2.UpdateAddHtlc
+    | bolt2.UpdateFulfillHtlc
+    | bolt2.UpdateFailHtlc
+    | bolt2.UpdateFailMalformedHtlc
+    | bolt2.UpdateFee
+)
+Turn = (
+    bolt2.CommitmentSigned
+    | bolt2.RevokeAndAck
+    | bolt2.ChannelReady
+    | bolt2.ChannelReestablish
+    | bolt2.Shutdown
+)
+
+
+class BrokenRule(Exception):  # noqa: N818 - a finding, not a fault of ours
+    """In words, with the BOLT's own where it has some."""
+
+
+class Dialogue:
+    """One channel, from its funding on."""
+
+    def __init__(
+        self, terms: Terms, halves: tuple[Half, Half], opener: int, feerate_per_kw: int, push_msat: int
+    ) -> None:
+        txid, index = terms.funding_txid, terms.funding_index.to_bytes(2, "big")
+        self.channel_id = txid[:-2] + bytes(a ^ b for a, b in zip(txid[-2:], index, strict=True))
+        self.terms = terms
+        self.halves = halves
+        self.is_open = True
+        self.htlcs: list[Htlc] = []
+        self._opener = opener
+        self._feerates = [(-1, feerate_per_kw)]  # place in what the opener said, and the rate from there on
+        self._base_msat = [push_msat, push_msat]  # of either side, without HTLCs that are still to be counted
+        self._base_msat[opener] = terms.funding_sat * 1_000 - push_msat
+        self._returning: dict[int, bolt2.ChannelReestablish] = {}  # who has said where it is
+        self._owing_ready: set[int] = set()  # who has to say channel_ready once more
+
+    def open(self, by: int, signature: bytes) -> None:
+        """Somebody signs the first commitment of the other. Raises BrokenRule."""
+        self._check(by, Covered(), 0, signature, ())
+
+    def begin_anew(self) -> None:
+        """A new connection: before anything else each side says where it is."""
+        self._returning.clear()
+
+    def hear(self, by: int, message: Update | Turn) -> None:
+        """Raises BrokenRule."""
+        match message:
+            case bolt2.UpdateAddHtlc():
+                self._add(by, message)
+            case bolt2.UpdateFulfillHtlc():
+                self._remove(by, message.id, message.payment_preimage)
+            case bolt2.UpdateFailHtlc() | bolt2.UpdateFailMalformedHtlc():
+                self._remove(by, message.id, None)
+            case bolt2.UpdateFee():
+                self._fee(by, message.feerate_per_kw)
+            case bolt2.CommitmentSigned():
+                self._sign(by, message)
+            case bolt2.RevokeAndAck():
+                self._revoke(by, message)
+            case bolt2.ChannelReady():
+                self.halves[by].points[1] = message.second_per_commitment_point
+                self._owing_ready.discard(by)
+            case bolt2.ChannelReestablish():
+                self._return(by, message)
+            case bolt2.Shutdown():
+                self.halves[by].is_leaving = True
+            case _:
+                assert_never(message)
+
+    # updates
+
+    def _add(self, by: int, message: bolt2.UpdateAddHtlc) -> None:
+        own, other = self.halves[by], self.halves[1 - by]
+        rule(not own.is_leaving, "update_add_htlc after shutdown")
+        rule(message.id == own.next_id, f"HTLC {message.id}, and {own.next_id} is next")
+        rule(message.amount_msat >= max(1, other.party.htlc_minimum_msat), "an HTLC below htlc_minimum_msat")
+        rule(message.cltv_expiry < MAX_EXPIRY, "a cltv_expiry that is a time")
+        self.htlcs.append(
+            Htlc(by, message.id, message.amount_msat, message.payment_hash, message.cltv_expiry, own.said)
+        )
+        own.next_id += 1
+        own.said += 1
+        offered = [h for h in self._within(self._next(by), by) if h.by == by]
+        rule(len(offered) <= other.party.max_htlcs, f"{len(offered)} HTLCs, {other.party.max_htlcs} may be")
+        in_flight_msat = sum(h.amount_msat for h in offered)
+        rule(in_flight_msat <= other.party.max_in_flight_msat, f"{in_flight_msat} msat in flight")
+        left_msat = self._balances(self._next(by), by)[by]
+        rule(
+            left_msat >= other.party.reserve_sat * 1_000, f"{left_msat} msat are left, less than its reserve"
+        )
+
+    def _remove(self, by: int, htlc_id: int, preimage: bytes | None) -> None:
+        own = self.halves[by]
+        htlc = self.of(1 - by, htlc_id)
+        rule(htlc is not None and htlc.removed is None, f"HTLC {htlc_id} is removed, and is not there")
+        assert htlc is not None
+        rule(self.is_committed(htlc), f"HTLC {htlc_id} is removed before it is irrevocably committed")
+        rule(
+            preimage is None or sha256(preimage) == htlc.payment_hash, f"a wrong preimage for HTLC {htlc_id}"
+        )
+        htlc.removed, htlc.is_paid = own.said, preimage is not None
+        own.said += 1
+
+    def _fee(self, by: int, feerate_per_kw: int) -> None:
+        rule(by == self._opener, "update_fee from the one who does not pay it")
+        self._feerates.append((self.halves[by].said, feerate_per_kw))
+        self.halves[by].said += 1
+
+    def is_committed(self, htlc: Htlc) -> bool:
+        """In both commitments, and neither side has an older one any more."""
+        offerer, other = self.halves[htlc.by], self.halves[1 - htlc.by]
+        with_other = offerer.covered[other.revoked].own if other.revoked in offerer.covered else 0
+        with_offerer = other.covered[offerer.revoked].others if offerer.revoked in other.covered else 0
+        return htlc.added < min(with_other, with_offerer)
+
+    def holds(self, htlc: Htlc) -> bool:
+        """Whether a commitment that still counts has it."""
+        if htlc not in self.htlcs or htlc.removed is None:
+            return htlc in self.htlcs
+        offerer, remover = self.halves[htlc.by], self.halves[1 - htlc.by]
+        with_offerer, with_remover = remover.covered[offerer.revoked], offerer.covered[remover.revoked]
+        return htlc.removed >= min(with_offerer.own, with_remover.others)
+
+    def is_signed(self, htlc: Htlc) -> bool:
+        """Whether a signature covers it: else it is over with the connection, and nobody needs to say so."""
+        offerer = self.halves[htlc.by]
+        return htlc.added < offerer.covered[offerer.signed].own
+
+    def may_be_dust(self, htlc: Htlc) -> bool:
+        """Whether a commitment may have no output for it (BOLT 3, trimmed outputs)."""
+        fee_sat = (
+            0 if self.terms.has_anchors else SUCCESS_WEIGHT * max(rate for _, rate in self._feerates) // 1_000
+        )
+        return htlc.amount_msat // 1_000 < fee_sat + max(half.party.dust_limit_sat for half in self.halves)
+
+    def of(self, by: int, htlc_id: int) -> Htlc | None:
+        return next((each for each in self.htlcs if each.by == by and each.id == htlc_id), None)
+
+    # commitments
+
+    def _next(self, by: int) -> Covered:
+        """What a signature of this side covers now: all that it said, and what it has acknowledged of the other."""
+        own, other = self.halves[by], self.halves[1 - by]
+        return Covered(own.said, other.covered[own.revoked].own)
+
+    def _sign(self, by: int, message: bolt2.CommitmentSigned) -> None:
+        own, other = self.halves[by], self.halves[1 - by]
+        covered = self._next(by)
+        rule(by not in self._owing_ready, "a commitment_signed, and no channel_ready since the reconnection")
+        rule(covered != own.covered[own.signed], "a commitment_signed without any update")
+        rule(other.revoked == own.signed, "a commitment_signed while a revoke_and_ack is owed for the last")
+        self._check(by, covered, own.signed + 1, message.signature, message.htlc_signatures)
+        own.sign(covered)
+
+    def _check(
+        self, by: int, covered: Covered, number: int, signature: bytes, htlc_signatures: tuple[bytes, ...]
+    ) -> None:
+        balances_msat, other = self._balances(covered, by), 1 - by
+        state = State(
+            number=number,
+            point=self.halves[other].points[number],
+            feerate_per_kw=self._feerate(covered, by),
+            holder_msat=balances_msat[other],
+            other_msat=balances_msat[by],
+            htlcs=tuple(
+                Pending(h.by == other, h.amount_msat, h.payment_hash, h.cltv_expiry)
+                for h in self._within(covered, by)
+            ),
+        )
+        wrong = objection(self.terms, state, signature, htlc_signatures, of_opener=other == self._opener)
+        rule(not wrong, f"signatures: {wrong}")
+
+    def _revoke(self, by: int, message: bolt2.RevokeAndAck) -> None:
+        own, other = self.halves[by], self.halves[1 - by]
+        rule(other.signed == own.revoked + 1, "a revoke_and_ack that nobody waits for")
+        given_up = public_key(message.per_commitment_secret)
+        rule(given_up == own.points[own.revoked], "a secret that is not that of the revoked commitment")
+        own.revoke(message.per_commitment_secret, message.next_per_commitment_point)
+        self._forget()
+
+    def _within(self, covered: Covered, by: int) -> Iterator[Htlc]:
+        """HTLCs of a commitment that this side signs."""
+        said = (covered.own, covered.others) if by == US else (covered.others, covered.own)
+        for htlc in self.htlcs:
+            is_gone = htlc.removed is not None and htlc.removed < said[1 - htlc.by]
+            if htlc.added < said[htlc.by] and not is_gone:
+                yield htlc
+
+    def _balances(self, covered: Covered, by: int) -> list[int]:
+        """Of us and of the peer, in a commitment that this side signs."""
+        said = (covered.own, covered.others) if by == US else (covered.others, covered.own)
+        found = list(self._base_msat)
+        for htlc in self.htlcs:
+            if htlc.added < said[htlc.by]:
+                found[htlc.by] -= htlc.amount_msat
+                if htlc.removed is not None and htlc.removed < said[1 - htlc.by]:
+                    found[1 - htlc.by if htlc.is_paid else htlc.by] += htlc.amount_msat
+        return found
+
+    def _feerate(self, covered: Covered, by: int) -> int:
+        said = covered.own if by == self._opener else covered.others
+        return [rate for place, rate in self._feerates if place < said][-1]
+
+    def _forget(self) -> None:
+        """What both have settled for good is in the balances from now on; a lost message may take one step back."""
+        settled = [self._settled(side) for side in (US, PEER)]
+        left = []
+        for htlc in self.htlcs:
+            if htlc.removed is None or htlc.removed >= settled[1 - htlc.by]:
+                left.append(htlc)
+            elif htlc.is_paid:
+                self._base_msat[htlc.by] -= htlc.amount_msat
+                self._base_msat[1 - htlc.by] += htlc.amount_msat
+        self.htlcs = left
+        while len(self._feerates) > 1 and self._feerates[1][0] < settled[self._opener]:
+            del self._feerates[0]
+
+    def _settled(self, side: int) -> int:
+        """So many of its updates are in every commitment that may still count."""
+        own, other = self.halves[side], self.halves[1 - side]
+        with_other, with_own = own.covered.get(other.revoked - 1), other.covered.get(own.revoked - 1)
+        return min(with_other.own, with_own.others) if with_other and with_own else 0
+
+    # a new connection
+
+    def _return(self, by: int, message: bolt2.ChannelReestablish) -> None:
+        """BOLT 2, message retransmission."""
+        own, other = self.halves[by], self.halves[1 - by]
+        number, revocation = message.next_commitment_number, message.next_revocation_number
+        rule(
+            own.revoked < number <= other.signed + 1,
+            f"next_commitment_number {number}, and it has acknowledged {own.revoked} of {other.signed}",
+        )
+        rule(
+            own.signed - 1 <= revocation <= other.revoked,
+            f"next_revocation_number {revocation}, and it has signed {own.signed} since {other.revoked}",
+        )
+        secret = other.secrets.get(revocation, bytes(32))
+        rule(message.your_last_per_commitment_secret == secret, "your_last_per_commitment_secret is another")
+        self._returning[by] = message
+        if len(self._returning) == 2:
+            is_unused = all(each.next_commitment_number == 1 for each in self._returning.values())
+            self._owing_ready = {US, PEER} if is_unused else set()
+            for side in (US, PEER):
+                self._undo(side, self._returning[1 - side])
+            self._returning.clear()
+
+    def _undo(self, side: int, told: bolt2.ChannelReestablish) -> None:
+        """What the other side has not got, or no signature covers, was never said."""
+        own = self.halves[side]
+        own.signed = told.next_commitment_number - 1
+        own.revoked = min(own.revoked, told.next_revocation_number)
+        own.said = own.covered[own.signed].own
+        for number in [each for each in own.covered if each > own.signed]:
+            del own.covered[number]
+        undone = [h for h in self.htlcs if h.by == side and h.added >= own.said]
+        own.next_id -= len(undone)
+        for htlc in undone:
+            htlc.is_undone = True
+        self.htlcs = [h for h in self.htlcs if h not in undone]
+        for htlc in self.htlcs:
+            if htlc.by != side and htlc.removed is not None and htlc.removed >= own.said:
+                htlc.removed, htlc.is_paid = None, False
+        if side == self._opener:
+            self._feerates = [(place, rate) for place, rate in self._feerates if place < own.said]
+
+
+def rule(holds: bool, broken: str) -> None:
+    """Raises BrokenRule."""
+    if not holds:
+        raise BrokenRule(broken)

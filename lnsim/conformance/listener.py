@@ -1,0 +1,204 @@
+"""Reads along on the link of a node's backend: every message that it says to a peer, or takes from one, in its order."""
+
+from collections.abc import Callable
+
+import msgspec
+
+from lnsim.conformance.channel import PEER, US, BrokenRule, Dialogue, Turn, Update
+from lnsim.conformance.commitment import Party, Terms
+from lnsim.conformance.forwards import Forwards
+from lnsim.conformance.half import Half
+from node.link import frames
+from node.link.messages import CloseSession, Established, Hello, Present, SessionEnded
+from node.wire import bolt1, bolt2
+from node.wire.codec import Message, Unknown, decode
+from node.wire.features import Feature, Features
+
+SessionName = tuple[str, int]  # the frontend's, and its number there
+Opening = tuple[bolt2.OpenChannel, bolt2.AcceptChannel]
+FIRST_CHANNEL_MESSAGE, LAST_CHANNEL_MESSAGE = 32, 136
+
+
+class Session(msgspec.Struct):
+    """Mutable: a connection of one peer."""
+
+    node_id: bytes
+    received: int = 0  # messages are handed over again to a backend that may not have heard them
+
+
+class Neighbour:
+    """All peers of one node at once; `complain` hears of each broken rule once."""
+
+    def __init__(self, complain: Callable[[str], None], forwards: Forwards | None = None) -> None:
+        """`forwards`: who compares what comes in with what goes out, where somebody is to."""
+        self._complain = complain
+        self._forwards = forwards
+        self._sessions: dict[SessionName, Session] = {}
+        self._offers: dict[tuple[bytes, bytes], tuple[int, bolt2.OpenChannel]] = {}
+        self._accepted: dict[tuple[bytes, bytes], bolt2.AcceptChannel] = {}
+        self._channels: dict[bytes, Dialogue] = {}
+        self._spoken_in: dict[bytes, SessionName] = {}  # by channel
+        self.checked = 0  # commitments
+        # hears each update_fail_htlc: channel, HTLC id, reason, and whether the node sent it
+        self.on_failure: Callable[[bytes, int, bytes, bool], None] = lambda *_: None
+
+    def link(self) -> "Tap":
+        """One more connection of a frontend."""
+        return Tap(self)
+
+    def forget(self) -> None:
+        """The node has lost its database: what it says of the channels so far cannot follow from what it said."""
+        for channel_id in list(self._channels):
+            self._close(channel_id)
+
+    # sessions
+
+    def established(self, name: SessionName, node_id: bytes) -> None:
+        self._sessions.setdefault(name, Session(node_id))
+
+    def ended(self, name: SessionName) -> None:
+        self._sessions.pop(name, None)
+
+    def heard(self, name: SessionName, sequence: int, raw: bytes) -> None:
+        session = self._sessions.get(name)
+        if session is not None and sequence > session.received:
+            session.received = sequence
+            self._message(name, session.node_id, PEER, raw)
+
+    def said(self, name: SessionName, raw: bytes) -> None:
+        session = self._sessions.get(name)
+        if session is not None:
+            self._message(name, session.node_id, US, raw)
+
+    # messages
+
+    def _message(self, name: SessionName, node_id: bytes, by: int, raw: bytes) -> None:
+        if not FIRST_CHANNEL_MESSAGE <= int.from_bytes(raw[:2], "big") <= LAST_CHANNEL_MESSAGE:
+            if raw[:2] == bolt1.Error.number.to_bytes(2, "big"):
+                self._close(raw[2:34])  # the chain has the word
+            return
+        message = decode(raw)
+        if isinstance(message, Unknown):
+            return
+        if isinstance(message, bolt2.UpdateFailHtlc):
+            self.on_failure(message.channel_id, message.id, message.reason, by == US)
+        try:
+            self._rules(name, node_id, by, message)
+        except BrokenRule as broken:
+            channel_id = getattr(message, "channel_id", b"") or getattr(message, "temporary_channel_id", b"")
+            self._close(channel_id)
+            who = "the node" if by == US else f"peer {node_id.hex()[:8]}"
+            self._complain(f"BOLT 2, channel {channel_id.hex()[:8]}: {who} sent {broken}")
+
+    def _rules(self, name: SessionName, node_id: bytes, by: int, message: Message) -> None:
+        match message:
+            case bolt2.OpenChannel():
+                self._offers[node_id, message.temporary_channel_id] = by, message
+            case bolt2.AcceptChannel():
+                self._accepted[node_id, message.temporary_channel_id] = message
+            case bolt2.FundingCreated():
+                self._begin(node_id, message)
+            case bolt2.FundingSigned():
+                if dialogue := self._channels.get(message.channel_id):
+                    dialogue.open(by, message.signature)
+            case bolt2.ClosingSigned() | bolt2.ClosingComplete():
+                self._close(message.channel_id)
+            case bolt2.ChannelMessage() if dialogue := self._channels.get(message.channel_id):
+                if self._spoken_in.get(message.channel_id) != name:
+                    if not isinstance(message, bolt2.ChannelReestablish | bolt2.ChannelReady):
+                        return  # of a connection that is over
+                    self._spoken_in[message.channel_id] = name
+                    dialogue.begin_anew()
+                self.checked += isinstance(message, bolt2.CommitmentSigned)
+                assert isinstance(message, Update | Turn), "the others were dealt with"
+                dialogue.hear(by, message)
+                if self._forwards is not None:
+                    _compare(self._forwards, dialogue, by, message)
+
+    def _close(self, channel_id: bytes) -> None:
+        if dialogue := self._channels.pop(channel_id, None):
+            dialogue.is_open = False
+
+    def _begin(self, node_id: bytes, message: bolt2.FundingCreated) -> None:
+        key = node_id, message.temporary_channel_id
+        if key not in self._offers or key not in self._accepted:
+            return
+        (opener, offer), accept = self._offers.pop(key), self._accepted.pop(key)
+        features = Features.from_bytes(offer.channel_type or b"")
+        terms = Terms(
+            has_anchors=features.supports(Feature.OPTION_ANCHORS),
+            funding_txid=message.funding_txid,
+            funding_index=message.funding_output_index,
+            funding_sat=offer.funding_satoshis,
+            opener=_party(offer),
+            accepter=_party(accept),
+        )
+        one, other = (Half(_party(each), each.first_per_commitment_point) for each in (offer, accept))
+        halves = (one, other) if opener == US else (other, one)
+        dialogue = Dialogue(terms, halves, opener, offer.feerate_per_kw, offer.push_msat)
+        self._channels[dialogue.channel_id] = dialogue
+        dialogue.open(opener, message.signature)
+
+
+def _compare(forwards: Forwards, dialogue: Dialogue, by: int, message: Update | Turn) -> None:
+    """What just came in, or went out, against what there is in other channels."""
+    match message:
+        case bolt2.UpdateAddHtlc():
+            (forwards.goes if by == US else forwards.came)(dialogue, dialogue.htlcs[-1])
+        case bolt2.UpdateFailHtlc() | bolt2.UpdateFailMalformedHtlc() if by == US:
+            if htlc := dialogue.of(PEER, message.id):
+                forwards.fails(htlc)
+
+
+def _party(said: bolt2.OpenChannel | bolt2.AcceptChannel) -> Party:
+    return Party(
+        dust_limit_sat=said.dust_limit_satoshis,
+        reserve_sat=said.channel_reserve_satoshis,
+        htlc_minimum_msat=said.htlc_minimum_msat,
+        max_in_flight_msat=said.max_htlc_value_in_flight_msat,
+        max_htlcs=said.max_accepted_htlcs,
+        to_self_delay=said.to_self_delay,
+        funding=said.funding_pubkey,
+        revocation=said.revocation_basepoint,
+        payment=said.payment_basepoint,
+        delayed=said.delayed_payment_basepoint,
+        htlc=said.htlc_basepoint,
+    )
+
+
+class Tap:
+    """Both directions of one link, as its bytes pass."""
+
+    def __init__(self, neighbour: Neighbour) -> None:
+        self._neighbour = neighbour
+        self._frontend_id = ""
+        self._in, self._out = frames.FrameReader(), frames.FrameReader()
+
+    def heard(self, data: bytes) -> None:
+        """From the frontend."""
+        for kind, body in self._in.receive(data):
+            if kind == frames.PEER:
+                number, sequence, raw = frames.split_peer(body)
+                self._neighbour.heard((self._frontend_id, number), sequence, raw)
+            elif kind == frames.CONTROL:
+                match frames.decode_to_backend(body):
+                    case Hello(frontend_id=frontend_id):
+                        self._frontend_id = frontend_id
+                    case Present(sessions=held):
+                        for each in held:
+                            self._neighbour.established((self._frontend_id, each.number), each.node_id)
+                    case SessionEnded(number, _):
+                        self._neighbour.ended((self._frontend_id, number))
+
+    def said(self, data: bytes) -> None:
+        """By the backend."""
+        for kind, body in self._out.receive(data):
+            if kind == frames.PEER:
+                number, _, raw = frames.split_peer(body)
+                self._neighbour.said((self._frontend_id, number), raw)
+            elif kind == frames.CONTROL:
+                message = frames.decode_to_frontend(body)
+                if isinstance(message, Established):
+                    self._neighbour.established((self._frontend_id, message.session), message.node_id)
+                elif isinstance(message, CloseSession):  # what is still on its way is heard by nobody
+                    self._neighbour.ended((self._frontend_id, message.session))

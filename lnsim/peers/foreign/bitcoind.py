@@ -1,0 +1,82 @@
+"""A real bitcoind as the chain of a run, in place of the embedded one."""
+
+import secrets
+import sysconfig
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from lnsim.peers.foreign.driver import BitcoindAt
+from lnsim.peers.foreign.process import Program
+from lnsim.process.api_client import CallFailed, ChainRpc
+from lnsim.process.ports import LOOPBACK, ReservedPort
+from lnsim.process.process import Supervisor
+
+START_S = 60.0
+MINER = "miner"  # the wallet that blocks pay
+
+
+class Bitcoind:
+    """Implements `lnsim.stages.cluster.cluster.ChainProgram`."""
+
+    def __init__(self, path: str, *, txindex: bool = True) -> None:
+        """`txindex`: other implementations need it; without it a run shows that our node does not."""
+        self._path = path
+        self._txindex = txindex
+        self._ports = [ReservedPort(LOOPBACK) for _ in range(3)]
+
+    async def start(self, supervisor: Supervisor, directory: Path, blocks: int) -> dict[str, Any]:
+        """So many blocks that pay the miner; the ready line that `lnsim chain` would have. Raises ProcessFailed, CallFailed."""
+        rpc, zmq_blocks, zmq_transactions = (port.number for port in self._ports)
+        at = BitcoindAt(
+            port=rpc,
+            user="lnsim",
+            password=secrets.token_hex(16),
+            zmq_blocks=f"tcp://{LOOPBACK}:{zmq_blocks}",
+            zmq_transactions=f"tcp://{LOOPBACK}:{zmq_transactions}",
+            cli=str(Path(sysconfig.get_path("scripts")) / "lnsim-bitcoin-cli"),
+        )
+
+        async def answers() -> bool:
+            try:
+                await at.wallet(None).call("getblockcount")
+            except CallFailed:
+                return False
+            return True
+
+        argv = command(self._path, directory, at, txindex=self._txindex)
+        child = Program("chain", argv, directory.parent, answers, START_S)
+        await supervisor.look_after(child)
+        await at.wallet(None).call("createwallet", MINER)
+        address = await at.wallet(MINER).call("getnewaddress")
+        await at.wallet(None).call("generatetoaddress", blocks, address)
+        return {
+            "rpc_url": f"http://{LOOPBACK}:{rpc}",
+            "rpc_port": rpc,
+            "user": at.user,
+            "password": at.password,
+            "zmq": at.zmq_blocks,
+            "zmq_tx": at.zmq_transactions,
+            "miner": MINER,
+        }
+
+    def close(self) -> None:
+        for port in self._ports:
+            port.close()
+
+
+async def version(chain: ChainRpc) -> str:
+    """As it tells its peers."""
+    return str((await chain.call("getnetworkinfo"))["subversion"]).strip("/")
+
+
+def command(path: str, directory: Path, at: BitcoindAt, *, txindex: bool = True) -> Sequence[str]:
+    """Wallets make addresses that channels can be funded from: Bitcoin Knots would make others by itself."""
+    return [
+        *(path, "-regtest", f"-datadir={directory}", "-listen=0", "-connect=0", "-dnsseed=0"),
+        *(f"-txindex={txindex:d}", "-fallbackfee=0.00001"),
+        *("-addresstype=bech32", "-changetype=bech32"),
+        *(f"-rpcport={at.port}", f"-rpcuser={at.user}", f"-rpcpassword={at.password}"),
+        *(f"-zmqpubrawblock={at.zmq_blocks}", f"-zmqpubhashblock={at.zmq_blocks}"),
+        f"-zmqpubrawtx={at.zmq_transactions}",
+    ]

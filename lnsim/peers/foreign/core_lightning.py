@@ -1,0 +1,200 @@
+"""Core Lightning, driven over its JSON-RPC socket."""
+
+import asyncio
+import json
+from collections.abc import Sequence
+from hashlib import sha256
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from lnsim.peers.foreign.driver import (
+    MAX_FEE_MSAT,
+    PAYMENT_S,
+    BitcoindAt,
+    Driver,
+    KnownEdge,
+    Payment,
+    PaymentFailed,
+    PeerChannel,
+    Sent,
+)
+from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.ports import LOOPBACK
+
+CALL_S = 90.0
+MAX_ANSWER_BYTES = 1 << 24  # a graph in one JSON text
+TYPES = {"static_remotekey": [12], "anchors": [12, 22]}  # as feature bits
+STATUS = {"complete": "settled", "failed": "failed"}
+NORMAL = "CHANNELD_NORMAL"
+
+Json = dict[str, Any]
+
+
+class CoreLightning(Driver):
+    program = "lightningd"
+    start_s = 270.0  # it starts two processes for a block
+
+    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAt) -> None:
+        super().__init__(path, name, directory, bitcoind)
+        self._labels = count(1)
+
+    async def command(self) -> Sequence[str]:
+        chain = self.bitcoin
+        return [
+            *(self.path, "--network=regtest", f"--lightning-dir={self.directory}", f"--alias={self.name}"),
+            *(f"--addr={LOOPBACK}:{self.port}", "--log-level=debug", "--rescan=1"),
+            *(f"--bitcoin-cli={chain.cli}", f"--bitcoin-rpcconnect={chain.host}"),
+            *(f"--bitcoin-rpcport={chain.port}", f"--bitcoin-rpcuser={chain.user}"),
+            f"--bitcoin-rpcpassword={chain.password}",
+            *("--developer", "--dev-bitcoind-poll=1", "--dev-fast-gossip", "--dev-fast-reconnect"),
+        ]
+
+    async def is_ready(self) -> bool:
+        try:
+            info = await self.call("getinfo")
+        except CallFailed:
+            return False
+        self.node_id = info["id"]
+        return "warning_bitcoind_sync" not in info and "warning_lightningd_sync" not in info
+
+    async def call(self, method: str, **params: object) -> Json:
+        socket = str(self.directory / "regtest/lightning-rpc")
+        body = {"jsonrpc": "2.0", "id": self.name, "method": method, "params": params}
+        try:
+            reader, writer = await asyncio.open_unix_connection(socket, limit=MAX_ANSWER_BYTES)
+            try:
+                writer.write(json.dumps(body).encode())
+                answer = json.loads(await asyncio.wait_for(reader.readuntil(b"\n\n"), CALL_S))
+            finally:
+                writer.close()
+        except (OSError, EOFError, TimeoutError) as error:
+            raise Unreachable(f"{self.name}: {method}: {error or type(error).__name__}") from error
+        if "error" in answer:
+            raise CallFailed(f"{self.name}: {method}: {answer['error'].get('message', answer['error'])}")
+        result: Json = answer["result"]
+        return result
+
+    async def version(self) -> str:
+        return f"Core Lightning {(await self.call('getinfo'))['version'].lstrip('v')}"
+
+    async def height(self) -> int:
+        return int((await self.call("getinfo"))["blockheight"])
+
+    async def new_address(self) -> str:
+        return str((await self.call("newaddr", addresstype="bech32"))["bech32"])
+
+    async def wallet_sat(self) -> int:
+        outputs = (await self.call("listfunds"))["outputs"]
+        return sum(output["amount_msat"] // 1_000 for output in outputs if output["status"] != "spent")
+
+    async def connect(self, node_id: str, host: str, port: int) -> None:
+        await self.call("connect", id=node_id, host=host, port=port)
+
+    async def disconnect(self, node_id: str) -> None:
+        await self.call("disconnect", id=node_id, force=True)
+
+    async def connected(self, node_id: str) -> bool:
+        peers = (await self.call("listpeers", id=node_id))["peers"]
+        return any(peer["connected"] for peer in peers)
+
+    async def open_channel(
+        self, node_id: str, sat: int, push_msat: int = 0, *, kind: str = "anchors", announce: bool = True
+    ) -> str:
+        opened = await self.call(
+            "fundchannel",
+            id=node_id,
+            amount=sat,
+            announce=announce,
+            push_msat=push_msat,
+            channel_type=TYPES[kind],
+        )
+        return str(opened["channel_id"])
+
+    async def channels(self) -> list[PeerChannel]:
+        return [_channel(found) for found in (await self.call("listpeerchannels"))["channels"]]
+
+    async def close(self, channel_id: str, *, force: bool = False) -> None:
+        if force:
+            peer = next(c.node_id for c in await self.channels() if c.channel_id == channel_id)
+            await self.call("dev-fail", id=peer)  # it takes no channel, and only a peer's only one
+        else:
+            await self.call("close", id=channel_id, unilateraltimeout=0)
+
+    async def invoice(self, amount_msat: int | None, description: str = "") -> str:
+        label = f"{self.name}-{next(self._labels)}"
+        made = await self.call(
+            "invoice", amount_msat=amount_msat or "any", label=label, description=description
+        )
+        return str(made["bolt11"])
+
+    async def pay(self, bolt11: str) -> Payment:
+        return await self._paid("pay", bolt11=bolt11, retry_for=PAYMENT_S, maxfee=MAX_FEE_MSAT)
+
+    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+        return await self._paid("xkeysend", destination=node_id, amount_msat=amount_msat, retry_for=PAYMENT_S)
+
+    async def _paid(self, method: str, **params: object) -> Payment:
+        try:
+            paid = await self.call(method, **params)
+        except Unreachable:
+            raise
+        except CallFailed as failed:
+            raise PaymentFailed(str(failed), []) from failed
+        preimage = paid["payment_preimage"]
+        payment_hash = sha256(bytes.fromhex(preimage)).hexdigest()
+        return Payment(payment_hash, preimage, paid["amount_sent_msat"] - paid["amount_msat"])
+
+    async def sent(self) -> list[Sent]:
+        return [
+            Sent(
+                payment_hash=found["payment_hash"],
+                destination=found.get("destination", ""),
+                amount_msat=found.get("amount_msat", 0),
+                status=STATUS.get(found["status"], "pending"),
+                fee_msat=found.get("amount_sent_msat", 0) - found.get("amount_msat", 0),
+            )
+            for found in (await self.call("listpays"))["pays"]
+        ]
+
+    async def set_fees(self, base_msat: int, ppm: int) -> None:
+        await self.call("setchannel", id="all", feebase=base_msat, feeppm=ppm, enforcedelay=0)
+
+    async def edges(self) -> list[KnownEdge]:
+        """It tells each direction by itself."""
+        known: dict[str, KnownEdge] = {}
+        for found in (await self.call("listchannels"))["channels"]:
+            ends = min(found["source"], found["destination"]), max(found["source"], found["destination"])
+            from_first = found["source"] == ends[0]
+            before = known.get(found["short_channel_id"], KnownEdge(ends, (False, False))).updates
+            known[found["short_channel_id"]] = KnownEdge(
+                ends, (before[0] or from_first, before[1] or not from_first)
+            )
+        return list(known.values())
+
+
+def _channel(found: Json) -> PeerChannel:
+    types = {tuple(bits): kind for kind, bits in TYPES.items()}
+    scid = found.get("short_channel_id")
+    block, tx, output = map(int, scid.split("x")) if scid else (0, 0, 0)
+    total_msat, local_msat = found.get("total_msat", 0), found.get("to_us_msat", 0)
+    htlcs = found.get("htlcs", ())
+    ways = [htlc["direction"] for htlc in htlcs]
+    pending_msat = sum(htlc["amount_msat"] for htlc in htlcs)
+    return PeerChannel(
+        channel_id=found.get("channel_id", ""),
+        node_id=found["peer_id"],
+        short_channel_id=(block << 40 | tx << 16 | output) or None,
+        capacity_sat=total_msat // 1_000,
+        local_msat=local_msat,
+        remote_msat=total_msat - local_msat - pending_msat,
+        usable=found["state"] == NORMAL and found["peer_connected"],
+        is_open=found["state"] == NORMAL,
+        state=found["state"],
+        channel_type=types.get(tuple(found.get("channel_type", {}).get("bits", ())), "unknown"),
+        announced=not found.get("private", False),
+        funding=f"{found.get('funding_txid')}:{found.get('funding_outnum')}",
+        offered=ways.count("out"),
+        received=ways.count("in"),
+        pending_msat=pending_msat,
+    )

@@ -1,0 +1,227 @@
+"""What is asked of a node of another implementation, whichever it is: each has a driver that knows its ways."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, ClassVar, Protocol, runtime_checkable
+
+from msgspec import Struct
+
+from lnsim.process.api_client import ChainRpc
+from lnsim.process.ports import LOOPBACK, ReservedPort
+
+COINS = 10  # of a wallet, so that several channels can be funded from confirmed ones
+PAYMENT_S = 60
+ROUTE_S = 30.0
+MAX_FEE_MSAT = (
+    1_000_000  # of a payment: what these nodes would give by themselves is a share, and little of little
+)
+
+
+class BitcoindAt(Struct, frozen=True, kw_only=True):
+    """The chain's bitcoind, or what speaks like one, as nodes of all kinds are told of it."""
+
+    host: str = LOOPBACK
+    port: int
+    user: str
+    password: str
+    zmq_blocks: str
+    zmq_transactions: str
+    cli: str  # a program that takes bitcoin-cli's arguments
+
+    def wallet(self, name: str | None) -> ChainRpc:
+        return ChainRpc(f"http://{self.host}:{self.port}", self.user, self.password, name)
+
+
+class PeerChannel(Struct, frozen=True, kw_only=True):
+    """One channel as its owner sees it."""
+
+    channel_id: str  # as this implementation's own calls take it
+    node_id: str  # of the other end
+    short_channel_id: int | None
+    capacity_sat: int
+    local_msat: int
+    remote_msat: int
+    usable: bool
+    is_open: bool = True  # neither on its way nor closing
+    state: str  # the implementation's own word for it
+    channel_type: str  # "anchors" or "static_remotekey"
+    announced: bool
+    funding: str  # txid:index, txid as RPC shows it
+    offered: int = 0  # HTLCs that are pending,
+    received: int = 0
+    pending_msat: int = 0  # and what is in them
+    fees_kept_msat: int = 0  # that its owner does not spend, where that is much more than others keep
+
+
+class KnownEdge(Struct, frozen=True):
+    """A channel of the public graph, and which of its ends (the smaller node id first) have said their terms."""
+
+    node_ids: tuple[str, str]
+    updates: tuple[bool, bool]
+
+
+class Payment(Struct, frozen=True):
+    payment_hash: str
+    preimage: str
+    fee_msat: int | None  # None where the implementation does not tell
+    parts: int = 1
+
+
+class Sent(Struct, frozen=True):
+    """A payment as its payer remembers it."""
+
+    payment_hash: str
+    destination: str  # "" where it does not tell
+    amount_msat: int
+    status: str  # settled, failed or pending
+    fee_msat: int = 0
+
+
+class PaymentFailed(Exception):  # noqa: N818 - how a payment ended
+    """Why it failed, and each failed attempt: LDK's have the onion's failure code and the node it came from."""
+
+    def __init__(self, reason: str, attempts: Sequence[Mapping[str, Any]]) -> None:
+        super().__init__(f"{reason}: {attempts}")
+        self.reason, self.attempts = reason, attempts
+
+    @property
+    def codes(self) -> list[int]:
+        """The failure codes of BOLT 4 that came back, in order."""
+        return [a["failure"]["code"] for a in self.attempts if a.get("failure")]
+
+
+class Driver(ABC):
+    """`command` starts the node; once `is_ready`, all else can be asked. Every call raises CallFailed."""
+
+    program: ClassVar[str]  # that is looked for in PATH
+    kinds: ClassVar[Sequence[str]] = ("anchors", "static_remotekey")  # channel types that it opens
+    bitcoind: ClassVar[int] = 0  # the oldest version that it works with
+    confirmations: ClassVar[int] = 6  # after which it takes a channel as open
+    start_s: ClassVar[float] = 90.0  # most that it takes to be ready
+    within_msat: ClassVar[int] = 0  # how exactly it tells its balances
+
+    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAt) -> None:
+        """`path`: of its program; it keeps what it has in `directory`."""
+        self.path = path
+        self.name = name
+        self.directory = directory
+        self.bitcoin = bitcoind
+        self.node_id = ""  # once it is ready
+        self.host = LOOPBACK
+        self.route_s = (
+            ROUTE_S  # how long it is asked again while it finds no route: news of a channel takes a while
+        )
+        self._listens = ReservedPort(LOOPBACK)
+        self._commanded = ReservedPort(LOOPBACK)
+
+    @property
+    def port(self) -> int:
+        """Where peers reach it."""
+        return self._listens.number
+
+    @classmethod
+    def lacks(cls) -> str:
+        """What this machine lacks beside the program, with the remedy."""
+        return ""
+
+    async def leave(self) -> None:
+        """Our end of it, once its process is gone."""
+        self._listens.close()
+        self._commanded.close()
+
+    @property
+    def environment(self) -> Mapping[str, str]:
+        """What its process needs there, beside ours."""
+        return {}
+
+    @abstractmethod
+    async def command(self) -> Sequence[str]:
+        """The command line that starts it, or starts it again on what it has stored."""
+
+    @abstractmethod
+    async def is_ready(self) -> bool:
+        """Whether it answers and knows the chain; from then on `node_id` is set."""
+
+    @abstractmethod
+    async def version(self) -> str: ...
+
+    @abstractmethod
+    async def height(self) -> int:
+        """Of the last block that it has taken in."""
+
+    @abstractmethod
+    async def new_address(self) -> str: ...
+
+    @abstractmethod
+    async def wallet_sat(self) -> int:
+        """All coins that it has on the chain, confirmed or not."""
+
+    @abstractmethod
+    async def connect(self, node_id: str, host: str, port: int) -> None: ...
+
+    @abstractmethod
+    async def disconnect(self, node_id: str) -> None: ...
+
+    @abstractmethod
+    async def connected(self, node_id: str) -> bool: ...
+
+    @abstractmethod
+    async def open_channel(
+        self, node_id: str, sat: int, push_msat: int = 0, *, kind: str = "anchors", announce: bool = True
+    ) -> str:
+        """Open a channel with a connected node; its id once the funding transaction is on its way."""
+
+    @abstractmethod
+    async def channels(self) -> list[PeerChannel]: ...
+
+    @abstractmethod
+    async def close(self, channel_id: str, *, force: bool = False) -> None:
+        """Begin to close: together, or with the latest commitment transaction."""
+
+    @abstractmethod
+    async def invoice(self, amount_msat: int | None, description: str = "") -> str: ...
+
+    @abstractmethod
+    async def pay(self, bolt11: str) -> Payment:
+        """Pay and wait for the end of it; raises PaymentFailed."""
+
+    @abstractmethod
+    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+        """The same without an invoice."""
+
+    @abstractmethod
+    async def sent(self) -> list[Sent]:
+        """What it has paid, or tried to: for who was cut off before it was told the end."""
+
+    @abstractmethod
+    async def edges(self) -> list[KnownEdge]:
+        """The public channels that it would use."""
+
+
+@runtime_checkable
+class Holding(Protocol):
+    """A driver whose node keeps a payment until it is told what to do with it."""
+
+    async def hold_invoice(self, amount_msat: int, description: str, payment_hash: str) -> str:
+        """Nobody there has the preimage."""
+        ...
+
+    async def settle(self, preimage: str) -> None:
+        """Raises CallFailed with the code `invoice_not_held` where nothing has come."""
+        ...
+
+    async def cancel(self, payment_hash: str) -> None: ...
+
+
+class Speaking(Driver):
+    """Of a node that takes its commands as lines on stdin, and answers on stdout."""
+
+    say: Callable[[bytes], None]  # set by who starts it
+
+    @abstractmethod
+    def heard(self, line: bytes) -> None: ...
+
+    @abstractmethod
+    def ended(self) -> None:
+        """Nothing more will be heard."""

@@ -1,0 +1,219 @@
+"""Eclair, driven over its HTTP API; its coins are in a wallet of the chain's."""
+
+from base64 import b64encode
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import aiohttp
+
+from lnsim.peers.foreign.driver import KnownEdge, Payment, PaymentFailed, PeerChannel, Sent
+from lnsim.peers.foreign.wallet import ChainWallet
+from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.ports import LOOPBACK
+from lnsim.process.waiting import wait_until
+
+CALL_S = 90.0
+PASSWORD = "lnsim"  # noqa: S105 - of an API on loopback, for as long as the run takes
+TOKEN = b64encode(f":{PASSWORD}".encode()).decode()
+SENT_S = 60.0
+FUNDING_SAT_PER_VB = 5
+TYPE = "anchor_outputs_zero_fee_htlc_tx"
+
+Json = dict[str, Any]
+
+
+class Eclair(ChainWallet):
+    program = "eclair-node.sh"
+    kinds = ("anchors",)  # it offers static_remotekey no more
+    bitcoind = 30
+    confirmations = 8
+    start_s = 240.0  # a Java machine on a busy one
+
+    _http: aiohttp.ClientSession | None = None
+
+    @property
+    def environment(self) -> Mapping[str, str]:
+        return {"JAVA_OPTS": "-Xmx512m"}
+
+    async def command(self) -> Sequence[str]:
+        if not (self.directory / "eclair.conf").exists():
+            await self.open_wallet()
+            (self.directory / "eclair.conf").write_text(self._configuration())
+        return [self.path, f"-Declair.datadir={self.directory}", "-Declair.allow-unsafe-startup=true"]
+
+    def _configuration(self) -> str:
+        chain = self.bitcoin
+        settings = {
+            "chain": "regtest",
+            "node-alias": self.name,
+            "server.binding-ip": LOOPBACK,
+            "server.port": self.port,
+            "api.enabled": "true",
+            "api.port": self._commanded.number,
+            "api.password": PASSWORD,
+            "bitcoind.host": chain.host,
+            "bitcoind.rpcport": chain.port,
+            "bitcoind.rpcuser": chain.user,
+            "bitcoind.rpcpassword": chain.password,
+            "bitcoind.wallet": self.name,
+            "bitcoind.zmqblock": chain.zmq_blocks,
+            "bitcoind.zmqtx": chain.zmq_transactions,
+            "bitcoind.startup-locked-utxos-behavior": "unlock",
+            "features.keysend": "optional",
+            "relay.fees.enforcement-delay": "0 seconds",
+            "channel.max-block-processing-delay": "0 seconds",
+            "channel.max-htlc-value-in-flight-percent": 100,  # of what it sends, too
+            "router.broadcast-interval": "1 second",
+            "router.channel-spent-splice-delay": 1,  # else it routes over closed channels for 72 blocks
+        }
+        lines = [f'eclair.{name} = "{value}"' for name, value in settings.items()]
+        # else it says for an hour how little it had when the channel was new, and sends no more in one part
+        lines.append("eclair.channel.channel-update.balance-thresholds = []")
+        return "\n".join(lines)
+
+    async def is_ready(self) -> bool:
+        try:
+            self.node_id = (await self.call("getinfo"))["nodeId"]
+        except CallFailed:
+            return False
+        return True
+
+    async def leave(self) -> None:
+        if self._http is not None:
+            await self._http.close()
+        await super().leave()
+
+    async def call(self, method: str, **fields: object) -> Any:
+        form = {
+            name: str(value).lower() if value in (True, False) else value for name, value in fields.items()
+        }
+        if self._http is None:
+            self._http = aiohttp.ClientSession(
+                timeout=aiohttp.ClientTimeout(CALL_S), headers={"Authorization": f"Basic {TOKEN}"}
+            )
+        url = f"http://{LOOPBACK}:{self._commanded.number}/{method}"
+        try:
+            async with self._http.post(url, data=form) as response:
+                if response.status != 200:
+                    raise CallFailed(f"{self.name}: {method}: {await response.text()}")
+                return await response.json(content_type=None)
+        except (aiohttp.ClientError, TimeoutError) as error:
+            raise Unreachable(f"{self.name}: {method}: {error or type(error).__name__}") from error
+
+    async def version(self) -> str:
+        return f"Eclair {(await self.call('getinfo'))['version']}"
+
+    async def height(self) -> int:
+        return int((await self.call("getinfo"))["blockHeight"])
+
+    async def connect(self, node_id: str, host: str, port: int) -> None:
+        await self.call("connect", nodeId=node_id, host=host, port=port)
+
+    async def disconnect(self, node_id: str) -> None:
+        await self.call("disconnect", nodeId=node_id)
+
+    async def connected(self, node_id: str) -> bool:
+        return any(p["nodeId"] == node_id and p["state"] == "CONNECTED" for p in await self.call("peers"))
+
+    async def open_channel(
+        self, node_id: str, sat: int, push_msat: int = 0, *, kind: str = "anchors", announce: bool = True
+    ) -> str:
+        assert kind in self.kinds
+        opened = await self.call(
+            "open",
+            nodeId=node_id,
+            fundingSatoshis=sat,
+            channelType=TYPE,
+            announceChannel=announce,
+            pushMsat=push_msat,
+            fundingFeerateSatByte=FUNDING_SAT_PER_VB,
+        )
+        if not opened.startswith("created"):
+            raise CallFailed(f"{self.name}: open: {opened}")
+        return str(opened)
+
+    async def channels(self) -> list[PeerChannel]:
+        return [_channel(found) for found in await self.call("channels")]
+
+    async def close(self, channel_id: str, *, force: bool = False) -> None:
+        answer = await self.call("forceclose" if force else "close", channelId=channel_id)
+        if any("error" in str(text).lower() or "fail" in str(text).lower() for text in answer.values()):
+            raise CallFailed(f"{self.name}: close: {answer}")
+
+    async def invoice(self, amount_msat: int | None, description: str = "") -> str:
+        amount = {} if amount_msat is None else {"amountMsat": amount_msat}
+        return str((await self.call("createinvoice", description=description, **amount))["serialized"])
+
+    async def pay(self, bolt11: str) -> Payment:
+        ended = await self.call("payinvoice", invoice=bolt11, blocking=True)
+        if ended["type"] != "payment-sent":
+            raise PaymentFailed(ended["type"], ended.get("failures", []))
+        return Payment(ended["paymentHash"], ended["paymentPreimage"], ended["fees"], len(ended["parts"]))
+
+    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+        number = await self.call("sendtonode", nodeId=node_id, amountMsat=amount_msat)
+        last: Json = {}
+
+        async def ended() -> bool:
+            last.update((await self.call("getsentinfo", id=number))[-1])
+            return bool(last["status"]["type"] != "pending")
+
+        await wait_until(ended, SENT_S, f"{self.name}: keysend")
+        status = last["status"]
+        if status["type"] != "sent":
+            raise PaymentFailed(status["type"], status.get("failures", []))
+        return Payment(last["paymentHash"], status["paymentPreimage"], status.get("feesPaid"))
+
+    async def sent(self) -> list[Sent]:
+        """It lists those that settled."""
+        return [
+            Sent(
+                found["paymentHash"],
+                found["recipientNodeId"],
+                found["recipientAmount"],
+                "settled",
+                found["fees"],
+            )
+            for found in (await self.call("audit"))["sent"]
+        ]
+
+    async def set_fees(self, base_msat: int, ppm: int) -> None:
+        peers = {found.node_id for found in await self.channels()}
+        terms = {"feeBaseMsat": base_msat, "feeProportionalMillionths": ppm}
+        await self.call("updaterelayfee", nodeIds=",".join(peers), **terms)
+
+    async def edges(self) -> list[KnownEdge]:
+        """Its updates name no nodes, and its channels no updates."""
+        updates = await self.call("allupdates")
+        told = {(update["shortChannelId"], update["channelFlags"]["isNode1"]) for update in updates}
+        return [
+            KnownEdge((c["a"], c["b"]), ((scid := c["shortChannelId"], True) in told, (scid, False) in told))
+            for c in await self.call("allchannels")
+        ]
+
+
+def _channel(found: Json) -> PeerChannel:
+    commitments = found["data"].get("commitments", {})
+    (latest, *_) = commitments.get("active") or [{}]
+    spec = latest.get("localCommit", {}).get("spec", {})
+    htlcs = [
+        (htlc.get("direction"), htlc.get("add", {}).get("amountMsat", 0)) for htlc in spec.get("htlcs", ())
+    ]
+    ways = [way for way, _ in htlcs]
+    return PeerChannel(
+        channel_id=found["channelId"],
+        node_id=found["nodeId"],
+        short_channel_id=None,
+        capacity_sat=latest.get("fundingAmount", 0),
+        local_msat=spec.get("toLocal", 0),
+        remote_msat=spec.get("toRemote", 0),
+        usable=found["state"] == "NORMAL",
+        is_open=found["state"] in ("NORMAL", "OFFLINE", "SYNCING"),
+        state=found["state"],
+        channel_type="anchors",
+        announced=commitments.get("channelParams", {}).get("channelFlags", {}).get("announceChannel", False),
+        funding=str(latest.get("fundingInput")),
+        offered=ways.count("OUT"),
+        received=ways.count("IN"),
+        pending_msat=sum(msat for _, msat in htlcs),
+    )

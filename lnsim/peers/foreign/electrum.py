@@ -1,0 +1,261 @@
+"""Electrum's daemon, driven over its JSON-RPC; around it are a server for the chain, a feed for gossip, and a proxy."""
+
+import asyncio
+import json
+import secrets
+from collections.abc import Mapping, Sequence
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+from lnsim.chain.model import COIN
+from lnsim.peers.foreign.driver import (
+    BitcoindAt,
+    Driver,
+    KnownEdge,
+    Payment,
+    PaymentFailed,
+    PeerChannel,
+    Sent,
+)
+from lnsim.peers.foreign.electrum_server import ElectrumServer
+from lnsim.peers.foreign.gossip_feed import NodeAt, feed
+from lnsim.peers.foreign.proxy import Proxy
+from lnsim.process.api_client import CallFailed, ChainRpc, Unreachable
+from lnsim.process.waiting import wait_until
+from node.errors import ErrorCode
+
+SAT = 1_000
+USER = "lnsim"
+CONNECT_S = 20.0
+PARTS_S = 30.0  # from the first part of a payment that is settled to the last
+TO_SELF_DELAY = 144  # its own week is more blocks than a run mines to settle a close
+FEES_KEPT_SAT = 100_000  # it reckons with twice the commitment's fee, at 180 sat/vB on regtest
+CLOSED = frozenset({"CLOSED", "REDEEMED"})
+IN_FLIGHT = 4  # the status of an invoice
+
+Json = dict[str, Any]
+
+
+class Electrum(Driver):
+    """One wallet with Lightning; `lnsim.scenario.foreign` keeps from it what it can't do."""
+
+    program = "electrum"
+    kinds = ("static_remotekey",)
+    within_msat = SAT - 1
+
+    def __init__(self, path: str, name: str, directory: Path, bitcoind: BitcoindAt) -> None:
+        super().__init__(path, name, directory, bitcoind)
+        self._password = secrets.token_hex(16)
+        self._rpc = ChainRpc(f"http://{self.host}:{self._commanded.number}", USER, self._password)
+        self._server = ElectrumServer(bitcoind.wallet(None))
+        self._proxy = Proxy()
+        self._dialled: dict[str, int] = {}  # ports, by node id
+        self._feed: asyncio.Task[None] | None = None
+        self._opening = asyncio.Lock()  # two opens at once would take the same coin
+
+    @property
+    def environment(self) -> Mapping[str, str]:
+        return {"HOME": str(self.directory)}
+
+    async def command(self) -> Sequence[str]:
+        settings = {
+            "config_version": 3,  # an older one makes it rewrite the server's address to TLS
+            "server": f"{self.host}:{await self._server.start()}:t",
+            "oneserver": True,
+            "auto_connect": False,
+            "proxy": f"socks4:{self.host}:{await self._proxy.start()}",
+            "rpcsock": "tcp",
+            "rpchost": self.host,
+            "rpcport": self._commanded.number,
+            "rpcuser": USER,
+            "rpcpassword": self._password,
+            "lightning_listen": f"{self.host}:{self.port}",
+            "lightning_to_self_delay": TO_SELF_DELAY,
+            "use_gossip": True,  # or it would want a trampoline
+            "check_updates": False,
+        }
+        (self.directory / "regtest").mkdir()
+        (self.directory / "regtest/config").write_text(json.dumps(settings))
+        return [self.path, "--regtest", "-v", "-D", str(self.directory), "daemon"]
+
+    async def leave(self) -> None:
+        if self._feed is not None:
+            self._feed.cancel()
+            await asyncio.wait((self._feed,))
+        self._proxy.close()
+        await self._server.close()
+        await super().leave()
+
+    async def is_ready(self) -> bool:
+        try:
+            info = await self._call("getinfo")
+        except CallFailed:
+            return False
+        if not self.node_id:
+            await self._call("create")
+            await self._call("load_wallet")
+            self.node_id = (await self._call("nodeid")).partition("@")[0]
+        return bool(info["connected"])
+
+    async def _call(self, method: str, **arguments: object) -> Any:
+        return await self._rpc.request(method, arguments)
+
+    async def version(self) -> str:
+        return f"Electrum {await self._call('version')}"
+
+    async def height(self) -> int:
+        """One less while it has the header, and not yet what the block means for its wallet."""
+        height = int((await self._call("getinfo"))["blockchain_height"])
+        return height if await self._call("is_synchronized") else height - 1
+
+    async def new_address(self) -> str:
+        return str(await self._call("createnewaddress"))
+
+    async def wallet_sat(self) -> int:
+        balance = await self._call("getbalance")
+        return sum(int(Decimal(balance.get(kind, 0)) * COIN) for kind in ("confirmed", "unconfirmed"))
+
+    async def connect(self, node_id: str, host: str, port: int) -> None:
+        """Its gossip is that of the first node that it dials."""
+        self._dialled[node_id] = port
+        if self._feed is None:
+            source, fed = NodeAt(node_id, host, port), NodeAt(self.node_id, self.host, self.port)
+            chain_hash = self._server.index.blocks[0].hash
+            self._feed = asyncio.create_task(feed(source, fed, chain_hash), name=f"gossip for {self.name}")
+
+        async def is_through() -> bool:
+            await self._call("add_peer", connection_string=f"{node_id}@{host}:{port}")
+            return await self.connected(node_id)
+
+        await wait_until(is_through, CONNECT_S, f"{self.name}: a connection to {node_id}")
+
+    async def disconnect(self, node_id: str) -> None:
+        """It has no call for that."""
+        if node_id not in self._dialled:
+            raise CallFailed(f"{self.name}: only what it has dialled itself can be cut")
+        self._proxy.cut(self._dialled[node_id])
+
+    async def connected(self, node_id: str) -> bool:
+        return any(p["node_id"] == node_id and p["initialized"] for p in await self._call("list_peers"))
+
+    async def open_channel(
+        self,
+        node_id: str,
+        sat: int,
+        push_msat: int = 0,
+        *,
+        kind: str = "static_remotekey",
+        announce: bool = False,
+    ) -> str:
+        assert kind in self.kinds
+        assert not announce
+        amounts = {"amount": _in_coins(sat * SAT), "push_amount": _in_coins(push_msat)}
+        async with self._opening:
+            return str(await self._call("open_channel", connection_string=node_id, **amounts))
+
+    async def channels(self) -> list[PeerChannel]:
+        return [
+            _channel(found, self._server.index.output_sat(found["channel_point"]))
+            for found in await self._call("list_channels")
+            if found["type"] == "CHANNEL" and found["state"] not in CLOSED
+        ]
+
+    async def close(self, channel_id: str, *, force: bool = False) -> None:
+        """Returns once the closing transaction is out."""
+        points = {channel.channel_id: channel.funding for channel in await self.channels()}
+        if channel_id not in points:
+            raise CallFailed(
+                f"{self.name}: no such channel: {channel_id}", error_code=ErrorCode.CHANNEL_NOT_FOUND
+            )
+        await self._call("close_channel", channel_point=points[channel_id], force=force)
+
+    async def invoice(self, amount_msat: int | None, description: str = "") -> str:
+        """Each unpaid one takes an address: `force` makes more of these."""
+        made = await self._call(
+            "add_request", amount=_in_coins(amount_msat or 0), memo=description, force=True
+        )
+        return str(made["lightning_invoice"])
+
+    async def pay(self, bolt11: str) -> Payment:
+        paid = await self._call("lnpay", invoice=bolt11)
+        if paid["success"]:
+            return Payment(paid["payment_hash"], paid["preimage"], await self._fee_msat(paid["payment_hash"]))
+        # It would shun a channel that failed once for an hour, which is longer than a run.
+        await self._call("clear_ln_blacklist")
+        await self._call("reset_liquidity_hints")
+        reason = paid["log"][-1][-1].lower() if paid["log"] else "no route"
+        raise PaymentFailed(reason, [{"log": line} for line in paid["log"]])
+
+    async def _fee_msat(self, payment_hash: str) -> int:
+        """Of a payment that has settled. Raises Unreachable, so that nobody takes it for failed."""
+        fees_msat: dict[str, int] = {}
+
+        async def is_told() -> bool:
+            fees_msat.update(await self._fees_msat())
+            return payment_hash in fees_msat
+
+        try:
+            await wait_until(is_told, PARTS_S, f"{self.name}: the fee of a payment")
+        except CallFailed as error:
+            raise Unreachable(str(error)) from error
+        return fees_msat[payment_hash]
+
+    async def _fees_msat(self) -> dict[str, int]:
+        """By payment hash. Only its history tells them: as less than nothing while parts are out."""
+        return {
+            each["payment_hash"]: each["fee_msat"]
+            for each in await self._call("lightning_history")
+            if each["type"] == "payment" and each["fee_msat"] is not None and each["fee_msat"] >= 0
+        }
+
+    async def keysend(self, node_id: str, amount_msat: int) -> Payment:
+        raise CallFailed("Electrum has no keysend; pay an invoice")
+
+    async def sent(self) -> list[Sent]:
+        invoices, fees_msat = await self._call("list_invoices"), await self._fees_msat()
+        return [_sent(each, fees_msat.get(each["invoice_id"])) for each in invoices]
+
+    async def edges(self) -> list[KnownEdge]:
+        return [
+            KnownEdge((edge["node1_id"], edge["node2_id"]), (bool(edge["policy1"]), bool(edge["policy2"])))
+            for edge in (await self._call("dumpgraph"))["channels"]
+        ]
+
+
+def _in_coins(msat: int) -> str:
+    """Raises CallFailed for what it would round down without a word."""
+    if msat % SAT:
+        raise CallFailed(f"Electrum takes whole satoshis, not {msat} msat")
+    return f"{Decimal(msat // SAT) / COIN:f}"
+
+
+def _sent(invoice: Json, fee_msat: int | None) -> Sent:
+    unsettled = "pending" if invoice["status"] == IN_FLIGHT else "failed"
+    status = unsettled if fee_msat is None else "settled"
+    return Sent(invoice["invoice_id"], "", invoice["amount_msat"], status, fee_msat or 0)
+
+
+def _channel(found: Json, funding_sat: int | None) -> PeerChannel:
+    """It tells no capacity, balances rounded down and with what is pending in them, and of HTLCs their sums alone."""
+    capacity_sat = funding_sat or found["local_balance"] + found["remote_balance"]
+    offered_sat, received_sat = found["local_unsettled_sent"], found["remote_unsettled_sent"]
+    block, index, output = map(int, (found["short_channel_id"] or "0x0x0").split("x"))
+    return PeerChannel(
+        channel_id=found["channel_id"],
+        node_id=found["remote_pubkey"],
+        short_channel_id=block << 40 | index << 16 | output or None,
+        capacity_sat=capacity_sat,
+        local_msat=(found["local_balance"] - offered_sat) * SAT,
+        remote_msat=(capacity_sat - found["local_balance"] - received_sat) * SAT,
+        usable=found["state"] == "OPEN" and found["peer_state"] == "GOOD",
+        is_open=found["state"] == "OPEN",
+        state=f"{found['state']} {found['peer_state']}",
+        channel_type="static_remotekey",
+        announced=False,
+        funding=found["channel_point"],
+        offered=min(offered_sat, 1),
+        received=min(received_sat, 1),
+        pending_msat=(offered_sat + received_sat) * SAT,
+        fees_kept_msat=FEES_KEPT_SAT * SAT,
+    )

@@ -1,0 +1,171 @@
+"""All nodes of a run that are not ours: found, started, given coins, and had as groups like any other."""
+
+import sysconfig
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from msgspec import Struct
+
+from lnsim.chain.chain_control import Call, ChainControl
+from lnsim.chain.model import in_coins
+from lnsim.peers.foreign.core_lightning import CoreLightning
+from lnsim.peers.foreign.driver import BitcoindAt, Driver
+from lnsim.peers.foreign.eclair import Eclair
+from lnsim.peers.foreign.electrum import Electrum
+from lnsim.peers.foreign.ldk import Ldk
+from lnsim.peers.foreign.lnd import Lnd
+from lnsim.peers.foreign.node import NeighbourNode
+from lnsim.peers.foreign.process import Program
+from lnsim.peers.foreign.programs import require
+from lnsim.peers.gauges import Measured
+from lnsim.peers.hub import Hub
+from lnsim.process.waiting import all_of, wait_until
+from lnsim.scenario.model import OURS, PeersSpec, Topology
+from lnsim.scenario.network import mortals, node_names, wallets
+from node.errors import Refused
+
+KINDS: Mapping[str, type[Driver]] = {
+    "lnd": Lnd,
+    "cln": CoreLightning,
+    "eclair": Eclair,
+    "ldk": Ldk,
+    "electrum": Electrum,
+}
+COINS_TIMEOUT_S = 120.0  # until a node has seen what it was given
+POLL_S = 0.2
+
+
+class NeighbourGroup(Struct, frozen=True):
+    """Nodes of one entry of `topology.peers` (`lnsim.scenario.stage.Group`)."""
+
+    name: str
+    spec: PeersSpec
+    nodes: tuple[NeighbourNode, ...]
+    swarm: None = None
+
+
+class SharedChain(ChainControl):
+    """The chain of a run in which some nodes have wallets of their own."""
+
+    def __init__(self, call: Call, drivers: Mapping[str, Driver]) -> None:
+        super().__init__(call)
+        self._drivers = drivers
+
+    async def wallet_msat(self, wallet: str) -> int:
+        driver = self._drivers.get(wallet)
+        return await super().wallet_msat(wallet) if driver is None else 1_000 * await driver.wallet_sat()
+
+
+class Neighbourhood:
+    """`start` it beside the node under test, use the groups; `leave` it once its processes are stopped."""
+
+    def __init__(self, topology: Topology) -> None:
+        """Raises Refused with the remedy where a program is missing."""
+        foreign = {name: spec for name, spec in topology.peers.items() if spec.implementation != OURS}
+        self._paths = {
+            name: _require(KINDS[spec.implementation], f"topology.peers.{name}.implementation")
+            for name, spec in foreign.items()
+        }
+        self._specs = foreign
+        self._wallets = wallets(topology)
+        self._mortals = mortals(topology)
+        self._drivers: dict[str, Driver] = {}
+        self._children: dict[str, Program] = {}
+        self.groups: Mapping[str, NeighbourGroup] = {
+            group: NeighbourGroup(group, spec, tuple(map(NeighbourNode, node_names(group, spec))))
+            for group, spec in foreign.items()
+        }
+        self.versions: dict[str, str] = {}  # by name of the group
+
+    @property
+    def nodes(self) -> Sequence[NeighbourNode]:
+        return [node for group in self.groups.values() for node in group.nodes]
+
+    @property
+    def names(self) -> Sequence[str]:
+        """Of the processes that were started."""
+        return list(self._children)
+
+    @property
+    def total_sat(self) -> int:
+        """What they will be given."""
+        coins = [
+            self._wallets[name] for group, spec in self._specs.items() for name in node_names(group, spec)
+        ]
+        return sum(count * sat for count, sat in coins)
+
+    def chain(self, call: Call) -> SharedChain:
+        """As a run commands it: these nodes' coins are asked of themselves."""
+        return SharedChain(call, self._drivers)
+
+    def rows(self) -> dict[str, Sequence[Measured]]:
+        """What there is to measure."""
+        return {name: [child] for name, child in self._children.items()}
+
+    async def start(self, hub: Hub, say: Callable[[str, str], None]) -> None:
+        """All of them up, with coins, on a chain that is there. Raises ProcessFailed, CallFailed."""
+        if not self._specs:
+            return
+        bitcoind = _bitcoind(hub)
+        for group, spec in self._specs.items():
+            for name in node_names(group, spec):
+                (directory := hub.directory / name).mkdir()
+                driver = KINDS[spec.implementation](self._paths[group], name, directory, bitcoind)
+                driver.route_s = 0.0  # a run waits until everybody knows all channels: no route is an answer
+                self._drivers[name] = driver
+        await all_of(*(self._start(driver, hub) for driver in self._drivers.values()))
+        await self._endow(hub)
+        for node in self.nodes:
+            node.begin(self._drivers[node.name])
+        for group, spec in self._specs.items():
+            version = self.versions[group] = await self._drivers[node_names(group, spec)[0]].version()
+            say("info", f"{spec.count} x {version} up")
+
+    async def leave(self) -> None:
+        """What we had at them."""
+        for driver in self._drivers.values():
+            await driver.leave()
+
+    async def _start(self, driver: Driver, hub: Hub) -> None:
+        child = self._children[driver.name] = await Program.of(driver, hub.directory)
+        await hub.supervisor.look_after(child, restart=driver.name in self._mortals)
+
+    async def _endow(self, hub: Hub) -> None:
+        """Coins for each, seen by it."""
+        outputs = []
+        for name, driver in self._drivers.items():
+            count, sat = self._wallets[name]
+            outputs += [(await driver.new_address(), in_coins(sat)) for _ in range(count)]
+        await hub.give(outputs)
+        height = await hub.chain.call("getblockcount")
+        await all_of(*(self._has_coins(driver, height) for driver in self._drivers.values()))
+
+    async def _has_coins(self, driver: Driver, height: int) -> None:
+        count, sat = self._wallets[driver.name]
+
+        async def has_them() -> bool:
+            return await driver.height() >= height and await driver.wallet_sat() >= count * sat
+
+        await wait_until(has_them, COINS_TIMEOUT_S, f"{driver.name} has its coins", POLL_S)
+
+
+def _require(kind: type[Driver], asked_by: str) -> str:
+    """The path of its program. Raises Refused."""
+    path = require(kind.program, asked_by)
+    if lacks := kind.lacks():
+        raise Refused(f"{asked_by}: {lacks}")
+    return path
+
+
+def _bitcoind(hub: Hub) -> BitcoindAt:
+    chain = hub.endpoint
+    return BitcoindAt(
+        host=str(urlsplit(chain["rpc_url"]).hostname),
+        port=chain["rpc_port"],
+        user=chain["user"],
+        password=chain["password"],
+        zmq_blocks=chain["zmq"],
+        zmq_transactions=chain["zmq_tx"],
+        cli=str(Path(sysconfig.get_path("scripts")) / "lnsim-bitcoin-cli"),
+    )

@@ -1,0 +1,185 @@
+"""The node under test and its chain, as real processes."""
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Protocol
+
+import msgspec
+from msgspec import Struct
+
+from lnsim.chain.model import COIN, in_coins
+from lnsim.peers.hub_page import HubPage
+from lnsim.peers.peer import bitcoind_config
+from lnsim.process.api_client import ChainRpc, NodeApi
+from lnsim.process.ports import LOOPBACK, ReservedPort
+from lnsim.process.process import Supervisor, command
+from lnsim.scenario.clusters import BACKENDS
+from node.runtime.addresses import join_address
+
+HUB = "hub"  # the clustered node's name, in wallets and in directories
+MINER = ""  # the chain's own wallet, bitcoind's default one
+FLUSH_INTERVAL_S = 0.2  # gossip reaches peers at once: nobody watches for a minute
+COINS = 4  # of a wallet
+COIN_SAT = COIN
+COINBASE_SAT = 50 * COIN
+MATURITY = 100  # blocks until a coinbase can be spent
+SPARE_BLOCKS = 10  # for the miner's own fees and change
+MAX_OUTPUTS = 1_000  # of one transaction, a third of what is standard
+
+
+class Purse(Struct, frozen=True):
+    """What is in a wallet at the start: separate coins, so that it can fund as many channels at once."""
+
+    coins: int = COINS
+    coin_sat: int = COIN_SAT
+
+
+class ChainProgram(Protocol):
+    """What runs the chain, where that is not `lnsim chain`."""
+
+    async def start(self, supervisor: Supervisor, directory: Path, blocks: int) -> dict[str, Any]:
+        """Its endpoint as `lnsim chain` tells it, and `miner`: the wallet with the coins of these blocks."""
+        ...
+
+    def close(self) -> None: ...
+
+
+class Hub:
+    """The node under test and its chain. Every name of a process is a key of `supervisor.children`."""
+
+    def __init__(
+        self, directory: Path, frontends: int, report: Callable[[str, str], None], listen: str = LOOPBACK
+    ) -> None:
+        """`listen`: the address of this machine at which peers reach frontends and chain."""
+        self.directory = directory
+        self.supervisor = Supervisor(directory, report)
+        self.report = report
+        self.frontends = [f"f{number}" for number in range(1, frontends + 1)]
+        self.node_id = ""
+        self.endpoint: dict[str, Any] = {}  # the chain's
+        self.chain_program: ChainProgram | None = None  # to be set before `start_chain`
+        self.is_standalone = False  # the backend's process takes peers itself; set before `start_backend`
+        self._listen = listen
+        self._port = ReservedPort(listen)
+        self.page: HubPage | None = None
+
+    @property
+    def address(self) -> str:
+        """Where the frontends listen, all of them."""
+        return join_address(self._listen, self._port.number)
+
+    @property
+    def link(self) -> str:
+        """Where the backend takes frontends in."""
+        return f"unix:{self.directory / HUB / 'link.sock'}"
+
+    def serve_page(self) -> HubPage:
+        """Have the node show itself in a browser; before it starts."""
+        self.page = HubPage(self.api)
+        return self.page
+
+    @property
+    def api(self) -> NodeApi:
+        return NodeApi(f"unix:{self.directory / HUB / 'api.sock'}")
+
+    @property
+    def chain(self) -> ChainRpc:
+        return self.wallet(None)
+
+    def wallet(self, name: str | None) -> ChainRpc:
+        return ChainRpc(self.endpoint["rpc_url"], self.endpoint["user"], self.endpoint["password"], name)
+
+    @property
+    def miner(self) -> ChainRpc:
+        """The wallet that blocks pay."""
+        return self.wallet(self.endpoint.get("miner", MINER))
+
+    async def mine(self, blocks: int) -> int:
+        """Returns the new height."""
+        address = await self.miner.call("getnewaddress")
+        await self.chain.call("generatetoaddress", blocks, address)
+        height: int = await self.chain.call("getblockcount")
+        return height
+
+    async def start_chain(self, purses: Mapping[str, Purse], more_sat: int = 0) -> None:
+        """A chain, and a wallet with coins in it for each name. Raises ProcessFailed, CallFailed.
+
+        `more_sat`: for whoever has a wallet of its own, and will be given that by `give`.
+        """
+        directory = self.directory / "chain"
+        directory.mkdir()
+        total_sat = more_sat + sum(purse.coins * purse.coin_sat for purse in purses.values())
+        blocks = MATURITY + SPARE_BLOCKS + total_sat // COINBASE_SAT
+        if self.chain_program is None:
+            argv = [*command("lnsim"), "chain", "--datadir", str(directory), "--blocks", str(blocks)]
+            argv += ["--host", self._listen]
+            self.endpoint = (await self.supervisor.start("chain", argv)).ready
+        else:
+            self.endpoint = await self.chain_program.start(self.supervisor, directory, blocks)
+        await self.give(
+            [output for name, purse in purses.items() for output in await self._coins(name, purse)]
+        )
+
+    async def give(self, outputs: Sequence[tuple[str, str]]) -> None:
+        """Of the miner's coins: addresses with what each is to get, in blocks of their own."""
+        for start in range(0, len(outputs), MAX_OUTPUTS):
+            await self.miner.call("sendmany", "", dict(outputs[start : start + MAX_OUTPUTS]))
+            await self.mine(1)
+
+    async def _coins(self, name: str, purse: Purse) -> list[tuple[str, str]]:
+        """A new wallet's addresses, and what each is to get."""
+        await self.chain.call("createwallet", name)
+        amount = in_coins(purse.coin_sat)
+        return [(await self.wallet(name).call("getnewaddress"), amount) for _ in range(purse.coins)]
+
+    async def start_backend(self, more: Mapping[str, Any], argv: Sequence[str] = ()) -> None:
+        """`more` is added to its configuration; `argv` runs it, in place of `lnnode backend` or `standalone`."""
+        kind, config = "backend", self.backend_config(more)
+        if self.is_standalone:
+            kind, config = "standalone", {"listen": self.address, "backend": config}
+        argv = [*(argv or [*command("lnnode"), kind]), self.write("backend", config)]
+        child = await self.supervisor.start("backend", argv, restart=True)
+        self.node_id = child.ready["node_id"]
+
+    def backend_config(self, more: Mapping[str, Any]) -> dict[str, Any]:
+        return {
+            "data_dir": str(self.directory / HUB),
+            "alias": HUB,
+            "flush_interval_s": FLUSH_INTERVAL_S,
+            "announce_addresses": [self.address],
+            "bitcoind": bitcoind_config(self.endpoint, HUB),
+            "log": {"level": "warning"},
+            **({} if self.page is None else {"web": self.page.config}),
+            **more,
+        }
+
+    async def start_frontend(self, name: str, more: Mapping[str, Any]) -> None:
+        """`more` is added to its configuration."""
+        config = {
+            "id": name,
+            "listen": self.address,
+            "backend": self.link,
+            "reconnect_s": 0.1,
+            "log": {"level": "warning"},
+            **more,
+        }
+        argv = [*command("lnnode"), "frontend", self.write(name, config)]
+        await self.supervisor.start(name, argv, restart=True)
+
+    async def stop(self, first: Sequence[str] = ()) -> None:
+        """Everything down, in the order in which it does not miss each other: peers first."""
+        supervisor = self.supervisor
+        for group in (first, self.frontends, BACKENDS, ["chain"]):
+            await supervisor.stop([name for name in group if name in supervisor.children])
+        await supervisor.stop()
+        self._port.close()
+        if self.chain_program is not None:
+            self.chain_program.close()
+        if self.page is not None:
+            self.page.close()
+
+    def write(self, name: str, config: dict[str, Any]) -> str:
+        """The configuration of a process; its path."""
+        path = self.directory / f"{name}.yaml"
+        path.write_bytes(msgspec.yaml.encode(config))
+        return str(path)

@@ -1,0 +1,301 @@
+"""Payments along routes that were found once: what is left of a payment is its onion and its channel.
+
+For load, not for what is claimed about payments: there is no record of a single one, only the day's totals, and none is
+tried again.
+"""
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable
+from typing import Any, Protocol
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from lnsim.peers.worker.offer import Offer
+from node.backend.api import given
+from node.backend.backend import Backend
+from node.backend.channels.channels import Record
+from node.backend.relay.htlcs import INTERNAL
+from node.channel import effects as fx
+from node.channel import events as ev
+from node.crypto.failures import unwrap_failure
+from node.crypto.hashes import sha256
+from node.errors import Refused
+from node.payment import blame, relay
+from node.payment.htlc import HtlcKey, SettleHtlc
+from node.payment.order import BLOCK_MARGIN
+from node.payment.route import FinalPayload, Hop, Onion, Route, build_onion, fee_msat
+from node.payment.send import FindRoutes
+from node.wire.bolt4 import HopPayload
+from node.wire.ids import ChannelId
+
+MARK = b"lnsim"  # as payment metadata: the payee takes it without an invoice
+MAX_PREPARED = 100_000  # 150 MB of onions
+PREPARED_A_TURN = 20  # some 5 ms
+REFUSED_PAUSE_S = 0.05  # a payer whose channel is full would do nothing but ask
+
+Result = dict[str, Any]
+
+
+class Letter(Struct, frozen=True):
+    """A payment that only has to be sent."""
+
+    route: Route
+    height: int
+    payment_hash: bytes
+    onion: Onion
+
+
+class Ending(Struct, frozen=True):
+    """Of an HTLC."""
+
+    reason: str = ""  # empty where it was fulfilled
+    packet: bytes = b""  # of update_fail_htlc
+
+
+class Way:
+    """To one payee; for less than it was found for it is as good, at the same fee."""
+
+    __slots__ = ("channel_id", "letters", "route")
+
+    def __init__(self, route: Route, channel_id: ChannelId) -> None:
+        self.route = route
+        self.channel_id = channel_id
+        self.letters: deque[Letter] = deque()
+
+    def carrying(self, amount_msat: int) -> Route:
+        less_msat = self.route[-1].amount_msat - amount_msat
+        return tuple(replace(hop, amount_msat=hop.amount_msat - less_msat) for hop in self.route)
+
+
+class Road(Protocol):
+    """By which HTLCs leave."""
+
+    def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
+        """Add an HTLC; its key, or why the channel does not take it."""
+        ...
+
+
+class Courier:
+    """Implements `htlcs.Payer` and `htlcs.Payee` in front of the node's own: what is not the courier's is theirs."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._htlcs = backend.htlcs
+        self._totals = backend.books.totals
+        self._payer, self._payee = self._htlcs.payer, self._htlcs.payee
+        self._htlcs.payer = self._htlcs.payee = self
+        self._road: Road = self._htlcs
+        self._apart: Counter[str] = Counter()  # for the totals, of what went by another road
+        self._ways: dict[str, Way] = {}
+        self._sent: dict[HtlcKey, tuple[str, Letter, asyncio.Future[Ending]]] = {}
+
+    def leave_by(self, road: Road | None) -> None:
+        """From now on; without one, by the node's own."""
+        self._road = road or self._htlcs
+        if road is None and self._apart:
+            self._totals.add(**self._apart)
+            self._apart.clear()
+
+    async def prepare(self, *, bolt11: str, amount_msat: int, count: int) -> None:
+        """So many payments of this amount, to be sent first. Raises Refused."""
+        if not 0 < count <= MAX_PREPARED:
+            raise Refused(f"count: 1 to {MAX_PREPARED}")
+        way = self._way(bolt11, amount_msat)
+        for number in range(count):
+            way.letters.append(self._letter(way, amount_msat))
+            if number % PREPARED_A_TURN == 0:
+                await asyncio.sleep(0)
+
+    async def send(self, *, bolt11: str, amount_msat: int) -> Result:
+        """Pay whoever made this invoice, which stays unpaid; ends when the HTLC has. Raises Refused where there is no way."""
+        way = self._way(bolt11, amount_msat)
+        letter = self._take(way, amount_msat)
+        first = letter.route[0]
+        expiry = letter.height + first.expiry_delta
+        add = ev.Add(INTERNAL, first.amount_msat, letter.payment_hash, expiry, letter.onion.packet)
+        key = self._road.offer(way.channel_id, add)
+        if isinstance(key, str):
+            self._doubt(bolt11)
+            await asyncio.sleep(REFUSED_PAUSE_S)
+            return _result(letter, key)
+        ended = asyncio.get_running_loop().create_future()
+        self._sent[key] = bolt11, letter, ended
+        return _result(letter, (await ended).reason)
+
+    async def offer(self, **fields: Any) -> Result:
+        """Send an `Offer`. The result also has `failed_at`, the index of the hop that failed it, and its `failure_code`."""
+        offer = msgspec.convert(fields, Offer)
+        letter = _as_offered(offer)
+        add = ev.Add(INTERNAL, offer.amount_msat, letter.payment_hash, offer.cltv_expiry, letter.onion.packet)
+        key = self._road.offer(ChannelId(bytes.fromhex(offer.channel_id)), add)
+        if isinstance(key, str):
+            ending = Ending(key)
+        else:
+            ended: asyncio.Future[Ending] = asyncio.get_running_loop().create_future()
+            self._sent[key] = "", letter, ended
+            ending = await ended
+        found = unwrap_failure(letter.onion.shared_secrets, ending.packet) if ending.packet else None
+        hop, code = (None, None) if found is None else (found[0], int.from_bytes(found[1][:2], "big"))
+        return {**_result(letter, ending.reason), "failed_at": hop, "failure_code": code}
+
+    def _take(self, way: Way, amount_msat: int) -> Letter:
+        """One that was prepared, unless that was for another amount or long ago; else made now."""
+        while way.letters:
+            letter = way.letters.popleft()
+            if letter.height == self._htlcs.height and letter.route[-1].amount_msat == amount_msat:
+                return letter
+        return self._letter(way, amount_msat)
+
+    def _letter(self, way: Way, amount_msat: int) -> Letter:
+        entropy, height = self._backend.runtime.entropy, self._htlcs.height
+        route, preimage = way.carrying(amount_msat), entropy(32)
+        payment_hash = sha256(preimage)
+        final = FinalPayload(
+            total_msat=amount_msat, payment_secret=None, payment_metadata=MARK, keysend_preimage=preimage
+        )
+        onion = build_onion(route, height, payment_hash, final, entropy(32))
+        return Letter(route, height, payment_hash, onion)
+
+    def _way(self, bolt11: str, amount_msat: int) -> Way:
+        known = self._ways.get(bolt11)
+        if known is not None and known.route[-1].amount_msat >= amount_msat:
+            return known
+        backend, invoice = self._backend, given.invoice(bolt11)
+        found = backend.pathfinding.find(
+            FindRoutes(
+                destination=invoice.node_id,
+                amount_msat=amount_msat,
+                max_fee_msat=given.fee_limit(amount_msat),
+                max_parts=1,
+                final_expiry_delta=invoice.min_final_cltv_expiry_delta + BLOCK_MARGIN,
+                route_hints=invoice.route_hints,
+                excluded_channels=(),
+                excluded_nodes=(),
+            )
+        )
+        if isinstance(found, str):
+            raise Refused(found)
+        channel_id = backend.announcer.channel_of(found[0][0].short_channel_id)
+        assert channel_id is not None, "a route begins with a channel of ours"
+        way = self._ways[bolt11] = Way(found[0], channel_id)
+        return way
+
+    def _doubt(self, bolt11: str) -> None:
+        """The next payment looks for another way, if there can be any."""
+        if self._road is self._htlcs:
+            self._ways.pop(bolt11, None)
+
+    def _count(self, **amounts: int) -> None:
+        if self._road is self._htlcs:
+            self._totals.add(**amounts)
+        else:
+            self._apart.update(amounts)
+
+    # of HTLCs that we offered
+
+    def part_fulfilled(self, key: HtlcKey, preimage: bytes) -> bool:
+        found = self._sent.pop(key, None)
+        if found is None:
+            return self._payer.part_fulfilled(key, preimage)
+        _, letter, ended = found
+        amount_msat = letter.route[-1].amount_msat
+        self._count(sent=1, sent_msat=amount_msat, sent_fees_msat=fee_msat(letter.route))
+        _end(ended, Ending())
+        return True
+
+    def part_failed(self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped) -> bool:
+        found = self._sent.pop(key, None)
+        if found is None:
+            return self._payer.part_failed(key, effect)
+        bolt11, letter, ended = found
+        self._count(not_sent=1)
+        self._doubt(bolt11)
+        reason = type(effect).__name__
+        if isinstance(effect, fx.HtlcFailed) and effect.reason:
+            source, secrets = self._backend.node_id, letter.onion.shared_secrets
+            reason = blame.judge(letter.route, source, secrets, effect.reason).reason
+        _end(ended, Ending(reason, effect.reason if isinstance(effect, fx.HtlcFailed) else b""))
+        return True
+
+    def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None:
+        self._payer.closed_part_fulfilled(key, preimage, lost)
+
+    def is_astray(self, payment_hash: bytes, channel_id: ChannelId) -> bool:
+        return self._payer.is_astray(payment_hash, channel_id)
+
+    def pays_us(self, payment_hash: bytes) -> bool:
+        return self._payer.pays_us(payment_hash)
+
+    # of HTLCs that we received
+
+    def part_arrived(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None:
+        if preimage := self._sold(htlc, final.payload):
+            self._htlcs.settle(SettleHtlc(htlc.key, preimage))
+        else:
+            self._payee.part_arrived(htlc, final)
+
+    def holds(self, htlc: relay.IncomingHtlc) -> bool:
+        return self._payee.holds(htlc)
+
+    def part_removed(self, record: Record, key: HtlcKey) -> None:
+        self._payee.part_removed(record, key)
+
+    def follow_claims(self, record: Record) -> None:
+        self._payee.follow_claims(record)
+
+    def preimage(self, htlc: relay.IncomingHtlc, node_secret: bytes) -> bytes | None:
+        """Of an HTLC that did not come by the node's own road, if a courier has sent it."""
+        opened = relay.peel(htlc, node_secret)
+        return self._sold(htlc, opened.payload) if isinstance(opened, relay.Opened) else None
+
+    def _sold(self, htlc: relay.IncomingHtlc, payload: HopPayload) -> bytes | None:
+        preimage = payload.keysend_preimage
+        if payload.payment_metadata != MARK or preimage is None or sha256(preimage) != htlc.payment_hash:
+            return None
+        self._count(received=1, received_msat=htlc.amount_msat)
+        return preimage
+
+
+def _as_offered(offer: Offer) -> Letter:
+    """At height 0, so that its expiry deltas are the expiries."""
+    route = tuple(
+        Hop(
+            bytes.fromhex(hop.node_id),
+            given.short_channel_id(hop.short_channel_id, "hops"),
+            hop.amount_msat,
+            hop.cltv_expiry,
+        )
+        for hop in offer.hops
+    )
+    secret, preimage = (
+        bytes.fromhex(each) if each else None for each in (offer.payment_secret, offer.keysend_preimage)
+    )
+    final = FinalPayload(
+        total_msat=route[-1].amount_msat,
+        payment_secret=secret,
+        payment_metadata=None,
+        keysend_preimage=preimage,
+    )
+    payment_hash = bytes.fromhex(offer.payment_hash)
+    return Letter(
+        route, 0, payment_hash, build_onion(route, 0, payment_hash, final, bytes.fromhex(offer.session_key))
+    )
+
+
+def _end(ended: asyncio.Future[Ending], ending: Ending) -> None:
+    if not ended.done():  # whoever waited has given up
+        ended.set_result(ending)
+
+
+def _result(letter: Letter, reason: str) -> Result:
+    """As the node's own payments are told."""
+    return {
+        "status": "failed" if reason else "settled",
+        "payment_hash": letter.payment_hash.hex(),
+        "fee_msat": 0 if reason else fee_msat(letter.route),
+        "reason": reason,
+        "path": [hop.node_id.hex() for hop in letter.route],
+    }

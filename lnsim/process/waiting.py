@@ -1,0 +1,34 @@
+"""Waiting for several tasks, or for a condition."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
+
+from lnsim.process.api_client import CallFailed
+
+T = TypeVar("T")
+
+
+async def all_of(*works: Coroutine[Any, Any, T]) -> list[T]:
+    """Results of all at once, in order; when one fails or we are cancelled, the others end first."""
+    tasks = [asyncio.create_task(work) for work in works]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def wait_until(
+    ready: Callable[[], Awaitable[bool]], timeout_s: float, what: str, pause_s: float = 0.05
+) -> None:
+    """Ask again until the answer is true. Raises CallFailed that says what did not happen."""
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + timeout_s
+    while True:
+        if await ready():
+            return
+        if loop.time() > deadline_s:
+            raise CallFailed(f"{what}: not within {timeout_s:g} s")
+        await asyncio.sleep(pause_s)

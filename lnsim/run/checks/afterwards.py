@@ -1,0 +1,126 @@
+"""Life after the faults: once they have ended, everybody can pay everybody again."""
+
+import asyncio
+import random
+from collections.abc import Collection, Mapping
+from itertools import permutations
+from typing import Any
+
+from lnsim.process.api_client import CallFailed
+from lnsim.run.checks.ledger import Ledger
+from lnsim.scenario.policies import End
+
+AMOUNT_MSAT = 3_000_000  # an output of its own in the commitments of every kind of channel
+SPARE = 2  # times as much has to be there: for fees, and for what an opener keeps back
+MAX_PAIRS = 20  # all of five nodes; of more, so many are drawn
+PAY_TIMEOUT_S = 30.0
+PATIENCE_S = 90.0  # until a payer has found its way: what failed during the faults is avoided for a while
+RETRY_S = 1.0
+MAX_HOP_FEE_MSAT = 6_000  # five such hops fit a payer's default limit of 1%
+MAX_CLTV_DELTA = 288
+INVOICE_EXPIRY_S = 3_600
+
+Channels = Mapping[str, list[dict[str, Any]]]  # by name of the node
+
+
+def within_policies(channels: Channels, opened: Mapping[tuple[str, str], End]) -> Channels:
+    """Without room in the directions whose policy rightly turns these payments away."""
+    barred = {key for key, end in opened.items() if _turns_away(end.policy)}
+    return {
+        name: [each | {"spendable_msat": 0} if (name, each["channel_id"]) in barred else each for each in own]
+        for name, own in channels.items()
+    }
+
+
+def _turns_away(policy: Mapping[str, int]) -> bool:
+    fee_msat = policy.get("base_msat", 0) + AMOUNT_MSAT * policy.get("ppm", 0) // 1_000_000
+    return (
+        bool(policy.get("disabled"))
+        or policy.get("htlc_minimum_msat", 0) > AMOUNT_MSAT
+        or policy.get("htlc_maximum_msat", SPARE * AMOUNT_MSAT) < SPARE * AMOUNT_MSAT
+        or policy.get("cltv_delta", 0) > MAX_CLTV_DELTA
+        or fee_msat > MAX_HOP_FEE_MSAT
+    )
+
+
+async def pay_all(ledger: Ledger, channels: Channels, draw: random.Random) -> list[str]:
+    """Payments between all pairs that have the balance for it, one after the other; who could not pay whom, and why."""
+    rooms = _rooms(channels)
+    reached = {name: _reached(name, rooms) for name in channels}
+    pairs = [(payer, payee) for payer, payee in permutations(channels, 2) if payee in reached[payer]]
+    if len(pairs) > MAX_PAIRS:
+        pairs = draw.sample(pairs, MAX_PAIRS)
+    complaints = []
+    for payer, payee in pairs:
+        reason = await _until_paid(ledger, payer, payee)
+        if reason:
+            complaints.append(f"{payer} can't pay {payee} any more: {reason}")
+    return complaints
+
+
+async def _until_paid(ledger: Ledger, payer: str, payee: str) -> str:
+    """Why it never settled, or nothing; also where those who paid before have used up the room."""
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + PATIENCE_S
+    while reason := await pay(ledger, payer, payee):
+        if not await _has_room(ledger, payer, payee):
+            return ""
+        if loop.time() > deadline_s:
+            return reason
+        await asyncio.sleep(RETRY_S)
+    return ""
+
+
+async def _has_room(ledger: Ledger, payer: str, payee: str) -> bool:
+    """As it is now; so it is said to be where a node doesn't answer."""
+    try:
+        channels = await asyncio.gather(*(node.call("channels") for node in ledger.nodes.values()))
+    except CallFailed:
+        return True
+    return can_pay(payer, payee, dict(zip(ledger.nodes, channels, strict=True)))
+
+
+async def pay(ledger: Ledger, payer: str, payee: str) -> str:
+    """One payment, booked; why it did not settle, or nothing."""
+    try:
+        made = await ledger.nodes[payee].call(
+            "invoice", amount_msat=AMOUNT_MSAT, description="afterwards", expiry_s=INVOICE_EXPIRY_S
+        )
+        paid = await ledger.nodes[payer].call("pay", bolt11=made["bolt11"], timeout_s=PAY_TIMEOUT_S)
+    except CallFailed as failure:
+        ledger.unknown(payer)
+        return str(failure)
+    if paid["status"] != "settled":
+        ledger.failed(payer, payee, paid["payment_hash"])
+        return f"payment {paid['payment_hash'][:8]}: {paid['reason']}"
+    ledger.settled(payer, payee, AMOUNT_MSAT, int(paid["fee_msat"] or 0), paid["payment_hash"])
+    return ""
+
+
+def can_pay(payer: str, payee: str, channels: Channels) -> bool:
+    """Whether there is a way with room in each of its channels."""
+    return payee in _reached(payer, _rooms(channels))
+
+
+def _reached(payer: str, rooms: Mapping[str, Collection[str]]) -> set[str]:
+    """All whom it can pay."""
+    reached, todo = {payer}, [payer]
+    while todo:
+        new = [name for name in rooms[todo.pop()] if name not in reached]
+        reached.update(new)
+        todo += new
+    return reached - {payer}
+
+
+def _rooms(channels: Channels) -> dict[str, set[str]]:
+    """To whom each node can hand a payment. Both ends have to say so: each keeps back what its own rules want."""
+    ends: dict[str, list[tuple[str, dict[str, Any]]]] = {}
+    for name, own in channels.items():
+        for channel in own:
+            ends.setdefault(channel["channel_id"], []).append((name, channel))
+    rooms: dict[str, set[str]] = {name: set() for name in channels}
+    for both in ends.values():
+        for (sender, here), (receiver, there) in permutations(both, 2):
+            if min(here["spendable_msat"], there["receivable_msat"]) >= SPARE * AMOUNT_MSAT:
+                rooms[sender].add(receiver)
+    return rooms

@@ -1,0 +1,131 @@
+"""Blocks at the end of a run, until every channel that ended by force is settled for good."""
+
+import asyncio
+import contextlib
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from lnsim.peers.foreign.node import NeighbourNode
+from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.waiting import wait_until
+from lnsim.run.checks.books import MAX_LEFT_SAT
+from lnsim.scenario.stage import Chain
+
+MAX_BLOCKS = 800  # held HTLCs expire after 170, those that forward them 80 later; 100 bury the last spend
+BLOCK_TIMEOUT_S = 10.0  # for everybody to be connected, and to have seen the last block
+AT_ONCE = 3  # blocks: nodes reckon with 12 from a transaction's publication to its confirmation
+PACE_S = 0.1  # in which claims go out, and failures upstream
+POLL_S = 0.05
+BURIED_BLOCKS = 100  # BOLT 5: no reorganisation is expected to reach that deep
+TOO_SMALL = "not worth its fee now"  # a claim, in the words of `closes`
+RELAYED_PER_KW = 253  # what any mempool has asks for as much
+DECISION_TIMEOUT_S = 90.0  # more than a payee waits for the parts of a payment
+PAYEE = "our decision"  # what an HTLC waits for, in the words of `htlcs`
+
+
+async def bury(
+    nodes: Mapping[str, Node], chain: Chain, forced: Collection[str], full_per_kw: int | None = None
+) -> None:
+    """A few at a time: nobody whose neighbours are there may run out of time. `forced` may grow meanwhile.
+
+    `full_per_kw`: what blocks ask for. Small HTLCs can't bid as much; once nothing else is left, blocks take all.
+    """
+    ours = {name: node for name, node in nodes.items() if not isinstance(node, NeighbourNode)}
+    height = 0
+    for _ in range(0, MAX_BLOCKS, AT_ONCE):
+        left = await _left(ours, forced) if forced else None
+        if left is not None and all(_is_dust(close) for close in left):
+            return
+        if left is not None and full_per_kw and all(_waits(close, full_per_kw, height) for close in left):
+            await chain.fill_blocks(RELAYED_PER_KW)
+            full_per_kw = None
+        await _payees_decide(ours, forced)  # each time: a part may have been held up until now
+        height = await _mine(nodes, chain, forced)
+    told = "; ".join(dict.fromkeys(map(_unsettled, left or ()))) or "a node has not seen the close"
+    raise CallFailed(f"channels that ended by force are not settled after {MAX_BLOCKS} blocks: {told}")
+
+
+def _unsettled(close: Mapping[str, Any]) -> str:
+    claims = ", ".join(dict.fromkeys(f"{claim['what']} {claim['state']}" for claim in close["claims"]))
+    return f"{close['channel_id'][:8]}, {close['commitment']} commitment at depth {close['depth']}: {claims or 'no claims'}"
+
+
+async def wait_for_others(
+    nodes: Mapping[str, Node], chain: Chain, first_block: int, forced: Collection[str]
+) -> None:
+    """Blocks until nodes that are not ours have taken what is theirs of closed channels, too: the chain alone tells."""
+    for _ in range(0, MAX_BLOCKS, AT_ONCE):
+        left_sat = (await chain.remains(first_block, await chain.height())).left_sat
+        if all(sat <= MAX_LEFT_SAT for sat in left_sat):
+            return
+        await _mine(nodes, chain, forced)
+
+
+async def _mine(nodes: Mapping[str, Node], chain: Chain, forced: Collection[str]) -> int:
+    """The next blocks, and time for everybody to act on them."""
+    height = await chain.mine(AT_ONCE)
+    with contextlib.suppress(CallFailed):  # what can't be had without blocks, as the depth of a new channel
+        await wait_until(lambda: _follow(nodes, height, forced), BLOCK_TIMEOUT_S, "block seen", POLL_S)
+    await asyncio.sleep(PACE_S)
+    return height
+
+
+async def _payees_decide(nodes: Mapping[str, Node], forced: Collection[str]) -> None:
+    """A payee waits a minute for missing parts: in that time hundreds of blocks would come, and HTLCs expire."""
+
+    async def decided() -> bool:
+        try:
+            answers = await asyncio.gather(*(node.call("htlcs") for node in nodes.values()))
+        except CallFailed:
+            return False
+        waiting = [h for answer in answers for h in answer["htlcs"] if h["waits_for"].startswith(PAYEE)]
+        return all(htlc["channel_id"] in forced for htlc in waiting)
+
+    with contextlib.suppress(CallFailed):  # the books will tell
+        await wait_until(decided, DECISION_TIMEOUT_S, "payees have decided", POLL_S)
+
+
+async def _left(nodes: Mapping[str, Node], forced: Collection[str]) -> Sequence[Mapping[str, Any]] | None:
+    """Closes that are not over yet; None where there is more to come, or nobody can tell.
+
+    A node forgets a channel once it is closed for good; what isn't worth its fee it keeps until fees fall.
+    """
+    try:
+        answers = await asyncio.gather(*(node.call("closes") for node in nodes.values()))
+        known = await asyncio.gather(*(node.call("channels") for node in nodes.values()))
+    except CallFailed:
+        return None
+    closes = [close for answer in answers for close in answer["closes"]]
+    idle = {c["channel_id"] for own in known for c in own} - {close["channel_id"] for close in closes}
+    return closes if idle.isdisjoint(forced) else None
+
+
+def _is_dust(close: Mapping[str, Any]) -> bool:
+    """Whether all that is left of a channel would cost more than it brings."""
+    claims = close["claims"]
+    return close["depth"] > BURIED_BLOCKS and bool(claims) and all(c["state"] == TOO_SMALL for c in claims)
+
+
+def _waits(close: Mapping[str, Any], full_per_kw: int, height: int) -> bool:
+    """Whether blocks as full as this will never take what is left: it bids less, or so does what is in its way."""
+    claims = close["claims"]
+    return (
+        close["depth"] > BURIED_BLOCKS
+        and bool(claims)
+        and all(
+            c["state"] == TOO_SMALL
+            or (c["feerate_per_kw"] or full_per_kw) < full_per_kw
+            or (c["deadline_height"] or height) + BURIED_BLOCKS < height
+            for c in claims
+        )
+    )
+
+
+async def _follow(nodes: Mapping[str, Node], height: int, forced: Collection[str]) -> bool:
+    try:
+        infos = await asyncio.gather(*(node.call("getinfo") for node in nodes.values()))
+        answers = await asyncio.gather(*(node.call("channels") for node in nodes.values()))
+    except CallFailed:
+        return False
+    there = all(c["usable"] for own in answers for c in own if c["channel_id"] not in forced)
+    return there and all(info["block_height"] >= height for info in infos)

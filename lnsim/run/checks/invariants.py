@@ -1,0 +1,196 @@
+"""What must be true of every run, whatever happened in it."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import wait_until
+from lnsim.report.result import Check
+from lnsim.run.checks.books import (
+    MAX_LEFT_SAT,
+    MAX_ROUNDING_MSAT,
+    PHASE_FORCED,
+    Books,
+    disagreements,
+    htlcs,
+    open_channels,
+    unexplained,
+)
+from lnsim.run.checks.clues import clues
+from lnsim.run.checks.ledger import Ledger
+from lnsim.scenario.model import OURS, Scenario
+from lnsim.scenario.stage import Stage
+from lnsim.scenario.workloads import HUB, FeeSpike
+
+CONVERGE_TIMEOUT_S = 30.0
+POLL_S = 0.5
+MAX_COMPLAINTS = 20
+MAX_PROMISES = 500  # the last invoices that are asked for
+USUAL_FEERATE_PER_KW = 2_500  # of a run's chain without spikes, and of channels that were opened on it
+CLAIM_WEIGHT = 1_103  # of an HTLC-success transaction with a coin that pays for it, and change
+# These two need a look into the processes, which only a world allows.
+AGREEMENT, NO_LEAK = "processes agree about sessions and gossip", "payments leave nothing behind"
+NOT_AT_REST = "balances are not at rest, so nothing is known of them"
+
+Found = tuple[str, list[str]]
+
+
+async def check(
+    stage: Stage,
+    ledger: Ledger,
+    before: Books,
+    after: Books,
+    given_up: int,
+    *more: Found,
+) -> tuple[list[Check], list[str]]:
+    """Each invariant with whether it held, and in words what did not; `more`: those that were looked at before."""
+    if ledger.recoverable_msat is not None:
+        return _verdict(await _after_data_loss(stage, ledger, before, after, given_up), *more)
+    lost = list(_money(before, after, ledger))
+    found: list[Found] = [
+        (
+            "every msat accounted for",
+            [*lost, *(await clues(ledger) if lost and not after.complaints else ())],
+        ),
+        ("both ends of every channel agree", list(disagreements(after.channels))),
+        ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
+        ("no forward paid without its claim", list(_unclaimed(stage.scenario, ledger))),
+        ("no channel closed that nobody asked to close", list(_closed(before, after, ledger))),
+        ("graphs agree", await _graphs(stage, len(ledger.closed))),
+        (AGREEMENT, await _inside(stage)),
+        ("no invoice forgotten", [complaint async for complaint in forgotten(ledger)]),
+    ]
+    return _verdict(found, *more)
+
+
+async def _after_data_loss(
+    stage: Stage, ledger: Ledger, before: Books, after: Books, given_up: int
+) -> list[Found]:
+    """HTLCs in flight, invoices and history may be lost with the database; the settled balance may not."""
+    return [
+        ("a recovery brings back the settled balance", list(_unrecovered(before, after, ledger))),
+        ("both ends of every channel agree", list(disagreements(after.channels))),
+        ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
+        (AGREEMENT, await _inside(stage)),
+    ]
+
+
+def _unrecovered(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
+    floor_msat, has_msat = ledger.recovery_floor_msat() or 0, after.wealth_msat(HUB)
+    dust_sat = sum(sat for sat in after.remains.left_sat if sat <= MAX_LEFT_SAT)
+    fees_sat = after.fees_sat - before.fees_sat + dust_sat
+    if has_msat < floor_msat - 1_000 * fees_sat - MAX_ROUNDING_MSAT * len(ledger.closed):
+        yield (
+            f"{HUB}: has {has_msat // 1_000:,} sat after the recovery, of {floor_msat // 1_000:,} sat that were "
+            f"settled; fees and dust explain {fees_sat:,} sat"
+        )
+
+
+def _verdict(own: list[Found], *more: Found) -> tuple[list[Check], list[str]]:
+    found = [*own, *more]
+    complaints = [complaint for _, complaints in found for complaint in complaints]
+    complaints.sort(key=NOT_AT_REST.__eq__)  # it only follows from the others
+    return [Check(text, not complaints) for text, complaints in found], complaints[:MAX_COMPLAINTS]
+
+
+def _money(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
+    if after.complaints:
+        yield NOT_AT_REST
+    else:
+        yield from unexplained(before, after, ledger)
+
+
+def _pending(after: Books, given_up: int) -> Iterator[str]:
+    yield from after.complaints
+    # of a channel that ended by force the chain decides, and the msat of all wallets tell how
+    live = [c for own in after.channels.values() for c in own if c["phase"] != PHASE_FORCED]
+    counts = {c["channel_id"]: htlcs(c) for c in live}
+    for channel_id, count in counts.items():
+        if count:
+            yield f"channel {channel_id[:8]}: {count} HTLCs left"
+    if given_up:
+        yield f"{given_up} calls never ended"
+
+
+def _closed(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
+    for name, channel_id in sorted(open_channels(before) - open_channels(after)):
+        if channel_id not in ledger.closed:
+            yield f"{name}: channel {channel_id[:8]} is no longer open"
+
+
+def claim_cost_msat(scenario: Scenario) -> int:
+    """The fee for claiming one HTLC on-chain at the highest fee estimate of the scenario."""
+    spikes = [each for each in scenario.workloads if isinstance(each, FeeSpike)]
+    return max([*(each.feerate_per_kw for each in spikes), USUAL_FEERATE_PER_KW]) * CLAIM_WEIGHT
+
+
+def _unclaimed(scenario: Scenario, ledger: Ledger) -> Iterator[str]:
+    """Of a cheater the whole channel is taken; else only what is worth less than the fee of a claim may be lost."""
+    worth_msat = claim_cost_msat(scenario)
+    for payer, msat in ledger.unclaimed:
+        if payer == HUB:
+            yield f"{HUB}: {msat:,} msat were taken on the chain for a payment that it calls failed"
+        elif payer not in ledger.stakes_msat and msat > worth_msat:
+            yield f"{payer}: {msat:,} msat went downstream and were not claimed upstream"
+
+
+async def forgotten(ledger: Ledger) -> AsyncIterator[str]:
+    """Whoever was given an invoice may have shown it to others: the node under test has to know it, killed or not."""
+    for payment_hash in ledger.promised[-MAX_PROMISES:]:
+        try:
+            await ledger.nodes[HUB].call("received", payment_hash=payment_hash)
+        except CallFailed as failure:
+            yield f"{HUB}: invoice {payment_hash[:8]} was given, and now: {failure}"
+
+
+async def _inside(stage: Stage) -> list[str]:
+    """What is on its way arrives in a while."""
+    seen: list[str] = []
+
+    async def agree() -> bool:
+        seen[:] = await stage.inspect()
+        return not seen
+
+    with contextlib.suppress(CallFailed):
+        await wait_until(agree, CONVERGE_TIMEOUT_S, "processes agree", POLL_S)
+    return seen
+
+
+async def _graphs(stage: Stage, closed: int) -> list[str]:
+    """Every frontend's copy is the backend's; every peer that is a node knows as many channels.
+
+    Others may still have those that were closed: LDK, for one, is not told what the chain says of its graph.
+    """
+    if stage.hub is None:
+        return []
+    hub = stage.hub
+    nodes = [node for group in stage.groups.values() for node in group.nodes]
+    others = {n.name for g in stage.groups.values() if g.spec.implementation != OURS for n in g.nodes}
+    seen: dict[str, Any] = {}
+
+    async def agree() -> bool:
+        try:
+            own, *answers = await asyncio.gather(
+                hub.call("getinfo"), *(node.call("getinfo") for node in nodes)
+            )
+        except CallFailed:
+            return False
+        copies = {each["id"]: each["graph_sequence"] for each in own["frontends"]}
+        counts = {info["alias"]: info["graph"]["channels"] for info in answers}
+        wanted = own["graph"]["channels"]
+        seen.clear()
+        seen.update({name: at for name, at in copies.items() if at != own["graph"]["sequence"]})
+        if stage.scenario.topology.graph is None:
+            most = {name: wanted + (closed if name in others else 0) for name in counts}
+            seen.update({name: count for name, count in counts.items() if not wanted <= count <= most[name]})
+        missing = set(stage.frontends) - set(copies)
+        seen.update(dict.fromkeys(missing, "no link"))
+        return not seen
+
+    try:
+        await wait_until(agree, CONVERGE_TIMEOUT_S, "graphs agree", POLL_S)
+    except CallFailed as failure:
+        return [f"{failure}: {', '.join(f'{name} ({at})' for name, at in sorted(seen.items()))}"]
+    return []

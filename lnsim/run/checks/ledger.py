@@ -1,0 +1,229 @@
+"""What the payments of a run did to whom: the expectation that balances are held against at the end."""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
+from collections.abc import Set as AbstractSet
+from typing import Any
+
+from lnsim.chain.left_on_chain import Taken
+from lnsim.process.api_client import CallFailed, Node
+from lnsim.scenario.workloads import HUB
+from node.crypto.hashes import ripemd160
+
+TOTALS = ("sent_msat", "sent_fees_msat", "received_msat", "forward_fees_msat")
+
+
+class Ledger:
+    """Mutable; one for all workloads of a run that move msat. Nodes go by name, hub included."""
+
+    def __init__(
+        self, nodes: Mapping[str, Node], node_ids: Mapping[str, str], *, hub_alone: bool = True
+    ) -> None:
+        """`hub_alone`: nobody else forwards; otherwise nobody here knows whose the fees of a payment are."""
+        self.nodes = nodes
+        self.node_ids = node_ids
+        self.hub_alone = hub_alone
+        self.earned_msat = 0  # in fees, by nodes that don't say how much of it each
+        self.moved_msat: Counter[str] = Counter()
+        self._totals: defaultdict[str, Counter[str]] = defaultdict(Counter)  # for `totals`
+        self.opened: set[str] = set()  # ids of channels that the run itself opened,
+        self.closed: set[str] = set()  # and of those that it closed,
+        self.forced: dict[str, str] = {}  # some of them by force: the peer, by id
+        self.stakes_msat: Counter[str] = Counter()  # of cheaters: what their channels held when they tried
+        self._thefts: dict[str, tuple[str, int]] = {}
+        self.returnable_msat: Counter[str] = Counter()  # by payer: parts that may have come back, see below
+        self.repeated_msat: Counter[str] = Counter()  # by payee: what may have come again, see below
+        self.contested: dict[str, str] = {}  # who fights for a payment on the chain, by its hash
+        self.promised: list[str] = []  # payment hashes of invoices that the node under test has made
+        self.unclaimed: list[tuple[str, int]] = []  # payer and msat of what was paid downstream alone
+        self.withdrawals: dict[str, str] = {}  # the peer that the hub paid on-chain, by address
+        self.recoverable_msat: int | None = None  # after a data loss: the least that the hub must end with
+        self.cancelled_blindly: set[str] = set()  # hold invoices that a restored database has as open
+        self.violations: dict[str, list[str]] = {}  # by invariant: what workloads found as they ran
+        self.first_block: int | None = None  # from which on fees are counted
+        self._known: dict[str, set[str]] = defaultdict(set)  # payment hashes, by payer
+        self._unknown: set[str] = set()  # payers with payments that nobody told us the end of
+        self._failed: dict[str, tuple[str, str]] = {}  # payer and payee, by payment hash
+
+    @property
+    def touched_the_chain(self) -> bool:
+        return bool(self.opened or self.closed or self.withdrawals)
+
+    def settled(self, payer: str, payee: str, amount_msat: int, fee_msat: int, payment_hash: str) -> None:
+        self._known[payer].add(payment_hash)
+        self._move(payer, payee, amount_msat, fee_msat)
+        self._totals[payer].update(sent_msat=amount_msat, sent_fees_msat=fee_msat)
+        self._totals[payee].update(received_msat=amount_msat)
+        if self.hub_alone:
+            self._totals[HUB].update(forward_fees_msat=fee_msat)
+
+    def totals(self, name: str) -> dict[str, int]:
+        """What the settled payments of the run were to this node, by the names that its own books have for it."""
+        known = TOTALS if self.hub_alone else TOTALS[:-1]  # of a network, balances show who earned what
+        return {field: self._totals[name][field] for field in known}
+
+    def earned(self, name: str, fees_msat: int) -> None:
+        """What a node says that it took for forwards: then its balance has to show it, to the msat."""
+        self.moved_msat[name] += fees_msat
+        self.earned_msat -= fees_msat
+
+    def failed(self, payer: str, payee: str, payment_hash: str) -> None:
+        self._known[payer].add(payment_hash)
+        self._failed[payment_hash] = payer, payee
+
+    def unknown(self, payer: str) -> None:
+        """A call broke off: what became of the payment is asked for at the end."""
+        self._unknown.add(payer)
+
+    def pushed(self, opener: str, msat: int) -> None:
+        """What the opener of a channel gave the node under test with it."""
+        self.moved_msat[opener] -= msat
+        self.moved_msat[HUB] += msat
+
+    def ended_by_force(self, peer: str, channel_id: str) -> None:
+        self.closed.add(channel_id)
+        self.forced[channel_id] = peer
+
+    def cheated(self, cheater: str, channel_id: str, stake_msat: int, txid: str) -> None:
+        """By publishing this commitment."""
+        self.ended_by_force(cheater, channel_id)
+        self.stakes_msat[cheater] += stake_msat
+        self._thefts[txid] = cheater, stake_msat
+
+    def forgive(self, mined: AbstractSet[str]) -> None:
+        """Whose revoked commitment no block took, as a newer one of the same channel came first, has stolen nothing."""
+        for txid in self._thefts.keys() - mined:
+            cheater, stake_msat = self._thefts.pop(txid)
+            self.stakes_msat[cheater] -= stake_msat
+        self.stakes_msat += Counter()  # without those that have nothing at stake
+
+    def seized_msat(self, odd_msat: Mapping[str, int]) -> int:
+        """What cheaters have lost, of what nodes have more or less than payments explain."""
+        return -sum(odd_msat[name] for name in self.stakes_msat)
+
+    def lost_data(self, settled_msat: int) -> None:
+        """The hub has lost its database while it had this much in its wallet and settled in its channels."""
+        self.recoverable_msat = settled_msat + self._hub_sent_msat
+
+    @property
+    def _hub_sent_msat(self) -> int:
+        return self._totals[HUB]["sent_msat"] + self._totals[HUB]["sent_fees_msat"]
+
+    def recovery_floor_msat(self) -> int | None:
+        """What is recoverable, less what the hub has paid since; None without a data loss."""
+        return None if self.recoverable_msat is None else self.recoverable_msat - self._hub_sent_msat
+
+    async def learn_withdrawals(self) -> None:
+        """The receiving wallet tells what arrived: a call that failed may have been executed."""
+        for address, peer in self.withdrawals.items():
+            for entry in await self.nodes[peer].call("transactions"):
+                if address in entry["addresses"] and entry["confirmations"] > 0:
+                    self.moved_msat[HUB] -= 1_000 * entry["sat"]
+                    self.moved_msat[peer] += 1_000 * entry["sat"]
+
+    async def learn_unclaimed(self, taken: Collection[Taken] = ()) -> None:
+        """Whose channel ended by force may take a payment for failed that arrived: its payee knows, or the chain does."""
+        for payment_hash, (payer, payee) in self._failed.items() if self.forced else ():
+            if (
+                payer == HUB
+            ):  # it decides by what it learns downstream, and has no excuse but what the chain shows
+                amount_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=True)
+            else:
+                amount_msat = await self._arrived_msat(payment_hash, payee, taken)
+            if amount_msat:
+                self.unclaimed.append((payer, amount_msat))
+                self.moved_msat[HUB] -= amount_msat
+                self.moved_msat[payee] += amount_msat
+        for payment_hash, payee in self.contested.items():
+            if (
+                payment_hash not in self._failed
+            ):  # paid, and yet taken back: who shows preimages late may lose
+                lost_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=False)
+                self.moved_msat[HUB] += lost_msat
+                self.moved_msat[payee] -= lost_msat
+        for name in self.nodes.keys() - {HUB} if self.forced else ():
+            await self._learn_returnable(name)
+
+    async def _arrived_msat(self, payment_hash: str, payee: str, taken: Collection[Taken]) -> int:
+        """What a payee has of a payment. Of what was stranded in a closed channel the chain has the last word."""
+        on_chain_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=True)
+        try:
+            received = await self.nodes[payee].call("received", payment_hash=payment_hash)
+        except CallFailed:
+            return on_chain_msat  # nothing came that its node knows of
+        if not received["paid"]:
+            return on_chain_msat
+        return int(received["received_msat"]) + min(int(received["stranded_msat"]), on_chain_msat)
+
+    def _on_chain_msat(
+        self, payment_hash: str, payee: str, taken: Collection[Taken], *, with_preimage: bool
+    ) -> int:
+        """Of HTLCs in the payee's channels. Of a cheater's the whole channel has changed hands."""
+        wanted = ripemd160(bytes.fromhex(payment_hash))
+        found = (
+            each.sat
+            for each in taken
+            if (each.payment_hash160, each.with_preimage) == (wanted, with_preimage)
+            and self.forced.get(each.channel_id) == payee
+            and payee not in self.stakes_msat
+        )
+        return 1_000 * sum(found)
+
+    async def _learn_returnable(self, payer: str) -> None:
+        """Of a payment in parts one tells the preimage. Another may come back: one without an output in a commitment that
+        ended its payee's channel, which lost it to the fee. And one without an output in the payer's own is over for it at
+        once: what it then sends again its payee has twice, where no invoice says that it was paid.
+        """
+        for found in await self.nodes[payer].call("payments", count=MAX_ASKED):
+            if found["status"] == "settled" and found["parts"] > 1:
+                most_msat = (found["parts"] - 1) * MAX_TRIMMED_MSAT
+                self.returnable_msat[payer] += min(most_msat, found["amount_msat"] + found["fee_msat"])
+                payee = self._name_of(found["destination"])
+                if found["amount_msat"] <= MAX_TRIMMED_MSAT and await self._is_keysend(payee, found):
+                    self.repeated_msat[payee] += (found["parts"] - 1) * found["amount_msat"]
+
+    def _name_of(self, node_id: str) -> str:
+        return next((name for name, each in self.node_ids.items() if each == node_id), "")
+
+    async def _is_keysend(self, payee: str, payment: Mapping[str, Any]) -> bool:
+        if payee not in self.nodes:
+            return False
+        try:
+            received = await self.nodes[payee].call("received", payment_hash=payment["payment_hash"])
+        except CallFailed:
+            return False
+        return bool(received["keysend"])
+
+    async def learn_unknown(self) -> int:
+        """Ask payers what became of payments that we had no answer for; how many of them had settled."""
+        names = {node_id: name for name, node_id in self.node_ids.items()}
+        learnt = 0
+        for payer in sorted(self._unknown):
+            for found in await self.nodes[payer].call("payments", count=MAX_ASKED):
+                if found["payment_hash"] in self._known[payer]:
+                    continue
+                if found["status"] == "pending" and self.recoverable_msat is not None:
+                    continue  # an older database may never learn how it ended
+                if found["status"] == "pending":
+                    raise CallFailed(f"{payer}: payment {found['payment_hash'][:8]} has no end")
+                payee = names[found["destination"]]
+                if found["status"] == "settled":
+                    learnt += 1
+                    self.settled(payer, payee, found["amount_msat"], found["fee_msat"], found["payment_hash"])
+                else:
+                    self.failed(payer, payee, found["payment_hash"])
+        self._unknown.clear()
+        return learnt
+
+    def _move(self, payer: str, payee: str, amount_msat: int, fee_msat: int) -> None:
+        self.moved_msat[payer] -= amount_msat + fee_msat
+        self.moved_msat[payee] += amount_msat
+        if self.hub_alone:
+            self.moved_msat[HUB] += fee_msat
+        else:
+            self.earned_msat += fee_msat
+
+
+# BOLT 3, without anchors: the dust limit, and the fee of an HTLC transaction while fees are high
+MAX_TRIMMED_MSAT = 11_000_000
+MAX_ASKED = 10_000  # the newest payments of a node: what its API gives at most

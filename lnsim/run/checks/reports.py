@@ -1,0 +1,106 @@
+"""Reports are true: an outcome that was reported as final never changes, and fits the other end's and the chain's.
+
+The books tie what payers report to the balances. This ties what payees report to that, and to on-chain claims.
+"""
+
+import hashlib
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any
+
+from lnsim.chain.left_on_chain import Taken
+from lnsim.run.checks.ledger import MAX_ASKED, Ledger
+from lnsim.scenario.workloads import HUB
+from node.crypto.hashes import ripemd160
+
+Report = Mapping[str, Any]  # a payment or an invoice, as the API shows it
+Reports = list[tuple[str, Report]]  # with the node that made each, oldest first
+
+SETTLED, FAILED, CANCELLED = "settled", "failed", "cancelled"
+
+
+async def false_reports(
+    ledger: Ledger, events: Sequence[Report], taken: Collection[Taken], dust_msat: int
+) -> list[str]:
+    """`events`: what the hub published during the run. `dust_msat`: an HTLC up to this is not worth an on-chain claim."""
+    payments: Reports = [(HUB, each) for each in events if each["kind"] == "payment"]
+    invoices: Reports = [(HUB, each) for each in events if each["kind"] == "invoice"]
+    for name, node in ledger.nodes.items():
+        payments += [(name, each) for each in await node.call("payments", count=MAX_ASKED)]
+        for state in (None, SETTLED):  # keysends are among the settled ones only
+            invoices += [(name, each) for each in await node.call("invoices", state=state, count=MAX_ASKED)]
+    found = [
+        *_changed_payments(payments),
+        *_changed_invoices(invoices, ledger.cancelled_blindly),
+        *_disagreements(ledger, payments, invoices, taken, dust_msat),
+    ]
+    return list(dict.fromkeys(found))
+
+
+def _changed_payments(payments: Reports) -> Iterator[str]:
+    first: dict[tuple[str, str, float], str] = {}
+    for name, payment in payments:
+        status, payment_hash = payment["status"], payment["payment_hash"]
+        if status not in (SETTLED, FAILED):
+            continue
+        if (before := first.setdefault((name, payment_hash, payment["begun_s"]), status)) != status:
+            yield f"{name}: reported payment {payment_hash[:8]} as {before}, and later as {status}"
+        preimage = bytes.fromhex(payment["preimage"] or "")
+        if status == SETTLED and hashlib.sha256(preimage).hexdigest() != payment_hash:
+            yield f"{name}: reports payment {payment_hash[:8]} as settled without its preimage"
+
+
+def _changed_invoices(invoices: Reports, excused: Collection[str]) -> Iterator[str]:
+    """`excused`: cancelled on an older database, which could not know that they had been paid since."""
+    first: dict[tuple[str, str], tuple[str, int]] = {}
+    for name, invoice in invoices:
+        outcome = invoice["state"], invoice["received_msat"] + invoice["stranded_msat"]
+        if outcome[0] not in (SETTLED, CANCELLED) or invoice["payment_hash"] in excused:
+            continue
+        if (before := first.setdefault((name, invoice["payment_hash"]), outcome)) != outcome:
+            yield (
+                f"{name}: reported invoice {invoice['payment_hash'][:8]} as {before[0]} with {before[1]:,} msat, "
+                f"and later as {outcome[0]} with {outcome[1]:,} msat"
+            )
+
+
+def _disagreements(
+    ledger: Ledger, payments: Reports, invoices: Reports, taken: Collection[Taken], dust_msat: int
+) -> Iterator[str]:
+    names = {node_id: name for name, node_id in ledger.node_ids.items()}
+    received = {(name, invoice["payment_hash"]): invoice for name, invoice in invoices}
+    last = {(name, payment["payment_hash"]): payment for name, payment in payments}
+    paid = {payment_hash for (_, payment_hash), payment in last.items() if payment["status"] == SETTLED}
+    has_lost_data = ledger.recoverable_msat is not None
+    for (payer, payment_hash), payment in last.items():
+        payee = names.get(payment["destination"], "")
+        invoice = received.get((payee, payment_hash))
+        # whoever contests an HTLC or cheats does so behind the back of its own node
+        if invoice is None or payment_hash in ledger.contested or {payer, payee} & ledger.stakes_msat.keys():
+            continue
+        told = f"{payer} reports payment {payment_hash[:8]} of {payment['amount_msat']:,} msat as {payment['status']}"
+        if payment["status"] == SETTLED and not invoice["paid"] and not (has_lost_data and payee == HUB):
+            yield f"{told}, and {payee} its invoice as {invoice['state']}"
+        if (
+            payment["status"] != FAILED
+            or payment_hash in paid
+            or invoice["state"] != SETTLED
+            or has_lost_data
+        ):
+            continue
+        if not ledger.forced:
+            yield f"{told}, and {payee} its invoice as settled"
+        elif _timed_out_msat(ledger, payment_hash, payee, taken) > dust_msat:
+            yield f"{told}; {payee} reports it as settled, and lost its HTLC to a timeout on-chain"
+
+
+def _timed_out_msat(ledger: Ledger, payment_hash: str, payee: str, taken: Collection[Taken]) -> int:
+    """The largest HTLC of this hash that went back to its sender from a channel of the payee."""
+    wanted = ripemd160(bytes.fromhex(payment_hash))
+    lost = (
+        each.sat
+        for each in taken
+        if each.payment_hash160 == wanted
+        and not each.with_preimage
+        and payee in (HUB, ledger.forced.get(each.channel_id))
+    )
+    return 1_000 * max(lost, default=0)

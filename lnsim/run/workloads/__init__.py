@@ -1,0 +1,1 @@
+"""Traffic and faults: one module for each kind of workload."""

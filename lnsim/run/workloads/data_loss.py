@@ -1,0 +1,79 @@
+"""Data loss as a workload: the hub's disk fails, it starts from a backup, and its peers close what it has forgotten."""
+
+import asyncio
+from typing import Any
+
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import wait_until
+from lnsim.run.checks.books import PHASE_FORCED, PHASE_OPEN
+from lnsim.run.context import Context
+from lnsim.run.host import host_of
+from lnsim.scenario.workloads import HUB, DataLoss
+from node.channel.model import State
+
+DISCONNECT_S = 0.5  # for peers to notice, and to drop the updates that no signature covers
+DECIDED_TIMEOUT_S = 300.0  # for each channel to go on or be closed: peers dial with growing pauses
+POLL_S = 0.5
+REMOVING = frozenset(state.name.lower() for state in State if state > State.COMMITTED)
+
+
+class Recovering:
+    """Runs the `data_loss` entry."""
+
+    def __init__(self, context: Context, spec: DataLoss) -> None:
+        self._context = context
+        self._spec = spec
+
+    async def run(self) -> None:
+        context, spec = self._context, self._spec
+        host = host_of(context.stage)
+        if spec.restore != "static_backup":
+            await context.clock.until(spec.start_s - spec.age_s)
+            host.copy_disk()
+        await context.clock.until(spec.start_s)
+        context.stage.recorder.mark(
+            "fault", f"data loss, restored from {spec.restore}", spec.start_s + spec.for_s
+        )
+        await host.lose_disk(spec.restore, spec.for_s, spec.kills)
+        wallet_msat = 1_000 * host.wallet_sat()
+        were_open = {c["channel_id"] for _, c in await self._peers_channels() if c["phase"] == PHASE_OPEN}
+        await asyncio.sleep(min(DISCONNECT_S, spec.for_s))
+        settled = (c["remote_msat"] for _, c in await self._peers_channels() if c["channel_id"] in were_open)
+        context.ledger.lost_data(wallet_msat + sum(settled) - await self._being_removed_msat(were_open))
+        if spec.again_after_s is not None:
+            await context.clock.until(spec.start_s + spec.for_s + spec.again_after_s)
+            context.stage.recorder.mark("fault", "data loss again")
+            await host.lose_disk("static_backup", spec.for_s)
+        await context.clock.until(context.stage.scenario.duration_s)
+        await wait_until(self._is_decided, DECIDED_TIMEOUT_S, "every channel resumed or closed", POLL_S)
+
+    async def _being_removed_msat(self, channel_ids: set[str]) -> int:
+        """HTLCs that a channel's balances count as resolved, while a commitment may still hold them."""
+        peers = (node for name, node in self._context.ledger.nodes.items() if name != HUB)
+        htlcs = [htlc for node in peers for htlc in (await node.call("htlcs"))["htlcs"]]
+        return sum(
+            h["amount_msat"] for h in htlcs if h["channel_id"] in channel_ids and h["state"] in REMOVING
+        )
+
+    async def _peers_channels(self) -> list[tuple[str, dict[str, Any]]]:
+        """With the hub, as the peers see them."""
+        ledger = self._context.ledger
+        return [
+            (name, channel)
+            for name, node in ledger.nodes.items()
+            if name != HUB
+            for channel in await node.call("channels", node_id=ledger.node_ids[HUB])
+        ]
+
+    async def _is_decided(self) -> bool:
+        ledger = self._context.ledger
+        try:
+            channels = await self._peers_channels()
+            own = {c["channel_id"]: c for c in await ledger.nodes[HUB].call("channels")}
+        except CallFailed:
+            return False
+        for name, channel in channels:
+            if channel["phase"] == PHASE_FORCED:
+                ledger.ended_by_force(name, channel["channel_id"])
+        undecided = (channel for _, channel in channels if channel["channel_id"] not in ledger.closed)
+        return all(c["usable"] and own.get(c["channel_id"], {}).get("usable") for c in undecided)

@@ -1,0 +1,386 @@
+"""Channels that end by force on purpose: by either side, by peers that cheat, by peers that show preimages late or fight."""
+
+import asyncio
+import hashlib
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
+from typing import Any, assert_never
+
+from msgspec import Struct
+
+from lnsim.process.api_client import CallFailed, Node, Unreachable
+from lnsim.process.waiting import wait_until
+from lnsim.run.checks.books import PHASE_OPEN
+from lnsim.run.context import Context
+from lnsim.run.host import host_of
+from lnsim.run.timing import repeat
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import MAX_DURATION_S
+from lnsim.scenario.stage import PeerNode, chain_of
+from lnsim.scenario.workloads import HUB
+from node.channel.deadlines import MIN_FINAL_BLOCKS
+from node.errors import ErrorCode
+
+ASK_TIMEOUT_S = 60.0  # for a backend to be back
+CHEAT_TIMEOUT_S = 30.0  # for a payment that makes an old state worth more than the newest
+HELD_TIMEOUT_S = 20.0
+POLL_S = 0.25
+PATIENCE_BLOCKS = 12  # after an HTLC's expiry; a node that closes for it does so after two
+LATE_ALARM = "a commitment that stays unconfirmed raises an alarm"
+ALARM_BLOCKS = 15  # before the expiry of its HTLCs
+RACE_S = 1.0  # for the hub to broadcast its commitment and a CPFP child, before a block takes the peer's
+INVOICE_EXPIRY_S = 3_600
+REASON = "lnsim closes it on purpose"
+OVER = (ErrorCode.CHANNEL_NOT_FOUND, ErrorCode.CHANNEL_CLOSED)  # somebody else has closed it
+
+
+class Held(Struct, frozen=True):
+    """A payment that has arrived, and that its payee has neither claimed nor given back."""
+
+    preimage: bytes
+    payment_hash: str
+    channels: tuple[str, ...]
+
+
+class ByForce:
+    """Runs one entry that ends channels."""
+
+    def __init__(self, context: Context, spec: wl.ByForce, number: int) -> None:
+        self._context = context
+        self._recorder = context.stage.recorder
+        self._spec = spec
+        self._draw = context.draw(number, "whose channel")
+        self._peers = list(context.whole(spec.group))
+        for figure in FIGURES:
+            self._recorder.count(figure, 0)  # told also where there is none
+
+    async def run(self) -> None:
+        spec, end_s = self._spec, self._context.stage.scenario.duration_s
+        watching = asyncio.create_task(self._remember()) if isinstance(spec, wl.Cheat) else None
+        try:
+            await repeat(self._context.clock, spec.start_s, spec.every_s, end_s, self._act)
+        finally:
+            if watching is not None:
+                watching.cancel()
+
+    async def _act(self) -> None:
+        spec = self._spec
+        match spec:
+            case wl.ForceClose():
+                await self._force(spec)
+            case wl.Cheat():
+                await self._cheat()
+            case wl.Withhold():
+                await self._withhold(spec)
+            case wl.Contest():
+                await self._contest(spec)
+            case wl.StuckHtlcs():
+                await self._stick(spec)
+            case _:
+                assert_never(spec)
+
+    # closes
+
+    async def _force(self, spec: wl.ForceClose) -> None:
+        peer = await self._with_channel(may_be_offline=spec.by == "peer")
+        if peer is None:
+            return
+        node, channel_id = peer
+        by_hub = spec.by == "hub" or (spec.by == "any" and self._draw.random() < 1 / 2)
+        await self._close(node, channel_id, by_hub=by_hub)
+
+    async def _with_channel(self, *, may_be_offline: bool = False) -> tuple[PeerNode, str] | None:
+        """Any peer of the group that has a usable channel, or an open one while the hub is away, and one of these."""
+        for node in self._draw.sample(self._peers, len(self._peers)):
+            channels = await node.call("channels")
+            if found := [c for c in channels if c["usable"] or (may_be_offline and c["phase"] == PHASE_OPEN)]:
+                return node, self._draw.choice(found)["channel_id"]
+        return None
+
+    async def _close(self, node: PeerNode, channel_id: str, *, by_hub: bool) -> None:
+        """Again until it took: the backend may be down just then."""
+        closer = self._context.node(HUB if by_hub else node.name)
+
+        async def asked() -> bool:
+            try:
+                await closer.call("forceclose", channel_id=channel_id, reason=REASON)
+            except CallFailed as error:
+                return error.error_code in OVER
+            return True
+
+        self._context.ledger.ended_by_force(node.name, channel_id)
+        self._mark(f"{HUB if by_hub else node.name} closes a channel by force")
+        await wait_until(asked, ASK_TIMEOUT_S, "closed by force", POLL_S)
+        self._recorder.count("closes.forced")
+
+    # theft
+
+    async def _remember(self) -> None:
+        while True:
+            await asyncio.gather(*(peer.call("remember") for peer in self._peers))
+            await asyncio.sleep(POLL_S)
+
+    async def _cheat(self) -> None:
+        """As soon as somebody has something to gain."""
+
+        async def stolen() -> bool:
+            for node in self._draw.sample(self._peers, len(self._peers)):
+                try:
+                    theft = await node.call("cheat")
+                except CallFailed:
+                    continue
+                self._context.ledger.cheated(
+                    node.name, theft["channel_id"], theft["stake_msat"], theft["txid"]
+                )
+                self._mark(f"{node.name} publishes a revoked commitment")
+                return True
+            return False
+
+        try:
+            await wait_until(stolen, CHEAT_TIMEOUT_S, "a theft", POLL_S)
+        except CallFailed:
+            self._recorder.count("closes.nothing_to_steal")
+        else:
+            self._recorder.count("closes.cheated")
+
+    # late preimages
+
+    async def _withhold(self, spec: wl.Withhold) -> None:
+        found = await self._with_channel()
+        if found is None:
+            return
+        node, _ = found
+        held = await self._entrust(node, spec)
+        if held is None:
+            return
+        shows = self._draw.random() >= spec.never
+        if spec.silent:
+            await self._vanish(node, held.channels)
+        for channel_id in () if spec.silent else held.channels:
+            await self._close(node, channel_id, by_hub=False)
+        if shows:
+            await node.call("settle", preimage=held.preimage.hex())
+        self._recorder.count("closes.withheld")
+
+    async def _entrust(self, node: PeerNode, spec: wl.Withhold | wl.Contest) -> Held | None:
+        """A payment that the peer holds. It is a task of its own: it ends with blocks."""
+        payer = self._draw.choice([n for n in self._context.names(spec.payers) if n != node.name])
+        preimage, amount_msat = self._draw.randbytes(32), self._draw.randint(*spec.amount_msat)
+        payment_hash = hashlib.sha256(preimage).hexdigest()
+        made = await node.call(
+            "invoice",
+            amount_msat=amount_msat,
+            description="withheld",
+            expiry_s=INVOICE_EXPIRY_S,
+            hold=True,
+            payment_hash=payment_hash,
+        )
+        call = partial(self._context.node(payer).call, "pay", bolt11=made["bolt11"])
+        paying = self._pay(payer, node.name, amount_msat, payment_hash, call)
+        self._context.background.begin(paying, "withheld payment")
+        try:
+            await wait_until(lambda: _holds(node, payment_hash), HELD_TIMEOUT_S, "held", POLL_S)
+        except CallFailed:
+            await node.call("cancel", payment_hash=payment_hash)
+            return None
+        htlcs = (await node.call("htlcs", payment_hash=payment_hash))["htlcs"]
+        return Held(preimage, payment_hash, tuple(dict.fromkeys(htlc["channel_id"] for htlc in htlcs)))
+
+    async def _contest(self, spec: wl.Contest) -> None:
+        """The peer's node is told nothing: somebody beside it has the preimages, and the wallet."""
+        found = await self._with_channel()
+        if found is None:
+            return
+        node, _ = found
+        entrusted = [await self._entrust(node, spec) for _ in range(spec.payments)]
+        held = [each for each in entrusted if each is not None]
+        if not held:
+            return
+        way, by_hub = self._draw.choice(spec.ways), self._draw.random() < 1 / 2
+        self._context.ledger.contested |= {each.payment_hash: node.name for each in held}
+        for channel_id in dict.fromkeys(channel for each in held for channel in each.channels):
+            await self._close(node, channel_id, by_hub=by_hub)
+        self._mark(f"{node.name} fights for {len(held)} HTLCs: {way}")
+        preimages = [each.preimage.hex() for each in held]
+        self._context.background.begin(self._fight(node, way, preimages), "contest")
+        self._recorder.count("closes.contested")
+
+    async def _fight(self, node: PeerNode, way: str, preimages: Sequence[str]) -> None:
+        moves = await node.call("contest", way=way, preimages=preimages)
+        self._recorder.count("closes.given_way", moves)
+
+    # many HTLCs
+
+    async def _stick(self, spec: wl.StuckHtlcs) -> None:
+        found = await self._with_channel()
+        if found is None:
+            return
+        node, channel_id = found
+        payer, payee = (node.name, HUB) if spec.direction == "incoming" else (HUB, node.name)
+        (channel,) = (c for c in await node.call("channels") if c["channel_id"] == channel_id)
+        hop = {
+            "node_id": self._context.ledger.node_ids[payee],
+            "short_channel_id": channel["short_channel_id"],
+            "cltv_expiry": await chain_of(self._context.stage).height() + spec.expiry_blocks,
+        }
+        orders = [
+            (self._draw.randbytes(32), self._draw.randint(*spec.amount_msat)) for _ in range(spec.htlcs)
+        ]
+        are_held = await asyncio.gather(
+            *(self._hold(payer, payee, preimage, hop | {"amount_msat": msat}) for preimage, msat in orders)
+        )
+        preimages = [preimage for (preimage, _), is_held in zip(orders, are_held, strict=True) if is_held]
+        if not preimages:
+            return
+        self._recorder.count("closes.stuck_htlcs", len(preimages))
+        if spec.by in ("deadline", "race"):
+            await self._vanish(node, [channel_id])
+        if spec.by != "deadline":
+            await self._close(node, channel_id, by_hub=spec.by != "peer")
+        if payee == HUB:
+            await asyncio.gather(*(self._tell(HUB, "settle", preimage=each.hex()) for each in preimages))
+            self._context.background.begin(self._expect_alarm(channel_id, hop["cltv_expiry"]), "alarm")
+        if spec.by == "race":
+            await asyncio.sleep(RACE_S)
+            host_of(self._context.stage).mine_commitment(node.name, channel_id)
+
+    async def _expect_alarm(self, channel_id: str, expiry_height: int) -> None:
+        """Until the commitment confirms; should its HTLCs come close to their expiry first, the operator must be told."""
+        hub, violations = self._context.node(HUB), self._context.ledger.violations.setdefault(LATE_ALARM, [])
+        while True:
+            await asyncio.sleep(POLL_S)
+            try:
+                left = expiry_height - (await hub.call("getinfo"))["block_height"]
+                alarms = await hub.call("alarms") if left <= ALARM_BLOCKS else []
+                closes = (await hub.call("closes"))["closes"]
+            except CallFailed:
+                continue
+            depths = [close["depth"] for close in closes if close["channel_id"] == channel_id]
+            if left > ALARM_BLOCKS and not any(depths):
+                continue
+            if depths == [0] and not any(alarm["urgent"] for alarm in alarms):
+                violations.append(
+                    f"{HUB}: no alarm for an unconfirmed commitment whose HTLCs expire in {left} blocks"
+                )
+            return
+
+    async def _hold(self, payer: str, payee: str, preimage: bytes, hop: dict[str, Any]) -> bool:
+        """One HTLC over this hop for a hold invoice; whether it has arrived."""
+        payment_hash, node = hashlib.sha256(preimage).hexdigest(), self._context.node(payee)
+        try:
+            made = await node.call(
+                "invoice",
+                amount_msat=hop["amount_msat"],
+                hold=True,
+                payment_hash=payment_hash,
+                min_final_cltv_expiry_delta=MIN_FINAL_BLOCKS,
+            )
+            secret = (await node.call("decode", bolt11=made["bolt11"]))["payment_secret"]
+            order = {"payment_hash": payment_hash, "hops": [hop], "payment_secret": secret}
+            call = partial(self._context.node(payer).call, "sendtoroute", **order)
+            paying = self._context.background.begin(
+                self._pay(payer, payee, hop["amount_msat"], payment_hash, call), "stuck payment"
+            )
+
+            async def has_arrived() -> bool:
+                return paying.done() or await _holds(node, payment_hash)
+
+            await wait_until(has_arrived, HELD_TIMEOUT_S, "held", POLL_S)
+            if not paying.done():
+                return True
+        except CallFailed as error:
+            self._recorder.fail(f"stuck_htlcs: {error}")
+        await self._tell(payee, "cancel", payment_hash=payment_hash)
+        return False
+
+    async def _tell(self, name: str, call: str, **arguments: Any) -> None:
+        """Again while the node is down; a refusal is its answer."""
+
+        async def is_answered() -> bool:
+            try:
+                await self._context.node(name).call(call, **arguments)
+            except CallFailed as error:
+                return not isinstance(error, Unreachable)
+            return True
+
+        await wait_until(is_answered, ASK_TIMEOUT_S, f"{name} answers {call}", POLL_S)
+
+    # peers that are gone
+
+    async def _vanish(self, node: PeerNode, holding: Collection[str]) -> None:
+        """Gone until its channels are history. Those without the HTLC would wait for ever: the operator closes them."""
+        channels = {c["channel_id"]: None for c in await node.call("channels")}
+        for channel_id in holding:
+            self._context.ledger.ended_by_force(node.name, channel_id)
+        await node.call("fall_silent")
+        self._mark(f"{node.name} is gone with a payment")
+        for channel_id in channels:
+            if channel_id not in holding:
+                await self._close(node, channel_id, by_hub=True)
+        self._context.background.begin(self._return(node, frozenset(channels)), "silence")
+
+    async def _return(self, node: PeerNode, channels: frozenset[str]) -> None:
+        """With the graph to catch up on, once nothing of these channels is left."""
+
+        async def over() -> bool:
+            try:
+                return not await self._left(node, channels)
+            except CallFailed:
+                return False
+
+        await wait_until(over, MAX_DURATION_S, "its channels are history", POLL_S)
+        await node.call("speak_again")
+        await wait_until(lambda: self._connected(node), ASK_TIMEOUT_S, "back", POLL_S)
+
+    async def _left(self, node: PeerNode, channels: frozenset[str]) -> bool:
+        """Whether the hub has any of them. For an HTLC worth less than a close no node makes one: the operator does."""
+        hub = self._context.node(HUB)
+        left = [c for c in await hub.call("channels") if c["channel_id"] in channels]
+        for htlc in (await hub.call("htlcs"))["htlcs"] if any(c["phase"] == PHASE_OPEN for c in left) else ():
+            if htlc["channel_id"] in channels and htlc["blocks_left"] < -PATIENCE_BLOCKS:
+                await self._close(node, htlc["channel_id"], by_hub=True)
+                break
+        return bool(left)
+
+    async def _connected(self, node: PeerNode) -> bool:
+        stage = self._context.stage
+        try:
+            await node.call("connect", node_id=stage.hub_id, address=stage.hub_address)
+        except CallFailed:
+            return False
+        return True
+
+    async def _pay(
+        self, payer: str, payee: str, amount_msat: int, payment_hash: str, call: Callable[[], Awaitable[Any]]
+    ) -> None:
+        ledger = self._context.ledger
+        try:
+            result: dict[str, Any] = await call()
+        except CallFailed:
+            ledger.unknown(payer)
+            return
+        if result["status"] == "settled":
+            ledger.settled(payer, payee, amount_msat, int(result["fee_msat"] or 0), payment_hash)
+        else:
+            ledger.failed(payer, payee, payment_hash)
+
+    def _mark(self, text: str) -> None:
+        self._recorder.mark("fault", text)
+
+
+FIGURES = tuple(
+    f"closes.{figure}"
+    for figure in (
+        "forced",
+        "cheated",
+        "withheld",
+        "contested",
+        "given_way",
+        "nothing_to_steal",
+        "stuck_htlcs",
+    )
+)
+
+
+async def _holds(node: Node, payment_hash: str) -> bool:
+    return bool((await node.call("received", payment_hash=payment_hash))["held_msat"])

@@ -1,0 +1,116 @@
+"""A PostgreSQL server for one run, on a Unix socket and as durable as in earnest: what a backend shares with its standby."""
+
+import asyncio
+import contextlib
+import os
+import pwd
+import shutil
+import signal
+import tempfile
+from importlib.util import find_spec
+from pathlib import Path
+
+from lnsim.peers.foreign.process import Program
+from lnsim.process.process import ProcessFailed, Supervisor
+from node.backend.store.store import Store
+from node.errors import Refused
+
+NAME = "database"  # of the process
+DEBIAN = Path("/usr/lib/postgresql")
+USER = "lnnode"
+UNPRIVILEGED = "nobody"  # the server refuses to run as root
+START_S = 60.0
+LEASE_S = 60.0  # of whoever fills it before the run, and gives it back
+
+
+def binaries() -> Path | None:
+    """Where the server's programs are: Debian keeps them out of the PATH."""
+    found = shutil.which("postgres")
+    versions = sorted(DEBIAN.glob("*/bin/postgres"), key=lambda path: int(path.parts[-3]))
+    return Path(found).parent if found else versions[-1].parent if versions else None
+
+
+class Postgres:
+    """`start` it; `close` it once its process is stopped."""
+
+    _server: Program  # from `start` on
+
+    def __init__(self, asked_by: str) -> None:
+        """Raises Refused with the remedy where this machine lacks something."""
+        found = binaries()
+        if found is None:
+            raise Refused(
+                f"{asked_by}: needs PostgreSQL's server; apt-get install postgresql, or run with --world"
+            )
+        if find_spec("psycopg") is None:
+            raise Refused(
+                f"{asked_by}: needs the extra `postgres`; `make venv` installs it, or run with --world"
+            )
+        self._bin = found
+        self._user = pwd.getpwnam(UNPRIVILEGED).pw_uid if os.getuid() == 0 else None
+        self._directory = Path(tempfile.mkdtemp(prefix="lnsim-pg-"))  # a run's own is closed to other users
+        self._data = self._directory / "data"
+        self._changing = asyncio.Lock()  # outages may overlap
+        self.url = f"postgresql://{USER}@/postgres?host={self._directory}"
+
+    async def start(self, supervisor: Supervisor, logs: Path) -> None:
+        """Raises ProcessFailed."""
+        if self._user is not None:
+            os.chown(self._directory, self._user, -1)
+        initdb = await asyncio.create_subprocess_exec(
+            *(
+                self._bin / "initdb",
+                "-D",
+                self._data,
+                "-U",
+                USER,
+                "-A",
+                "trust",
+                "-E",
+                "UTF8",
+                "--no-locale",
+                "-N",
+            ),
+            user=self._user,
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.PIPE,
+        )
+        _, said = await initdb.communicate()
+        if initdb.returncode:
+            raise ProcessFailed(
+                f"initdb ended with status {initdb.returncode}\n{said.decode(errors='replace')}"
+            )
+        argv = [str(self._bin / "postgres"), "-D", str(self._data), "-k", str(self._directory), "-h", ""]
+        self._server = Program(NAME, argv, logs, self._is_ready, START_S)
+        self._server.user = self._user
+        self._server.stop_signal = (
+            signal.SIGQUIT
+        )  # as a crash: it waits for no client, and recovers from its log
+        await supervisor.look_after(self._server)
+
+    async def set_away(self, *, is_away: bool) -> None:
+        """Raises ProcessFailed where it does not come back."""
+        async with self._changing:
+            if is_away:
+                await self._server.stop()
+            elif not self._server.is_up:
+                self._server.stopping = False
+                await self._server.start()
+
+    def open(self) -> Store:
+        """As a backend has it, before there is any."""
+        from node.backend.store import lease, postgres_store  # noqa: PLC0415 - what they import is of an extra
+
+        postgres_store.prepare(self.url)
+        ours = lease.Lease(self.url, LEASE_S)
+        ours.attempt()
+        return postgres_store.PostgresStore(self.url, ours)
+
+    def close(self) -> None:
+        shutil.rmtree(self._directory, ignore_errors=True)
+
+    async def _is_ready(self) -> bool:
+        """As pg_ctl finds out."""
+        with contextlib.suppress(OSError):
+            return (self._data / "postmaster.pid").read_text().rstrip().endswith("ready")
+        return False

@@ -1,0 +1,63 @@
+"""The backend of `lnnode backend` over a database that is as slow as it is told to be, or away:
+`python -m lnsim.stages.cluster.slow_backend CONFIG`.
+
+Which of it is written in files in its data directory, so that it is still so after a crash.
+"""
+
+import sys
+import time
+from pathlib import Path
+
+from lnsim.stages.outage import Outage
+from node.backend.store.sqlite_store import DATABASE, SqliteStore
+from node.backend.store.store import Statements, Store
+from node.cli import run_backend
+from node.runtime.config.model import BackendConfig, load
+
+ARGV = (sys.executable, "-m", "lnsim.stages.cluster.slow_backend")
+DELAY_FILE, AWAY_FILE = "commit_delay_s", "away"
+
+
+class SlowStore(SqliteStore):
+    """Sleeps before each commit, in the thread that commits: what waits for the disk waits longer."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory / DATABASE)
+        self._delay_file, self._away_file = directory / DELAY_FILE, directory / AWAY_FILE
+        self._outage = Outage()
+
+    def commit(self, statements: Statements) -> None:
+        if delay_s := read_delay(self._delay_file):
+            time.sleep(delay_s)
+        with self._outage.around(is_away=self._away_file.exists()):
+            super().commit(statements)
+
+
+def read_delay(path: Path) -> float:
+    try:
+        return float(path.read_text())
+    except FileNotFoundError:
+        return 0.0
+
+
+def write_delay(directory: Path, delay_s: float) -> None:
+    """At once, and never half written."""
+    new = directory / f"{DELAY_FILE}.new"
+    new.write_text(str(delay_s))
+    new.replace(directory / DELAY_FILE)
+
+
+def write_away(directory: Path, *, is_away: bool) -> None:
+    if is_away:
+        (directory / AWAY_FILE).touch()
+    else:
+        (directory / AWAY_FILE).unlink(missing_ok=True)
+
+
+def _open(config: BackendConfig) -> Store:
+    config.directory.mkdir(parents=True, exist_ok=True)
+    return SlowStore(config.directory)
+
+
+if __name__ == "__main__":
+    run_backend(load(BackendConfig, Path(sys.argv[1])), _open)

@@ -1,0 +1,405 @@
+"""A scenario's stage in real processes: the chain, the backend, its frontends, and workers with the peers."""
+
+import asyncio
+import random
+import shutil
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+from lnsim.chain.chain_control import rpc_calls
+from lnsim.metrics.recorder import Recorder
+from lnsim.peers.foreign.bitcoind import Bitcoind, version
+from lnsim.peers.foreign.neighbourhood import Neighbourhood
+from lnsim.peers.foreign.programs import require
+from lnsim.peers.gauges import Gauges, Measured, answered
+from lnsim.peers.generator import GeneratorGauge
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Hub, Purse
+from lnsim.peers.peer import peer_config
+from lnsim.peers.worker.fleet import Fleet, Host, Processes
+from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.json_lines import Remote
+from lnsim.process.place import make_place, remove_place
+from lnsim.process.ports import LOOPBACK, ReservedPort
+from lnsim.process.process import Child
+from lnsim.process.waiting import all_of
+from lnsim.scenario.background_graph import deltas, plant
+from lnsim.scenario.clusters import BACKENDS
+from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario
+from lnsim.scenario.network import node_names, node_settings, wallets
+from lnsim.scenario.stage import Chain, Group, LinkState, Onion, fill_blocks
+from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
+from lnsim.stages.cluster.link_proxy import ARGV as LINKS_ARGV
+from lnsim.stages.cluster.others import OtherClusters
+from lnsim.stages.cluster.postgres import Postgres
+from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
+from lnsim.stages.cluster.slow_backend import write_away, write_delay
+from lnsim.stages.cluster.standby import Pair, note_takeover
+from lnsim.stages.onion.needed import require_tor
+from node.backend.store.identity import CHAIN_HASHES
+from node.backend.store.sqlite_store import DATABASE
+from node.errors import Refused
+from node.runtime.addresses import join_address
+from node.runtime.config.model import BackendConfig
+from node.standalone import open_store
+
+if TYPE_CHECKING:
+    from lnsim.stages.onion.site import OnionSite
+
+MAX_COMPLAINTS = 100
+CHAIN = "chain"
+LINKS = "links"
+WORKERS = "workers"  # all of them, in figures
+REGTEST_HASH = CHAIN_HASHES["regtest"].hex()
+
+
+class ClusterStage:
+    """Implements `lnsim.scenario.stage.Stage`. `start`, use, `stop`; it lives in a directory that is gone afterwards."""
+
+    chain: Chain  # from `start` on
+    hub: Node | None
+
+    def __init__(
+        self,
+        scenario: Scenario,
+        seed: int,
+        recorder: Recorder,
+        say: Callable[[str, str], None],
+        host: Host | None = None,
+        listen: str = LOOPBACK,
+        *,
+        web: bool = False,
+    ) -> None:
+        """The peers live on `host`: processes of this machine where none is given; they reach us at `listen`.
+
+        `web`: the node shows itself in a browser, and what is done to it.
+        """
+        self.scenario = scenario
+        self.seed = seed
+        self.recorder = recorder
+        self.hub_id = ""
+        self.groups: Mapping[str, Group] = {}
+        self._complaints: list[str] = []
+        self._marks_told = 0
+        self._chain_version: Mapping[str, str] = {}  # of a real bitcoind
+        self.complaints: Sequence[str] = self._complaints
+        self._tell = say
+        topology = scenario.topology
+        self._neighbours = Neighbourhood(topology)
+        bitcoind = require("bitcoind", "topology.chain.bitcoind") if topology.chain.bitcoind else None
+        if web and topology.cluster.standby:
+            raise Refused("--web: the page is that of one backend; leave it out, or topology.cluster.standby")
+        self._postgres = Postgres("topology.cluster.standby") if topology.cluster.standby else None
+        self._others = OtherClusters(topology, listen)
+        self._place = make_place("run")
+        self._hub = Hub(self._place, topology.cluster.frontends, self._say, listen)
+        self._hub.is_standalone = not topology.cluster.frontends
+        self._pair = Pair(self._hub, partial(note_takeover, recorder)) if self._postgres else None
+        self._backend_links = self._pair.links if self._pair else [self._hub.link]
+        self.hub = self._api = self._pair or self._hub.api
+        if bitcoind is not None:
+            self._hub.chain_program = Bitcoind(bitcoind, txindex=bool(self._neighbours.groups))
+        if web:
+            self._hub.serve_page()
+        self.hub_address = self._hub.address
+        self.frontends: Sequence[str] = self._hub.frontends
+        self._fleet = Fleet(scenario, seed, host or Processes(self._hub.supervisor))
+        self._links = self._link_proxy() if self._has(LinkFault) else None
+        served = (BACKEND, *self.frontends) if self._has(Rude) else ()
+        self._admin = {name: ReservedPort(LOOPBACK) for name in served}
+        self._gauges = Gauges(recorder, time.monotonic)
+        self._generator = GeneratorGauge(recorder, time.monotonic)
+        self._onion = self._onion_site()
+        by_onion = [(group, spec) for group, spec in topology.peers.items() if spec.through == ONION]
+        self._by_onion = {name for group, spec in by_onion for name in node_names(group, spec)}
+
+    @property
+    def onion(self) -> Onion | None:
+        return self._onion
+
+    @property
+    def versions(self) -> Mapping[str, str]:
+        return {**self._chain_version, **self._neighbours.versions}
+
+    async def start(self) -> None:
+        """All processes up; nothing connected yet. Raises ProcessFailed, CallFailed."""
+        opening = [] if self._onion is None else [self._onion.open()]
+        await all_of(self._start_hub(), self._fleet.hire(), *opening)
+        self.hub_id = self._hub.node_id
+        groups = await self._fleet.populate(self.hub_id, self._node_config, self._swarm_config)
+        # the protocol's attributes could be set, those of a frozen group can't, and nobody does
+        self.groups = {**groups, **self._others.groups, **cast(Mapping[str, Group], self._neighbours.groups)}
+        self._gauges.before(self._rows())
+        if self._onion is not None:
+            self._onion.knock(self.hub_id, REGTEST_HASH)
+        if self._hub.page is not None:
+            self._say("info", f"watch it at {self._hub.page.url}")
+        self._say("info", f"backend, {len(self.frontends)} frontends and {self._fleet.workers} workers up")
+
+    async def stop(self) -> None:
+        """Everything down, after a last look at what the workers measured."""
+        await self._fleet.read(self._gauges)
+        try:
+            await self._fleet.stop()
+        finally:
+            if self._onion is not None:
+                await self._onion.close()
+            standby = [self._pair.standby] if self._pair else []  # before the leader, or it would take over
+            await self._hub.stop([*self._neighbours.names, *self._others.processes, *standby])
+            self._others.close()
+            if self._postgres is not None:
+                self._postgres.close()
+            await self._neighbours.leave()
+            for port in self._admin.values():
+                port.close()
+            remove_place(self._place)
+
+    def left_over(self) -> int:
+        """How many processes are still there."""
+        return self._hub.supervisor.left_over()
+
+    async def inspect(self) -> Sequence[str]:
+        return ()
+
+    async def sizes(self) -> Counter[str]:
+        return Counter()
+
+    async def sample(self) -> None:
+        """Everything is asked at once, and whoever does not answer has no figures this time."""
+        self._gauges.processes(self._rows())
+        self._fleet.weigh(self._generator)
+        self._tell_marks()
+        if self._onion is not None:
+            self._onion.sample()
+        info, height, _ = await asyncio.gather(
+            answered(self._api.call("getinfo")),
+            answered(self.chain.height()),
+            self._fleet.read(self._gauges),
+        )
+        if info is not None:
+            self._gauges.backend(info, self.frontends)
+            self._gauges.memory({name: self._child(name) for name in self.frontends}, info)
+        if height is not None:
+            self._gauges.chain(height)
+
+    def node_cpu_s(self) -> float:
+        """What the node under test has used so far, all its processes together."""
+        return sum(self._child(name).usage().cpu_s for name in (BACKEND, *self.frontends))
+
+    def _tell_marks(self) -> None:
+        """Whoever watches the page reads what was done to the node."""
+        marks, self._marks_told = self.recorder.marks[self._marks_told :], len(self.recorder.marks)
+        if self._hub.page is not None:
+            for mark in marks:
+                self._hub.page.note(mark.text)
+
+    def random(self, name: str) -> random.Random:
+        return random.Random(f"{self.seed}/{name}")
+
+    # faults
+
+    async def kill(self, what: str) -> None:
+        child = self._child(what)
+        self._target_down(what)
+        child.kill()
+
+    async def restart(self, what: str) -> None:
+        """Raises ProcessFailed where it does not come back."""
+        self._target_down(what)
+        await self._hub.supervisor.restart(self._child(what).name)
+        if self._pair is not None and what == BACKEND:
+            await self._pair.led()
+
+    async def pause(self, what: str, for_s: float) -> None:
+        self._target_down(what)
+        await self._child(what).pause(for_s)
+
+    def is_up(self, what: str) -> bool:
+        return self._pair.is_led if self._pair and what == BACKEND else self._child(what).is_up
+
+    async def set_link(self, frontend: str, state: LinkState, delay_s: float = 0.0) -> None:
+        """Raises CallFailed where the scenario has no link faults: then there is nothing between the two."""
+        if self._links is None:
+            raise CallFailed("links can be changed where the scenario has a workload `run: link`")
+        await self._links.call(frontend, "set", {"state": state.value, "delay_s": delay_s})
+
+    async def set_disk_delay(self, delay_s: float) -> None:
+        """Raises CallFailed where the scenario has no slow disk."""
+        if not self._has(SlowDisk):
+            raise CallFailed("the disk can be slow where the scenario has a workload `run: slow_disk`")
+        write_delay(self._place / HUB, delay_s)
+
+    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
+        """Raises CallFailed where the scenario has no such fault."""
+        if not self._has(DatabaseAway):
+            raise CallFailed(
+                "the database can be away where the scenario has a workload `run: database_away`"
+            )
+        assert not leader_alone, "the file's check leaves that to the world"
+        if self._postgres is None:
+            write_away(self._place / HUB, is_away=is_away)
+        else:
+            await self._postgres.set_away(is_away=is_away)
+
+    # the processes
+
+    async def _start_hub(self) -> None:
+        hub, spec = self._hub, self.scenario.topology
+        await hub.start_chain(self._purses(), self._neighbours.total_sat)
+        endpoint = hub.endpoint
+        calls = rpc_calls(endpoint["rpc_url"], endpoint["user"], endpoint["password"])
+        self.chain = self._neighbours.chain(calls)
+        await fill_blocks(self.chain, self.scenario)
+        if spec.chain.bitcoind:
+            self._chain_version = {CHAIN: await version(hub.chain)}
+        if self._postgres is not None:
+            await self._postgres.start(hub.supervisor, self._place)
+        if spec.graph is not None:
+            await asyncio.to_thread(self._plant, time.time)
+        if self._links is not None:
+            await self._links.spawn(hub.supervisor)
+        await all_of(
+            self._start_backends(),
+            *(hub.start_frontend(name, self._frontend_config(name)) for name in self.frontends),
+            self._neighbours.start(hub, self._say),
+            self._others.start(hub),
+        )
+
+    async def _start_backends(self) -> None:
+        if self._pair is not None and self._postgres is not None:
+            await self._pair.start(self._postgres.url, self._backend_config)
+        else:
+            argv = SLOW_ARGV if self._has(SlowDisk) or self._has(DatabaseAway) else ()
+            await self._hub.start_backend(self._backend_config(BACKEND), argv)
+
+    def _backend_config(self, name: str) -> dict[str, Any]:
+        topology = self.scenario.topology
+        return {
+            "channels": topology.cluster.channels,
+            "assume_channels_valid": topology.graph is not None,
+            **self._serves_admin(name),
+            **topology.cluster.backend,
+        }
+
+    def _plant(self, now: Callable[[], float]) -> None:
+        """Everybody knows the graph from the start: dozens of nodes that learn it at once are another scenario."""
+        graph = self.scenario.topology.graph
+        assert graph is not None
+        config = BackendConfig(data_dir=str(self._place / "graph"))
+        made = partial(deltas, graph, self.seed, now())
+        with closing(open_store(config)) as store:
+            planted = plant(store, made())
+        if self._postgres is not None:
+            with closing(self._postgres.open()) as store:
+                plant(store, made())
+        for name in self._purses():
+            (self._place / name).mkdir()
+            shutil.copyfile(config.directory / DATABASE, self._place / name / DATABASE)
+        self._say("info", f"graph of {planted.channels} channels and {planted.nodes} nodes")
+
+    def _frontend_config(self, name: str) -> dict[str, Any]:
+        config: dict[str, Any] = {
+            "backend": self._backend_links,
+            "max_connections": self.scenario.topology.cluster.max_connections,
+            "limits_exempt": [LOOPBACK],  # all peers of a run are there, but for the rude ones
+            **self._serves_admin(name),
+        }
+        if self._links is not None:
+            config["backend"] = self._link_address(name)
+        if self._onion is not None:
+            config |= self._onion.frontend_config(name)
+        return config
+
+    def _serves_admin(self, name: str) -> dict[str, str]:
+        port = self._admin.get(name)
+        return {} if port is None else {"admin": join_address(LOOPBACK, port.number)}
+
+    def _link_proxy(self) -> Remote:
+        addresses = [f"{name}={self._link_address(name)}" for name in self.frontends]
+        return Remote(LINKS, [*LINKS_ARGV, ",".join(self._backend_links), *addresses])
+
+    def _link_address(self, name: str) -> str:
+        return f"unix:{self._place / name}.link"
+
+    # the peers
+
+    def _purses(self) -> dict[str, Purse]:
+        coins = wallets(self.scenario.topology)
+        return {name: Purse(*coins[name]) for name in (HUB, *self._others.nodes)} | self._fleet.purses()
+
+    def _node_config(self, name: str) -> dict[str, Any]:
+        config = peer_config(self._place, name, self._hub.endpoint, FLUSH_INTERVAL_S)
+        topology = self.scenario.topology
+        config["backend"] |= node_settings(topology, name)
+        config["backend"]["assume_channels_valid"] = topology.graph is not None
+        if self._onion is not None and name in self._by_onion:
+            config["backend"]["tor"] = self._onion.peer_config()
+        return config
+
+    def _swarm_config(self, spec: PeersSpec) -> dict[str, Any]:
+        return {
+            "hub_id": self.hub_id,
+            **self._way(spec),
+            "chain_hash": REGTEST_HASH,
+            "ping_interval_s": spec.ping_interval_s,
+            "listens": spec.listens,
+            "http": [join_address(LOOPBACK, port.number) for port in self._admin.values()],
+        }
+
+    def _way(self, spec: PeersSpec) -> dict[str, Any]:
+        if spec.through == DIRECT:
+            return {"addresses": [self.hub_address]}
+        assert self._onion is not None, (
+            "the file's check let nobody through to an onion service that is not there"
+        )
+        return {"addresses": [self._onion.address], "socks": self._onion.socks}
+
+    # the onion service
+
+    def _onion_site(self) -> "OnionSite | None":
+        """Raises Refused where the scenario has one and this machine has no tor."""
+        settings = self.scenario.topology.cluster.tor
+        if settings is None:
+            return None
+        require_tor("topology.cluster.tor")
+        from lnsim.stages.onion.site import OnionSite  # noqa: PLC0415 - what it imports is of an extra
+
+        supervisor = self._hub.supervisor
+        return OnionSite(settings, self._place, self.frontends, supervisor, self.recorder, self._say)
+
+    def _target_down(self, what: str) -> None:
+        if self._onion is not None and what in self.frontends:
+            self._onion.target_down()
+
+    # looking at them
+
+    def _rows(self) -> dict[str, Sequence[Measured]]:
+        children = self._hub.supervisor.children
+        rows: dict[str, Sequence[Measured]] = {
+            BACKEND: [children[name] for name in BACKENDS if name in children]
+        }
+        single = (*self.frontends, *self._others.processes, CHAIN, LINKS)
+        rows |= {name: [children[name]] for name in single if name in children}
+        of_tor = {} if self._onion is None else self._onion.rows()
+        return {**rows, **of_tor, **self._neighbours.rows(), WORKERS: self._fleet.measured()}
+
+    def _child(self, what: str) -> Child:
+        """Raises CallFailed for a name that no process has."""
+        if self._pair is not None:
+            what = {BACKEND: self._pair.leader, STANDBY: self._pair.standby}.get(what, what)
+        known = *BACKENDS, *self.frontends, *self._neighbours.names, *self._others.processes
+        if what not in known or what not in self._hub.supervisor.children:
+            raise CallFailed(f"no process {what}; there are {BACKEND} and {', '.join(self.frontends)}")
+        return self._hub.supervisor.children[what]
+
+    def _say(self, kind: str, text: str) -> None:
+        """What a process or its supervisor found bad counts against the run."""
+        if kind == "bad" and len(self._complaints) < MAX_COMPLAINTS:
+            self._complaints.append(text)
+        self._tell(kind, text)
+
+    def _has(self, kind: type) -> bool:
+        return any(isinstance(workload, kind) for workload in self.scenario.workloads)

@@ -1,0 +1,95 @@
+"""Two backends of the node under test as real processes: both stand by, and whichever has the lease leads."""
+
+import os
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from lnsim.metrics.recorder import Recorder
+from lnsim.peers.hub import HUB, Hub
+from lnsim.process.api_client import NodeApi
+from lnsim.process.process import READY_TIMEOUT_S, Child, command
+from lnsim.process.waiting import wait_until
+from lnsim.scenario.clusters import BACKENDS, TAKEOVERS
+from node.backend.store.identity import SEED_SIZE, load_seed
+from node.backend.store.term import TAKEN_OVER
+
+
+class Pair:
+    """Also a `lnsim.process.api_client.Node`: the API of whichever leads."""
+
+    def __init__(self, hub: Hub, took_over: Callable[[str], None]) -> None:
+        self.leader = BACKENDS[0]  # or was last
+        self._hub = hub
+        self._took_over = took_over
+        self._leading_pid = 0
+
+    @property
+    def standby(self) -> str:
+        return next(name for name in BACKENDS if name != self.leader)
+
+    @property
+    def links(self) -> list[str]:
+        return [f"unix:{self._home(name) / 'link.sock'}" for name in BACKENDS]
+
+    @property
+    def is_led(self) -> bool:
+        child = self._hub.supervisor.children[self.leader]
+        return child.is_up and child.pid == self._leading_pid
+
+    async def call(self, name: str, **arguments: Any) -> Any:
+        return await NodeApi(f"unix:{self._home(self.leader) / 'api.sock'}").call(name, **arguments)
+
+    async def start(self, database: str, more: Callable[[str], Mapping[str, Any]]) -> None:
+        """`more`: for the configuration of each, by its name. Raises ProcessFailed, CallFailed."""
+        hub = self._hub
+        share_seed(hub.directory / HUB, os.urandom(SEED_SIZE))
+        for name in BACKENDS:
+            config = hub.backend_config(
+                {**more(name), "data_dir": str(self._home(name)), "database": database}
+            )
+            child = _Candidate(
+                name, [*command("lnnode"), "backend", hub.write(name, config), "--standby"], hub.directory
+            )
+            child.on_line = partial(self._leads, name)
+            await hub.supervisor.look_after(child, restart=True)
+            await self.led()
+
+    async def led(self) -> None:
+        """Returns once one of them leads. Raises CallFailed."""
+
+        async def is_led() -> bool:
+            return self.is_led
+
+        await wait_until(is_led, READY_TIMEOUT_S, "a backend leads")
+
+    def _leads(self, name: str, line: bytes) -> None:
+        """The first line of each says that it stands by; this is the second."""
+        ready = msgspec.json.decode(line)
+        if name != self.leader:
+            self._took_over(name)
+        self.leader, self._leading_pid, self._hub.node_id = name, ready["pid"], ready["node_id"]
+
+    def _home(self, name: str) -> Path:
+        return self._hub.directory / HUB / name
+
+
+class _Candidate(Child):
+    def had_to_end(self, status: int) -> bool:
+        """One that finds another in its place ends, and is started again."""
+        return super().had_to_end(status) or TAKEN_OVER in self.log_tail().strip().rpartition("\n")[2]
+
+
+def share_seed(directory: Path, seed: bytes) -> None:
+    """A data_dir within it for each backend, with the same seed."""
+    for name in BACKENDS:
+        (directory / name).mkdir(parents=True)
+        load_seed(directory / name, seed, first=True)
+
+
+def note_takeover(recorder: Recorder, process: str) -> None:
+    recorder.count(TAKEOVERS)
+    recorder.mark("good", f"{process} takes over")

@@ -1,0 +1,235 @@
+"""A node that was not started here: where it is, what a scenario can ask of it, and its first answer."""
+
+import asyncio
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from msgspec import Struct
+
+from lnsim.peers.swarm.crowd import FEATURES, SECRET_SIZE
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.expectation import parse
+from lnsim.scenario.model import DIRECT, OURS, Scenario
+from lnsim.scenario.policies import ends
+from node.backend.store.identity import CHAIN_HASHES
+from node.crypto.keys import is_valid_point
+from node.errors import MalformedMessage, Refused
+from node.inputs.addresses import parse_address
+from node.inputs.files import read_secret
+from node.peer.handshake import ACT_TWO_SIZE, Initiator
+from node.peer.transport import Transport
+from node.runtime.addresses import split_address
+from node.wire import bolt1
+from node.wire.codec import decode, encode
+
+ADDRESS = re.compile(r"([0-9a-fA-F]{66})@(.+)")
+ANSWER_TIMEOUT_S = 10.0
+READ_BYTES = 65_536
+CHAIN_HASH_SIZE = 32
+NETWORKS = ("regtest", "signet", "testnet", "testnet4")  # load and rude peers are for test networks
+OF_OUR_PROCESSES = re.compile(r"(f[1-9]\d*|forwards\.hub|frontend|backend|links|chain|tor|lntor|onion)\..+")
+HEIGHT = "chain.height"
+
+FAULTS = (
+    wl.Kill
+    | wl.Restart
+    | wl.Pause
+    | wl.RollingRestart
+    | wl.LinkFault
+    | wl.SlowDisk
+    | wl.DatabaseAway
+    | wl.TorFault
+    | wl.BitcoindFault
+    | wl.DataLoss
+)
+Entropy = Callable[[int], bytes]
+ON_CHAIN = wl.ChannelChurn | wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
+
+
+class Target(Struct, frozen=True):
+    node_id: str
+    address: str
+
+    @staticmethod
+    def parse(text: str) -> "Target":
+        """From NODE_ID@HOST:PORT. Raises Refused."""
+        found = ADDRESS.fullmatch(text.strip())
+        if found is None:
+            raise Refused(f"--target {text}: write NODE_ID@HOST:PORT, the id as 66 hex digits")
+        node_id, address = found[1].lower(), found[2]
+        if not is_valid_point(bytes.fromhex(node_id)):
+            raise Refused(f"--target {text}: {node_id} is not a node id: it is not a point on the curve")
+        try:
+            kind, _, _ = split_address(address)
+        except Refused as error:
+            raise Refused(f"--target {text}: {error}") from error
+        if kind != "tcp":
+            raise Refused(f"--target {text}: nodes listen at HOST:PORT")
+        return Target(node_id, address)
+
+
+class ChainEndpoint(Struct, frozen=True):
+    """The RPC of a bitcoind on regtest, or of what speaks like one."""
+
+    url: str
+    user: str
+    password: str
+
+    @staticmethod
+    def parse(text: str, cookie: Path | None = None) -> "ChainEndpoint":
+        """From http://USER:PASSWORD@HOST:PORT, or without user and with a cookie file. Raises Refused."""
+        try:
+            parts = urlsplit(text.strip())
+            is_url = parts.scheme == "http" and parts.hostname and parts.port
+        except ValueError:  # its text may show a piece of the password
+            is_url = False
+        if not is_url:
+            raise Refused("--chain: write http://USER:PASSWORD@HOST:PORT")
+        parse_address(parts.netloc.rpartition("@")[2], "--chain")
+        user, password = unquote(parts.username or ""), unquote(parts.password or "")
+        if cookie is not None:
+            user, password = _cookie(cookie)
+        if not user:
+            raise Refused(
+                "--chain: name user and password in the URL, or bitcoind's .cookie by --chain-cookie"
+            )
+        return ChainEndpoint(f"http://{parts.netloc.rpartition('@')[2]}", user, password)
+
+
+def _cookie(path: Path) -> tuple[str, str]:
+    try:
+        user, _, password = read_secret(path, "name bitcoind's .cookie").partition(":")
+    except Refused as error:
+        raise Refused(f"--chain-cookie {error}") from error
+    return user, password
+
+
+# what a scenario may ask for
+
+
+def check(scenario: Scenario, *, has_chain: bool) -> None:
+    """Raises Refused with the path of the first thing that can't be had of a node that was not started here."""
+    if "cluster" not in scenario.modes:
+        raise Refused(
+            f"modes: a target is loaded as in cluster mode, and this makes sense in {scenario.modes[0]} mode only"
+        )
+    for path, complaint in _complaints(scenario, has_chain=has_chain):
+        raise Refused(f"{path}: {complaint}")
+
+
+def _complaints(scenario: Scenario, *, has_chain: bool) -> Iterator[tuple[str, str]]:
+    for name, spec in scenario.topology.peers.items():
+        if spec.through != DIRECT:
+            yield f"topology.peers.{name}.through", "a target is reached at its address"
+        if spec.implementation != OURS:
+            yield f"topology.peers.{name}.implementation", f"around a target all peers are {OURS}"
+        if spec.frontends:
+            yield f"topology.peers.{name}.frontends", "around a target no peer is a cluster; leave it out"
+    for number, between in enumerate(scenario.topology.channels):
+        if wl.HUB in between.of[:-1] or (wl.HUB in between.of and between.shape != "layers"):
+            yield (
+                f"topology.channels[{number}].of",
+                f"{wl.HUB} is a target here, and lnsim cannot make it open channels; name it last, in layers",
+            )
+    if any(end.node == wl.HUB and end.policy for end in ends(scenario.topology)):
+        yield "topology", f"sets fees of {wl.HUB}, which is a target here; set them on the target itself"
+    if scenario.topology.chain.min_feerate_per_kw is not None:
+        yield "topology.chain.min_feerate_per_kw", "cannot be set on a target's chain; leave it out"
+    if scenario.topology.chain.bitcoind:
+        yield "topology.chain.bitcoind", "a target has its chain already: name its RPC by --chain"
+    for number, workload in enumerate(scenario.workloads):
+        yield from _of_workload(workload, f"workloads[{number}]", has_chain=has_chain)
+    if not has_chain:
+        for name, spec in scenario.topology.peers.items():
+            if spec.channels is not None:
+                yield f"topology.peers.{name}.channels", "channels need a chain: name its RPC by --chain"
+        if scenario.topology.chain.block_interval_s is not None:
+            yield "topology.chain.block_interval_s", "blocks need a chain: name its RPC by --chain"
+    for number, line in enumerate(scenario.expect):
+        metric = parse(line).metric
+        if OF_OUR_PROCESSES.fullmatch(metric) and not (has_chain and metric.startswith(HEIGHT)):
+            yield (
+                f"expect[{number}]",
+                f"{metric} is measured only for processes that the run starts, not for a target",
+            )
+
+
+def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterator[tuple[str, str]]:
+    run = workload.__struct_config__.tag
+    if isinstance(workload, FAULTS):
+        yield f"{path}.run", f"{run} is for processes that a run starts itself, not for a target"
+    if isinstance(workload, wl.ByForce):
+        yield f"{path}.run", f"{run} is for a node that can be asked whether it has claimed what is its own"
+    if isinstance(workload, wl.InvalidHtlcs | wl.Withdraw):
+        yield f"{path}.run", f"{run} needs the API of the node under test, and a target has none for us"
+    if not has_chain and isinstance(workload, ON_CHAIN | wl.Payments | wl.Script | wl.Hodl):
+        yield f"{path}.run", f"{run} needs a chain: name its RPC by --chain"
+    if isinstance(workload, wl.Payments | wl.Script | wl.Hodl) and wl.HUB in workload.payers:
+        yield f"{path}.payers", f"{wl.HUB} is a target here, and lnsim cannot make it pay"
+    if isinstance(workload, wl.Hodl) and wl.HUB in workload.payees:
+        yield f"{path}.payees", f"{wl.HUB} is a target here, and lnsim cannot create hold invoices on it"
+    if isinstance(workload, wl.Payments) and wl.HUB in workload.payees and workload.keysend < 1:
+        yield f"{path}.keysend", f"1 where {wl.HUB} is paid: lnsim cannot create invoices on a target"
+
+
+# is it there?
+
+
+async def greet(target: Target, entropy: Entropy) -> str:
+    """Exchange init messages with it; the network to load it on. Raises Refused with one line of why not."""
+    try:
+        async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            init = await _init(target, entropy)
+    except TimeoutError as error:
+        raise Refused(f"{target.address}: no answer within {ANSWER_TIMEOUT_S:g} s") from error
+    except OSError as error:
+        raise Refused(f"{target.address}: nobody listens there: {error.strerror or error}") from error
+    return network_of(target, init.networks)
+
+
+async def _init(target: Target, entropy: Entropy) -> bolt1.Init:
+    _, host, port = split_address(target.address)
+    reader, writer = await asyncio.open_connection(host, port)
+    handshake = Initiator(entropy(SECRET_SIZE), entropy(SECRET_SIZE), bytes.fromhex(target.node_id))
+    try:
+        writer.write(handshake.act_one())
+        act_three = handshake.act_two(await reader.readexactly(ACT_TWO_SIZE))
+        assert handshake.result is not None
+        transport = Transport(handshake.result)
+        # BOLT 1, init: without networks nobody is refused for one
+        ours = encode(bolt1.Init(b"", FEATURES.to_bytes()))
+        writer.write(act_three + transport.encrypt((ours,)))
+        while not (messages := transport.receive(await _some(reader))):
+            pass
+        init = decode(messages[0])
+    except (MalformedMessage, EOFError, ConnectionError) as error:
+        raise Refused(
+            f"{target.address}: the node there is not {target.node_id}, or it refuses connections"
+        ) from error
+    finally:
+        writer.close()
+    if not isinstance(init, bolt1.Init):
+        raise Refused(f"{target.address}: {target.node_id} does not begin with init")
+    return init
+
+
+async def _some(reader: asyncio.StreamReader) -> bytes:
+    if data := await reader.read(READ_BYTES):
+        return data
+    raise EOFError
+
+
+def network_of(target: Target, networks: bytes | None) -> str:
+    """The first of the test networks that it names in its init; regtest where it names none. Raises Refused."""
+    if not networks:
+        return NETWORKS[0]
+    named = {networks[at : at + CHAIN_HASH_SIZE] for at in range(0, len(networks), CHAIN_HASH_SIZE)}
+    for network in NETWORKS:
+        if CHAIN_HASHES[network] in named:
+            return network
+    known = [name for name, chain_hash in CHAIN_HASHES.items() if chain_hash in named]
+    raise Refused(
+        f"{target.address}: the node is on {' and '.join(known) or 'a network of its own'}; runs are for {', '.join(NETWORKS)}"
+    )

@@ -1,0 +1,1 @@
+"""Invariants that need a view inside the processes of a world."""

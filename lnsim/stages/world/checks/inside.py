@@ -1,0 +1,122 @@
+"""What the processes of a world hold once all is at rest: what no API tells, and what must fit together all the same."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, TypeVar
+
+from lnsim.stages.world.checks.sizes import sizes
+from node.backend.backend import Backend
+from node.backend.store.tables import LAST, NOT_FORWARDED_IN_ORDER, Page
+from node.channel.model import ENDED
+from node.frontend.frontend import Frontend
+from node.gossip.graph import Graph
+from node.gossip.raw import node_features
+from node.wire.bolt4 import FeeInsufficient
+
+Key = TypeVar("Key", int, bytes)
+
+MAX_REFUSALS = 1_000  # the newest: a wrong rule shows in any thousand
+OF_HTLCS = (
+    *("Ties._forwards", "Ties._by_upstream", "Htlcs._waiting", "Sending._parts"),
+    *("table forwards", "table payment_parts"),
+)
+
+Frontends = Mapping[str, Frontend]  # by their names
+
+
+def discrepancies(name: str, backend: Backend, frontends: Frontends) -> Iterator[str]:
+    """Between the processes of one node, in words; nothing where all fits."""
+    for frontend_id, frontend in frontends.items():
+        yield from _graphs(f"{name}: {frontend_id} and the backend", frontend.gossip.graph, backend.graph)
+    yield from _sessions(name, backend, frontends)
+
+
+def remnants(hub: Backend) -> Iterator[str]:
+    """What is there for HTLCs alone, while there are none; of channels that ended by force some may be left."""
+    records = hub.channels.by_id.values()
+    if any(each.channel.phase in ENDED or each.channel.offered or each.channel.received for each in records):
+        return
+    held = sizes(hub)
+    for name in OF_HTLCS:
+        if held[name]:
+            yield f"hub: {name} has {held[name]} entries, and there is no HTLC"
+
+
+def unjust_refusals(hub: Backend, first_base_msat: int) -> Iterator[str]:
+    """By BOLT 7's sum a fee is too low only where the payer had older terms; in a world these differ by their base."""
+    fees = hub.config.fees
+    for row in NOT_FORWARDED_IN_ORDER.read(hub.store, Page(None, LAST, MAX_REFUSALS)):
+        paid_msat, share_msat = row.in_msat - row.out_msat, row.out_msat * fees.ppm // 1_000_000
+        if (
+            row.failure == FeeInsufficient.name
+            and not first_base_msat <= paid_msat - share_msat < fees.base_msat
+        ):
+            asked_msat = fees.base_msat + share_msat
+            yield f"hub: refused to forward {row.out_msat:,} msat for {paid_msat:,}, and it asks for {asked_msat:,}"
+
+
+def missed_gossip(hub: Backend, peers: Mapping[str, Backend]) -> Iterator[str]:
+    """What the hub knows of the network and a peer of its does not, or the other way round."""
+    for name, peer in peers.items():
+        if hub.switchboard.session_of(peer.node_id) is None:
+            continue  # its last channel was closed, and it heard no more
+        who, graph = f"{name} and the hub", peer.graph
+        yield from _differences(who, "channels", graph.channels, hub.graph.channels)
+        yield from _differences(who, "nodes", _said(graph), _said(hub.graph))
+        yield from _differences(who, "spent channels", graph.spent, hub.graph.spent)
+
+
+def _graphs(who: str, one: Graph, other: Graph) -> Iterator[str]:
+    """By content: what is announced of each channel and node."""
+    yield from _differences(who, "channels", one.channels, other.channels)
+    yield from _differences(who, "nodes", one.nodes, other.nodes)
+    yield from _differences(who, "spent channels", one.spent, other.spent)
+
+
+def _said(graph: Graph) -> dict[bytes, bytes]:
+    """What nodes say of themselves, whenever they said it: one that says the same again waits for its turn."""
+    found = {}
+    for node in graph.nodes.values():
+        raw = node.announcement or bytes(72)
+        time_at = 68 + len(node_features(raw))
+        found[node.node_id] = raw[66:time_at] + raw[time_at + 4 :]
+    return found
+
+
+def _differences(who: str, what: str, here: Mapping[Key, Any], there: Mapping[Key, Any]) -> Iterator[str]:
+    if here == there:
+        return
+    names = [key for key in {**here, **there} if here.get(key) != there.get(key)]
+    first = names[0].hex() if isinstance(names[0], bytes) else names[0]
+    yield f"{who} differ in {len(names)} {what}, as {first}"
+
+
+def _sessions(name: str, backend: Backend, frontends: Frontends) -> Iterator[str]:
+    """What one end of the link has is at the other, and nothing is on its way between them."""
+    known = {
+        (peer.session.link.frontend_id, peer.session.number): peer.session
+        for peer in backend.switchboard.peers.values()
+        if peer.session is not None
+    }
+    held = {
+        (frontend_id, number): connection
+        for frontend_id, frontend in frontends.items()
+        for number, connection in frontend.connections.items()
+        if connection.ready
+    }
+    for frontend_id, number in known.keys() - held.keys():
+        yield f"{name}: session {frontend_id}/{number} is known to the backend alone"
+    for frontend_id, number in held.keys() - known.keys():
+        yield f"{name}: session {frontend_id}/{number} is known to the frontend alone"
+    for key in known.keys() & held.keys():
+        session, connection = known[key], held[key]
+        to_peer, from_peer = session.send_window, connection.send_window
+        if to_peer.unacked_bytes or from_peer.unacked_bytes:
+            bytes_ = f"{to_peer.unacked_bytes} bytes to the peer and {from_peer.unacked_bytes} from it"
+            yield f"{name}: session {key[0]}/{key[1]}: {bytes_} were never acknowledged"
+        if not session.is_settled:
+            yield f"{name}: session {session.name}: {session.decided} messages decided on, {to_peer.sequence} sent"
+        if (to_peer.sequence, session.receive_window.sequence) != (
+            connection.receive_window.sequence,
+            from_peer.sequence,
+        ):
+            yield f"{name}: session {key[0]}/{key[1]}: both ends of the link count differently"

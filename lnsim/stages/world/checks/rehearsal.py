@@ -1,0 +1,183 @@
+"""How channels would end if they ended now: commitments that a block may hold, tried on copies of both ends.
+
+Real closes are few, and little is in flight when they come. A channel is a pure function, so that nobody notices these.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.backend.backend import Backend
+from node.backend.channels.channels import Record
+from node.backend.store.tables import GONE_HTLCS_OF_NUMBER
+from node.bitcoin.scripts import anchor, p2wsh
+from node.bitcoin.transaction import Input, Output, Transaction, parse
+from node.channel import effects as fx
+from node.channel import events as ev
+from node.channel import views
+from node.channel.commitments import published
+from node.channel.model import UPDATING, Channel, Fulfilled, State
+from node.channel.onchain.claims import Claim, claims
+from node.channel.onchain.spends import SETTLED_BLOCKS, revoked_unread
+from node.channel.step import step
+from node.crypto.hashes import sha256
+from node.wire.ids import ChannelId
+
+MAX_A_LOOK = 24  # ends of channels: all of a small network, and of a large one some milliseconds' worth
+MAX_KEPT = 8  # old commitments of each end: thieves have time to choose, and a run does not
+GRACE_BLOCKS, CLAIM_BLOCKS = 2, 18  # as BOLT 2 suggests them: after an expiry, and before it
+PREIMAGE = b"\7" * 32
+WALLET = Output(1_000, b"\0\x14" + bytes(20))
+
+
+class _End(Struct, frozen=True):
+    name: str
+    backend: Backend
+    record: Record
+
+
+class _Old(Struct, frozen=True):
+    """A commitment that its holder could publish once, and the hashes of its HTLCs."""
+
+    tx: bytes
+    number: int
+    hashes: frozenset[bytes]
+
+
+class Rehearsal:
+    """Mutable: keeps some commitments, as a thief would."""
+
+    def __init__(self) -> None:
+        self._kept: dict[tuple[ChannelId, str], list[_Old]] = {}
+        self._turn = 0
+
+    def complaints(self, backends: Mapping[str, Backend]) -> Iterator[str]:
+        """In words, of backends that have nothing on their way to their databases. Raises StoreAway."""
+        ends: dict[ChannelId, list[_End]] = {}
+        for name, backend in backends.items():
+            for channel_id, record in backend.channels.by_id.items():
+                if record.channel.phase in UPDATING:
+                    ends.setdefault(channel_id, []).append(_End(name, backend, record))
+        pairs = [pair for both in ends.values() if len(both) == 2 for pair in (both, both[::-1])]
+        first = self._turn % max(1, len(pairs))
+        self._turn += MAX_A_LOOK
+        for holder, other in (pairs[first:] + pairs[:first])[:MAX_A_LOOK]:
+            channel_id = holder.record.channel.channel_id
+            found = [*self._now(channel_id, holder, other), *self._once(channel_id, holder, other)]
+            yield from (f"should {holder.name} end {channel_id.hex()[:8]}: {each}" for each in found)
+
+    def _now(self, channel_id: ChannelId, holder: _End, other: _End) -> Iterator[str]:
+        """With its newest commitment, where that holds HTLCs and was not tried before."""
+        channel, kept = holder.record.channel, self._kept.setdefault((channel_id, holder.name), [])
+        offered, received = views.select(channel, views.SIGNED, local=True)
+        number = channel.funded.local_commit.number
+        if not (offered or received) or (kept and kept[-1].number == number):
+            return
+        tx = published(channel, holder.record.keys)
+        kept.append(_Old(tx, number, frozenset(htlc.payment_hash for htlc in (*offered, *received))))
+        del kept[:-MAX_KEPT]
+        taken: list[Claim] = []
+        for end in (holder, other):
+            ended = _ended(end, tx)
+            ours = claims(ended, end.record.keys)
+            taken += ours
+            found = (*_unheard(end, ended), *_untold(end, ended, ours), *_too_soon(end, ended, ours))
+            yield from (f"{end.name} {each}" for each in found)
+        yield from _ownerless(channel, tx, taken)
+        yield from _too_late(holder)
+
+    def _once(self, channel_id: ChannelId, holder: _End, other: _End) -> Iterator[str]:
+        """With one that it has revoked, once the channel itself knows nothing of its HTLCs any more."""
+        channel, kept = other.record.channel, self._kept[channel_id, holder.name]
+        there = {htlc.payment_hash for htlc in (*channel.offered.values(), *channel.received.values())}
+        for old in list(kept):
+            if old.number < channel.funded.remote_commit.number and not old.hashes & there:
+                kept.remove(old)
+                ours = claims(_ended(other, old.tx), other.record.keys)
+                yield from (f"with what it revoked, {each}" for each in _ownerless(channel, old.tx, ours))
+
+
+def _ended(end: _End, tx: bytes) -> Channel:
+    """A copy of the channel, once the next block holds this commitment."""
+    ended, _ = _step(end, end.record.channel, ev.FundingSpent(tx, end.record.channel.height + 1))
+    if (number := revoked_unread(ended)) is not None:
+        rows = GONE_HTLCS_OF_NUMBER.read(end.backend.store, ended.channel_id, number, number)
+        ended, _ = _step(end, ended, ev.RevokedFound(tuple(row.data for row in rows)))
+    return ended
+
+
+def _ownerless(channel: Channel, tx: bytes, taken: Iterable[Claim]) -> Iterator[str]:
+    """Each output but the anchors is to be had by somebody."""
+    anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (channel.local, channel.remote)}
+    owned = {claim.output_index for claim in taken}
+    for index, output in enumerate(parse(tx).outputs):
+        if output.script not in anchors and index not in owned:
+            yield f"nobody takes its output of {output.sat:,} sat"
+
+
+def _unheard(end: _End, ended: Channel) -> Iterator[str]:
+    """Whoever takes an HTLC with its preimage shows that to us."""
+    asked = {each: replace(ended.offered[each], payment_hash=sha256(PREIMAGE)) for each in _open(ended)}
+    shown = replace(ended, offered=ended.offered | asked)
+    _, effects = _step(end, shown, _spend(ended, 0, PREIMAGE))
+    heard = {effect.htlc_id for effect in effects if isinstance(effect, fx.HtlcFulfilled)}
+    yield from (f"does not hear the preimage of HTLC {each}" for each in asked.keys() - heard)
+
+
+def _untold(end: _End, ended: Channel, ours: Iterable[Claim]) -> Iterator[str]:
+    """What we took back ourselves is failed upstream, while there is time."""
+    after, told = ended, list[fx.Effect]()
+    for claim in ours:
+        after, effects = _step(end, after, _spend(ended, claim.output_index, b""))
+        told += effects
+    _, effects = _step(end, after, ev.Block(ended.height + SETTLED_BLOCKS + 1))
+    failed = {effect.htlc_id for effect in (*told, *effects) if isinstance(effect, fx.HtlcFailed)}
+    yield from (f"never fails HTLC {each}, which it took back" for each in set(_open(ended)) - failed)
+
+
+def _too_soon(end: _End, ended: Channel, ours: Iterable[Claim]) -> Iterator[str]:
+    """While its output is there the peer may take an HTLC, however deep the commitment is."""
+    there = {claim.htlc_id for claim in ours}.intersection(_open(ended))
+    for blocks in (1, SETTLED_BLOCKS + 1) if there else ():
+        for effect in _step(end, ended, ev.Block(ended.height + blocks))[1]:
+            if isinstance(effect, fx.HtlcFailed) and effect.htlc_id in there:
+                yield f"fails HTLC {effect.htlc_id}, which the peer can still take"
+
+
+def _too_late(end: _End) -> Iterator[str]:
+    """BOLT 2, cltv_expiry_delta: with a peer that says no more, what is worth a close has one by its deadline."""
+    channel = end.record.channel
+    if channel.is_doubted:
+        return
+    worth_msat = 2 * views.cost_msat(
+        channel, views.next_feerate(channel, local=True), channel.local_view.untrimmed_count
+    )
+    worth_msat += views.dust(channel, local=True).received_msat
+    for is_offered, htlcs in ((True, channel.offered), (False, channel.received)):
+        undecided = (
+            each for each in htlcs.values() if each.state is State.COMMITTED and each.resolution is None
+        )
+        htlc = max(undecided, key=lambda each: each.amount_msat, default=None)
+        if htlc is None or htlc.amount_msat < worth_msat:
+            continue
+        claimed = {} if is_offered else {htlc.id: replace(htlc, resolution=Fulfilled(PREIMAGE))}
+        height = htlc.cltv_expiry + (GRACE_BLOCKS if is_offered else -CLAIM_BLOCKS)
+        after, _ = _step(end, replace(channel, received=channel.received | claimed), ev.Block(height))
+        if after.phase in UPDATING:
+            yield f"at block {height} it does not, and HTLC {htlc.id} expires at {htlc.cltv_expiry}"
+
+
+def _open(channel: Channel) -> list[int]:
+    """Offered HTLCs of which nobody knows the end."""
+    return [htlc.id for htlc in channel.offered.values() if htlc.resolution is None]
+
+
+def _spend(ended: Channel, output_index: int, item: bytes) -> ev.OutputSpent:
+    assert ended.spent is not None, "it ends with a commitment"
+    spent = Input(ended.spent.txid, output_index, witness=(b"signature", item, b"script"))
+    return ev.OutputSpent(output_index, Transaction(2, (spent,), (WALLET,), 0).serialize(), ended.height + 1)
+
+
+def _step(end: _End, channel: Channel, event: ev.Event) -> tuple[Channel, fx.Effects]:
+    return step(channel, event, end.record.keys, end.backend.channels.policy)

@@ -1,0 +1,303 @@
+"""A cluster in a world: its backend, where it has one a standby, and its frontends, each a process under a supervisor."""
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from lnsim.conformance.forwards import Asked, Forwards
+from lnsim.conformance.listener import Neighbour
+from lnsim.peers.hub import HUB
+from lnsim.process.waiting import wait_until
+from lnsim.scenario.clusters import BACKENDS, process_names
+from lnsim.scenario.model import ClusterSpec
+from lnsim.scenario.workloads import STANDBY
+from lnsim.stages.cluster.standby import share_seed
+from lnsim.stages.world import stutter
+from lnsim.stages.world.api import WorldApi
+from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.checks.fence import FencedTap
+from lnsim.stages.world.database import LeasedStore, SharedDatabase
+from lnsim.stages.world.runtime import Moment, WorldRuntime
+from lnsim.stages.world.service import START_TIMEOUT_S, Program, Service
+from lnsim.stages.world.store import WorldStore
+from lnsim.stages.world.world import World
+from node.backend.backend import Backend
+from node.backend.graph.graph_keeper import CHUNK_BYTES
+from node.backend.store.identity import SEED_SIZE
+from node.backend.store.sqlite_store import DATABASE
+from node.backend.store.store import Store, StoreAway
+from node.channel.model import ENDED
+from node.errors import Ended, Refused
+from node.frontend.frontend import Frontend
+from node.link.messages import Limits
+from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.release import release
+from node.wire.ids import ChannelId
+
+RECONNECT_S = 0.1
+# A session's credit, drawn for each world: with little of it whatever is not given back is missed soon.
+WINDOWS_BYTES = (8_192, Limits().session_window_bytes)
+CHUNKS_BYTES = (200, CHUNK_BYTES)  # and so with the graph, of which these networks have little
+FIRST_COMMITS = 4  # and reads of a backend's life: a recovery stores its channels within them
+SHARED = "postgresql://world"  # nobody dials it; a backend that has one lets frontends wait for its standby
+
+
+class Ground(Struct, frozen=True):
+    """What all clusters of a world stand on."""
+
+    world: World
+    chain: WorldChain
+    plant: Callable[[Store], None]  # puts what everybody knows into a new database
+    took_over: Callable[[str], None]  # is told the process
+
+
+class WorldCluster:
+    """Mutable: `start`, use, `stop`."""
+
+    def __init__(
+        self,
+        ground: Ground,
+        name: str,
+        address: str,
+        spec: ClusterSpec,
+        config: BackendConfig,
+        policies: Sequence[Mapping[str, int]] = (),
+    ) -> None:
+        """`policies`: those of its channels that differ from the configuration."""
+        world = self._world = ground.world
+        self.address = address
+        self.node_id = ""
+        self.directory = config.directory
+        self.api = WorldApi(world.trace, world.random("api" if name == HUB else f"{name} api"))
+        self.fronts: dict[str, Frontend] = {}  # of the lives that are up, or were last
+        self._leader, *self.frontends = process_names(name, spec.frontends)
+        self.backends = BACKENDS if spec.standby else (self._leader,)
+        self.services = {each: Service(world, each, self._backend) for each in self.backends}
+        self.services |= {each: Service(world, each, self._frontend) for each in self.frontends}
+        self._ground = ground
+        self._spec = spec
+        self._config = config
+        self._database = self._share() if spec.standby else None
+        self._store: WorldStore | None = None  # without a standby: of the backend's last life
+        self._terms = 0
+        self._doomed_lives = 0
+        self._started: Backend | None = None  # the last whose start succeeded
+        self._accepts_older = False  # until a start has succeeded with it
+        self._disk_delay_s = 0.0
+        self._is_database_away = False
+        fees = self.first_fees = config.fees
+        self.has_policies = bool(policies)
+        least = (
+            min([getattr(fees, field), *(each[field] for each in policies if field in each)])
+            for field in Asked.__struct_fields__
+        )
+        forwards = Forwards(Asked(*least), self._is_over)
+        self.neighbour = Neighbour(world.complain, forwards)
+
+    async def start(self) -> None:
+        """Raises CallFailed."""
+        for service in self.services.values():
+            await service.start()
+
+    async def stop(self) -> None:
+        """The leader last, or the other would take over."""
+        for name in (*self.frontends, *sorted(self.backends, key=self._leader.__eq__)):
+            await self.services[name].stop()
+        if self._database is not None:
+            self._database.tables.close()
+
+    # faults
+
+    def service(self, what: str) -> Service:
+        """`backend` is the one that leads, or did last; `standby` the other."""
+        if what == STANDBY:
+            return next(self.services[name] for name in self.backends if name != self._leader)
+        return self.services[self._leader if what in self.backends else what]
+
+    def is_up(self, what: str) -> bool:
+        return self.api.backend is not None if what in self.backends else self.service(what).up.is_set()
+
+    async def restart(self, what: str) -> None:
+        """Returns when it is back, or another leads. Raises CallFailed."""
+
+        async def is_back() -> bool:
+            return self.is_up(what)
+
+        await self.service(what).restart()
+        await wait_until(is_back, START_TIMEOUT_S, f"{what} back")
+
+    async def fail(self, down_s: float, kills: int, *, accept_older: bool) -> None:
+        """The whole host, at a moment as for a kill. Frontends that stayed up would refuse the epoch of a backup."""
+        await self.service(self._leader).kill()
+        for service in self.services.values():
+            service.keep_down(down_s)
+        self._accepts_older, self._doomed_lives = accept_older, kills
+        self.neighbour.forget()
+
+    def set_disk_delay(self, delay_s: float) -> None:
+        self._disk_delay_s = delay_s
+        for name in self.backends:
+            if (runtime := self.services[name].runtime) is not None:
+                runtime.disk_delay_s = delay_s
+
+    def set_database_away(self, *, is_away: bool, leader_alone: bool) -> None:
+        self._is_database_away = is_away
+        if self._store is not None:
+            self._store.is_away = is_away
+        if self._database is not None:
+            whom = (self._leader,) if leader_alone else self.backends
+            self._database.away_for = frozenset(whom if is_away else ())
+
+    # the processes
+
+    def _share(self) -> SharedDatabase:
+        directory = self._config.directory
+        share_seed(directory, self._world.random("seed").randbytes(SEED_SIZE))
+        tables = WorldStore(directory / DATABASE, self._world.trace, "database")
+        self._ground.plant(tables)
+        return SharedDatabase(tables)
+
+    def _backend(self, runtime: WorldRuntime) -> Program:
+        runtime.disk_delay_s = self._disk_delay_s
+        if self._doomed_lives:
+            self._doomed_lives -= 1
+            passed = self._world.random(f"doom {runtime.process.life}").randrange(FIRST_COMMITS)
+            runtime.doom(Moment.AFTER_COMMIT, passed)
+        if self._database is not None:
+            return _StandingBy(runtime, self._database, self._config.lease_s, self._take_over)
+        store = self._store = self._world.store(runtime.process, self._config.directory / DATABASE)
+        if not self._terms:
+            self._ground.plant(store)
+        store.is_away = self._is_database_away
+        self._world.network.taps[_link(runtime.process.name), 0] = self.neighbour.link
+        return self._lead(runtime, store, self._config)
+
+    def _take_over(self, runtime: WorldRuntime, store: LeasedStore) -> Program:
+        process = runtime.process
+        if not store.is_deposed:  # it may have stood still since
+            if process.name != self._leader:
+                self._ground.took_over(process.name)
+            self._leader = process.name
+        process.may_end_with = lambda error: isinstance(error, Ended) and store.is_deposed
+        self._world.network.taps[_link(process.name), 0] = partial(
+            FencedTap, self.neighbour, store, self._world.complain
+        )
+        own = replace(self._config, data_dir=str(self._config.directory / process.name), database=SHARED)
+        return self._lead(runtime, store, own)
+
+    def _lead(self, runtime: WorldRuntime, store: Store, config: BackendConfig) -> Program:
+        # Each term asks for a little more than the last: restarts are made to change something, and everybody has to hear.
+        more_msat = 0 if "base_msat" in self._spec.backend.get("fees", ()) else self._terms
+        self._terms += 1
+        fees = replace(config.fees, base_msat=config.fees.base_msat + more_msat)
+        config = replace(config, fees=fees, link=f"unix:{_link(runtime.process.name)}")
+        client, hints = self._ground.chain.client(config.bitcoind.wallet, runtime)
+        backend = Backend(runtime, config, client, store, release(), hints, accept_older=self._accepts_older)
+        self._excuse_failed_start(runtime, backend)
+        window_bytes = self._world.random("credit").choice(WINDOWS_BYTES)
+        backend.limits = replace(backend.limits, session_window_bytes=window_bytes)
+        backend.keeper.chunk_bytes = self._world.random("chunks").choice(CHUNKS_BYTES)
+        self.node_id = backend.node_id.hex()
+        return _Serving(backend, partial(self._serve, backend, runtime))
+
+    def _serve(self, backend: Backend, runtime: WorldRuntime) -> None:
+        self._accepts_older, self._started = False, backend
+        self.api.serve(backend, runtime)
+
+    def _excuse_failed_start(self, runtime: WorldRuntime, backend: Backend) -> None:
+        """A start that bitcoind answers with errors may end the process; its supervisor tries again."""
+        otherwise, bitcoind = runtime.process.may_end_with, self._ground.chain.bitcoind
+        failures = bitcoind.failures
+        runtime.process.may_end_with = lambda error: (
+            otherwise(error)
+            or (isinstance(error, Refused) and backend is not self._started and bitcoind.failures > failures)
+        )
+
+    def _frontend(self, runtime: WorldRuntime) -> Program:
+        name = runtime.process.name
+        config = FrontendConfig(
+            id=name,
+            listen=self.address,
+            backend=tuple(f"unix:{_link(each)}" for each in self.backends),
+            max_connections=self._spec.max_connections,
+            reconnect_s=RECONNECT_S,
+        )
+        frontend = self.fronts[name] = Frontend(runtime, config, name, release())
+        if self._world.random("stutter").random() < stutter.SHARE:
+            runtime.spawn(stutter.stutter(frontend), "stutter")
+        return _Listening(frontend)
+
+    def _is_over(self, channel_id: bytes) -> bool:
+        """As the backend has it; while that is away it says nothing that could be wrong."""
+        backend = self.api.backend
+        record = None if backend is None else backend.channels.by_id.get(ChannelId(channel_id))
+        return record is None or record.channel.phase in ENDED
+
+
+def _link(backend: str) -> str:
+    return f"/{backend}/link"
+
+
+class _Serving:
+    """A backend is ready when its API answers."""
+
+    def __init__(self, backend: Backend, serve: Callable[[], None]) -> None:
+        self._backend = backend
+        self._serve = serve
+
+    async def start(self) -> None:
+        await self._backend.start()
+        self._serve()
+
+    async def stop(self) -> None:
+        await self._backend.stop()
+
+
+class _StandingBy:
+    """`lnnode backend --standby`: ready at once, and a backend when the lease is its own."""
+
+    def __init__(
+        self,
+        runtime: WorldRuntime,
+        database: SharedDatabase,
+        lease_s: float,
+        make: Callable[[WorldRuntime, LeasedStore], Program],
+    ) -> None:
+        self._runtime = runtime
+        self._lease = partial(database.lead, runtime, lease_s)
+        self._make = make
+        self._backend: Program | None = None
+        self._waiting: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        self._waiting = self._runtime.spawn(self._lead(), "standby")
+
+    async def stop(self) -> None:
+        if self._waiting is not None:
+            self._waiting.cancel()
+        if self._backend is not None:
+            await self._backend.stop()
+
+    async def _lead(self) -> None:
+        try:
+            self._backend = self._make(self._runtime, await self._lease())
+            await self._backend.start()
+        except StoreAway:  # so does a real one end: it is started again
+            self._runtime.process.kill()
+
+
+class _Listening:
+    """A frontend is ready when its port is open."""
+
+    def __init__(self, frontend: Frontend) -> None:
+        self._frontend = frontend
+
+    async def start(self) -> None:
+        await self._frontend.start()
+        await self._frontend.listening.wait()
+
+    async def stop(self) -> None:
+        await self._frontend.stop()

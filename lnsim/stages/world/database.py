@@ -1,0 +1,120 @@
+"""A database that two backends of a world share, and its lease: what PostgreSQL is to real ones.
+
+The row and the check of each transaction are made after `node.backend.store.lease`; when a backend may speak is decided by
+the node's own `Term`.
+"""
+
+import asyncio
+from functools import partial
+from pathlib import Path
+
+from lnsim.stages.outage import Outage
+from lnsim.stages.world.runtime import WorldRuntime
+from node.backend.store.store import Position, Statements, Store, StoreAway
+from node.backend.store.tables import Parameters
+from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
+
+LANE = "lease"
+LOOK_S = 0.1  # of a standby, at the row; a real one is told, or sleeps until the term ends
+
+
+class SharedDatabase:
+    """Mutable; outlives the backends."""
+
+    def __init__(self, tables: Store) -> None:
+        self.tables = tables
+        self.epoch = 0
+        self.holder = ""
+        self.until_s = 0.0
+        self.away_for: frozenset[str] = frozenset()  # processes that get no answer
+
+    async def lead(self, runtime: WorldRuntime, period_s: float) -> "LeasedStore":
+        """Returns once the lease is this process's, which renews it from then on."""
+        while True:
+            asked_s = runtime.monotonic()
+            if store := await runtime.run_blocking(LANE, partial(self._take, runtime, period_s)):
+                store.keep(asked_s)
+                return store
+            await asyncio.sleep(LOOK_S)
+
+    def _take(self, runtime: WorldRuntime, period_s: float) -> "LeasedStore | None":
+        name, now_s = runtime.process.name, runtime.monotonic()
+        if name in self.away_for or now_s < self.until_s:
+            return None
+        self.epoch, self.holder, self.until_s = self.epoch + 1, name, now_s + period_s
+        return LeasedStore(self, runtime, Term(period_s, runtime.monotonic))
+
+
+class LeasedStore(Store):
+    """The shared database, for one term."""
+
+    def __init__(self, database: SharedDatabase, runtime: WorldRuntime, term: Term) -> None:
+        self.epoch = database.epoch
+        self.found = Position(database.epoch - 1, database.tables.position.commits)
+        self._database = database
+        self._runtime = runtime
+        self._term = term
+        self._outage = Outage()
+        self._renewing: asyncio.Task[None] | None = None
+
+    @property
+    def is_deposed(self) -> bool:
+        """The truth, which its backend may not know yet."""
+        return self._database.epoch > self.epoch
+
+    @property
+    def _is_away(self) -> bool:
+        return self._runtime.process.name in self._database.away_for
+
+    def keep(self, asked_s: float) -> None:
+        self._term.extend(asked_s)
+        self._renewing = self._runtime.spawn(self._renew(), "lease")
+
+    async def _renew(self) -> None:
+        while True:
+            asked_s = self._runtime.monotonic()
+            if is_renewed := await self._runtime.run_blocking(LANE, self._renewed):
+                self._term.extend(asked_s)
+            await asyncio.sleep(self._term.period_s * (RENEW_SHARE if is_renewed else RETRY_SHARE))
+
+    def _renewed(self) -> bool:
+        """Also once it has run out, as long as nobody took over."""
+        if self._is_away:
+            return False
+        if self.is_deposed:
+            self._term.lose(taken_over(self._database.holder))
+            return False
+        self._database.until_s = self._runtime.monotonic() + self._term.period_s
+        return True
+
+    def commit(self, statements: Statements) -> None:
+        self._term.holds()
+        with self._outage.around(is_away=self._is_away):
+            if self.is_deposed:
+                raise self._term.lose(taken_over(self._database.holder))
+            if self._runtime.monotonic() >= self._database.until_s:
+                raise StoreAway("the lease ran out while the database did not answer")
+            self._database.tables.commit(statements)
+        self.commits += 1
+
+    def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
+        if self._is_away:
+            raise StoreAway("the database is away")
+        return self._database.tables.rows(sql, parameters)
+
+    def backup(self, target: Path) -> None:
+        self._database.tables.backup(target)
+
+    def leads(self) -> bool:
+        return self._term.holds()
+
+    @property
+    def lease_left_s(self) -> float:
+        return self._term.left_s
+
+    def close(self) -> None:
+        if self._renewing is not None:
+            self._renewing.cancel()
+        self._term.resign()
+        if not (self._is_away or self.is_deposed):
+            self._database.until_s = self._runtime.monotonic()

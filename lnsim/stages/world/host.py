@@ -1,0 +1,157 @@
+"""The host of the node under test in a world: its disk, its bitcoind, and a record of what it reports."""
+
+import shutil
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import AbstractContextManager, closing, suppress
+from pathlib import Path
+from typing import Any
+
+from lnsim.chain.chain_control import FIRST_TIP, nobody
+from lnsim.chain.rpc.protocol import call
+from lnsim.scenario.workloads import HUB
+from lnsim.stages.world.broadcasts import Broadcasts
+from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.checks.sizes import place
+from lnsim.stages.world.cluster import WorldCluster
+from lnsim.stages.world.runtime import WorldRuntime
+from node.backend.backend import Backend
+from node.backend.recovery.static_backups import FILE as STATIC_BACKUP
+from node.backend.store.identity import SEED_FILE
+from node.backend.store.sqlite_store import DATABASE, SqliteStore
+from node.channel.commitments import published
+from node.crypto.failures import unwrap_failure
+from node.errors import MalformedMessage, Refused
+from node.payment.htlc import HtlcKey
+from node.wire.bolt4 import decode_failure
+from node.wire.codec import Unknown
+from node.wire.ids import ChannelId
+
+
+class WorldHost:
+    """Implements `lnsim.run.host.Host`. Mutable."""
+
+    def __init__(
+        self, hub: WorldCluster, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]
+    ) -> None:
+        self.reports: list[Mapping[str, Any]] = []
+        self.has_lost_data = False
+        self.bypassed: set[str] = set()  # peers whose commitment was mined without their knowing
+        self.broadcasts = Broadcasts(chain, backends)
+        self._hub = hub
+        self._node = chain.node
+        self._bitcoind = chain.bitcoind
+        self._wallet = chain.bitcoind.load_wallet()
+        self._backends = backends
+        self._copy = hub.directory.with_name(f"{HUB}.copy")
+        self._undecodable: list[str] = []
+        hub.api.on_serve = self._listen
+        hub.neighbour.on_failure = self._decode
+
+    # bitcoind
+
+    def rpc_errors(self, share: float, methods: Collection[str]) -> AbstractContextManager[None]:
+        return self._bitcoind.rpc_errors(share, methods)
+
+    def bitcoind_down(self) -> AbstractContextManager[None]:
+        return self._bitcoind.down()
+
+    def wallet_fault(self, how: str) -> AbstractContextManager[None]:
+        return self._bitcoind.wallet_fault(how)
+
+    def load_wallet(self) -> None:
+        self._bitcoind.load_wallet()
+
+    def wallet_sat(self) -> int:
+        return sum(self._utxos().values())
+
+    def mine_commitment(self, peer: str, channel_id: str) -> None:
+        record = self._backends()[peer].channels.by_id[ChannelId(bytes.fromhex(channel_id))]
+        tx = published(record.channel, record.keys)
+        self.bypassed.add(peer)
+        with suppress(Refused):  # the funding output is spent
+            call(self._node.session(), "generateblock", [nobody(FIRST_TIP), [tx.hex()]])
+
+    def _utxos(self) -> dict[tuple[bytes, int], int]:
+        chain = self._node.chain
+        unconfirmed = ((e.tx.txid, index) for e in chain.mempool for index in range(len(e.tx.outputs)))
+        coins = ((outpoint, chain.coin(outpoint)) for outpoint in (*chain.ledger.coins, *unconfirmed))
+        return {outpoint: coin.sat for outpoint, coin in coins if coin and self._wallet.owns(coin.script)}
+
+    # the disk
+
+    def copy_disk(self) -> None:
+        """No commit is half done between two turns of the loop, so the files fit together."""
+        shutil.copytree(self._hub.directory, self._copy)
+
+    async def lose_disk(self, restore: str, down_s: float, kills: int = 0) -> None:
+        await self._hub.fail(down_s, kills, accept_older=restore == "database")
+        self.has_lost_data = True
+        self.broadcasts.knows_it_is_stale = restore == "database"
+        directory = self._hub.directory
+        if restore == "snapshot":
+            shutil.rmtree(directory)
+            shutil.copytree(self._copy, directory)
+        elif restore == "database":
+            _remove(directory.glob(f"{DATABASE}*"))
+            with closing(SqliteStore(self._copy / DATABASE)) as store:
+                store.backup(directory / DATABASE)
+        else:
+            _remove(path for path in directory.iterdir() if path.name not in (SEED_FILE, STATIC_BACKUP))
+
+    # what the hub says
+
+    def _listen(self, backend: Backend, runtime: WorldRuntime) -> None:
+        runtime.process.spawn(self._record(backend), "reports")
+
+    async def _record(self, backend: Backend) -> None:
+        async for event in await backend.commands.events(kinds=["payment", "invoice"]):
+            self.reports.append(event)
+
+    def _decode(self, channel_id: bytes, htlc_id: int, reason: bytes, by_hub: bool) -> None:
+        """An update_fail_htlc passes the hub's link; where its receiver is the payer, try it with the payer's secrets."""
+        key = HtlcKey(ChannelId(channel_id), True, htlc_id)
+        for name, backend in self._backends().items():
+            found = place(backend, "sending._parts").get(key) if (name != HUB) is by_hub else None
+            if found is None or self.has_lost_data:
+                continue
+            for part in found[0].payment.parts:
+                if part.part_id == found[1] and not _is_readable(part.shared_secrets, reason):
+                    where = f"HTLC {htlc_id} of {channel_id.hex()[:8]}"
+                    self._undecodable.append(f"{name}: cannot decode the failure of {where}")
+
+    def forfeited_msat(self) -> int:
+        return sum(self.broadcasts.forfeited_msat.values())
+
+    def findings(self) -> list[tuple[str, list[str]]]:
+        found = [
+            ("payers can decode every failure", self._undecodable),
+            ("no wallet UTXO stays locked or lost", list(self._unspendable())),
+            ("on-chain fees are justified by stake, estimates and deadlines", self.broadcasts.overpaid),
+        ]
+        if self.has_lost_data:
+            found.append(
+                ("no revoked commitment once the database is known to be stale", self.broadcasts.revoked)
+            )
+        return [(invariant, list(dict.fromkeys(violations))) for invariant, violations in found]
+
+    def _unspendable(self) -> Iterator[str]:
+        known = {coin.outpoint for coin in self._wallet.coins()}
+        for outpoint, sat in self._utxos().items():
+            name = f"{HUB}: UTXO {outpoint[0][::-1].hex()[:8]}:{outpoint[1]} of {sat:,} sat"
+            if outpoint in self._wallet.locked:
+                yield f"{name} is still locked"
+            elif outpoint not in known:
+                yield f"{name} is unspent on-chain, and its wallet counts it as spent"
+
+
+def _remove(paths: Iterator[Path]) -> None:
+    for path in list(paths):
+        path.unlink()
+
+
+def _is_readable(shared_secrets: tuple[bytes, ...], reason: bytes) -> bool:
+    found = unwrap_failure(shared_secrets, reason)
+    try:
+        return found is not None and not isinstance(decode_failure(found[1]), Unknown)
+    except MalformedMessage:
+        return False

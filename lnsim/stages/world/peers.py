@@ -1,0 +1,105 @@
+"""The peers of a world that are whole nodes: any of them may be killed, and goes on from what it had stored."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextvars import Context
+from typing import Any
+
+from lnsim.peers.worker.worker import Worker
+from lnsim.process.api_client import Unreachable
+from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.process import Process
+from lnsim.stages.world.runtime import Moment, WorldRuntime
+from lnsim.stages.world.service import BOOT_S, RESTART_PAUSE_S, kill_sometime
+from lnsim.stages.world.world import World
+from node.backend.api.commands import READS
+from node.backend.backend import Backend
+from node.backend.chain.bitcoind.chain_client import ChainClient
+from node.backend.chain.watch.chain_watcher import Hints
+from node.backend.store.store import Store
+from node.runtime.config.model import BackendConfig
+from node.standalone import open_store
+
+
+class Peers:
+    """A `lnsim.peers.worker.handles.Commanded`: the worker that hosts them, whose calls are lost with the peer that they were for."""
+
+    def __init__(self, world: World, chain: WorldChain, plant: Callable[[Store], None]) -> None:
+        """`plant`: puts what everybody knows into a new database."""
+        self.worker = Worker(self._runtime, self._client, self._store)
+        self._world = world
+        self._chain = chain
+        self._plant = plant
+        self._runtimes: dict[str, WorldRuntime] = {}
+        self._up: dict[str, asyncio.Event] = {}  # of those that were killed
+        self._chance = world.random("lives of peers")
+        self._are_wanted = True
+
+    async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any:
+        """Whoever asks a peer that is down waits for it; one that was asked before it went may have done it, or not."""
+        while target in self.worker.nodes:
+            if target in self._up:
+                await self._up[target].wait()
+            runtime = self._runtimes[target]
+            asked = runtime.process.spawn(self.worker.call(target, name, arguments), f"api {name}")
+            try:
+                await asyncio.wait([asked])
+            finally:
+                asked.cancel()
+            if not asked.cancelled():
+                if name not in READS and runtime.is_due(Moment.AFTER_ANSWER):
+                    runtime.process.kill()
+                return asked.result()
+            if name not in READS:
+                raise Unreachable(f"{target}/{name}: connection reset")
+        return await self.worker.call(target, name, arguments)
+
+    def backends(self) -> dict[str, Backend]:
+        return {name: node.backend for name, node in self.worker.nodes.items()}
+
+    def is_up(self, name: str) -> bool:
+        return name not in self._up or self._up[name].is_set()
+
+    async def kill(self, name: str) -> None:
+        if self.is_up(name):
+            await kill_sometime(self._runtimes[name], self._chance)
+
+    async def stop(self) -> None:
+        self._are_wanted = False
+        await self.worker.stop()
+        for runtime in list(self._runtimes.values()):
+            runtime.process.kill()
+
+    # their lives
+
+    def _ended(self, process: Process) -> None:
+        if self._are_wanted:
+            self._up.setdefault(process.name, asyncio.Event()).clear()
+            wait_s = RESTART_PAUSE_S + self._chance.uniform(*BOOT_S)
+            self._world.loop.call_later(wait_s, self._revive, process.name, context=Context())
+
+    def _revive(self, name: str) -> None:
+        if self._are_wanted:
+            del self._runtimes[name]
+            self._runtime(name).process.background(self._live(name), "main")
+
+    async def _live(self, name: str) -> None:
+        await self.worker.revive(name)
+        self._up[name].set()
+
+    # what the worker asks for
+
+    def _runtime(self, name: str) -> WorldRuntime:
+        if name not in self._runtimes:
+            self._runtimes[name] = self._world.process(name, self._ended)
+        return self._runtimes[name]
+
+    def _client(self, name: str) -> tuple[ChainClient, Hints | None]:
+        return self._chain.client(name, self._runtime(name))
+
+    def _store(self, config: BackendConfig) -> Store:
+        store, process = open_store(config), self._runtime(config.alias).process
+        process.detach.append(store.close)
+        if process.life == 1:
+            self._plant(store)
+        return store

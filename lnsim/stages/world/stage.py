@@ -1,0 +1,316 @@
+"""A scenario's stage in one world: the chain, its clusters, and a worker that hosts the other peers."""
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+
+import msgspec
+
+from lnsim.chain import chain_control
+from lnsim.metrics.recorder import Recorder
+from lnsim.peers.clustered_peer import ClusteredPeer, groups_of
+from lnsim.peers.gauges import Gauges, answered
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
+from lnsim.peers.worker.pool import Crew, populate
+from lnsim.peers.worker.worker import RUNTIME, WORKER
+from lnsim.process.api_client import Node
+from lnsim.scenario.background_graph import deltas, plant
+from lnsim.scenario.check import needs
+from lnsim.scenario.clusters import clustered
+from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
+from lnsim.scenario.network import node_names, node_settings, wallets
+from lnsim.scenario.policies import ends
+from lnsim.scenario.stage import Chain, Group, LinkState, fill_blocks
+from lnsim.scenario.workloads import STANDBY, InvalidHtlcs, Rude
+from lnsim.stages.cluster.standby import note_takeover
+from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.checks.audit import Audit
+from lnsim.stages.world.checks.departed import unforgotten
+from lnsim.stages.world.checks.idle import may_lose_sessions
+from lnsim.stages.world.checks.inside import discrepancies, missed_gossip, remnants, unjust_refusals
+from lnsim.stages.world.checks.overheard import Overheard
+from lnsim.stages.world.checks.sizes import sizes
+from lnsim.stages.world.cluster import Ground, WorldCluster
+from lnsim.stages.world.host import WorldHost
+from lnsim.stages.world.peers import Peers
+from lnsim.stages.world.world import World
+from node.backend.backend import Backend
+from node.backend.store.identity import CHAIN_HASHES
+from node.backend.store.store import Store
+from node.bitcoin.transaction import txid
+from node.frontend.frontend import Frontend
+from node.gossip.graph import Delta
+from node.runtime.config.model import (
+    BackendConfig,
+    BitcoindConfig,
+    ChannelConfig,
+    FeeConfig,
+    StandaloneConfig,
+)
+
+PORT = 9735  # of the node under test; other clusters have the next ones
+POLL_INTERVAL_S = 5.0  # of the chain, beside its notices
+RUDE = "rude"  # the group that rude connections come from, where the topology has none
+AROUND_S = 8.0  # a scenario: building before it, and coming back from its last fault
+MINED = 102  # blocks until a coinbase can be spent, and what the first funding costs
+COINBASE_SAT = 5_000_000_000
+
+
+class WorldStage:
+    """Implements `lnsim.scenario.stage.Stage`. Made, started and stopped on one `VirtualLoop`."""
+
+    def __init__(
+        self,
+        scenario: Scenario,
+        seed: int,
+        recorder: Recorder,
+        say: Callable[[str, str], None],
+        trace_file: Path | None = None,
+    ) -> None:
+        self.scenario = scenario
+        self.seed = seed
+        self.recorder = recorder
+        self.world = World(seed, trace_file)
+        self.hub_id = ""
+        self.groups: Mapping[str, Group] = {}
+        self.versions: Mapping[str, str] = {}
+        self.complaints: Sequence[str] = self.world.complaints
+        self.world.before = recorder.last_fault
+        self._say = say
+        self._specs = {group: spec for group, spec in scenario.topology.peers.items() if not spec.frontends}
+        if any(isinstance(workload, Rude) for workload in scenario.workloads):
+            self._specs.setdefault(RUDE, PeersSpec(count=1))
+        purses = wallets(scenario.topology)
+        blocks = MINED + sum(coins * sat for coins, sat in purses.values()) // COINBASE_SAT
+        self._chain = WorldChain(self.world, blocks)
+        self._chain.endow(purses)
+        self.chain: Chain = chain_control.embedded(self._chain.node)
+        self._deltas: tuple[Delta, ...] = ()  # of the graph around, made once
+        self._clusters = self._make_clusters()
+        self._hub = self._clusters[HUB]
+        self._cluster_of = {name: each for each in self._clusters.values() for name in each.services}
+        self._cluster_of[STANDBY] = self._hub
+        self.hub: Node | None = self._hub.api
+        self.hub_address = self._hub.address
+        self.frontends: Sequence[str] = self._hub.frontends
+        self._gauges = Gauges(recorder, self.world.loop.time)
+        self._peers = Peers(self.world, self._chain, self._plant)
+        self.overheard = Overheard(self.world.complain, self._honest, self._has_lost_data)
+        self.audit = Audit(self._backends, self.world.reader, self.world.complain, self._has_lost_data)
+        self.host = WorldHost(self._hub, self._chain, self._backends)
+        self.overheard.bypassed = self.host.bypassed
+        self._chain.on_publish = self._published
+        self._auditing: asyncio.Task[None] | None = None
+
+    @property
+    def onion(self) -> None:
+        """None: there is no tor in the world."""
+        return
+
+    async def start(self) -> None:
+        """All processes up; nothing connected yet. Raises CallFailed."""
+        await fill_blocks(self.chain, self.scenario)
+        for cluster in self._clusters.values():
+            await cluster.start()
+        self.hub_id = self._hub.node_id
+        crew = Crew(
+            nodes=tuple((g, name) for g, spec in self._specs.items() for name in _nodes(g, spec)),
+            light={group: spec.count for group, spec in self._specs.items() if spec.channels is None},
+        )
+        groups = await populate(
+            [self._peers], [crew], self._specs, self.seed, self._node_config, self._swarm_config
+        )
+        others = {
+            name: ClusteredPeer(name, each.node_id, each.address, each.api)
+            for name, each in self._clusters.items()
+        }
+        # the protocol's attributes could be set, those of a frozen group can't, and nobody does
+        self.groups = {**cast(Mapping[str, Group], groups), **groups_of(self.scenario.topology, others)}
+        await self._peers.worker.call(WORKER, "watch", {"hub_id": self.hub_id})
+        self._auditing = asyncio.create_task(
+            self.audit.run(self.scenario.duration_s + AROUND_S), name="audit"
+        )
+        self._say("info", f"backend and {len(self.frontends)} frontends up")
+
+    async def stop(self) -> None:
+        if self._auditing is not None:
+            self._auditing.cancel()
+        if failures := self._chain.bitcoind.failures:
+            self.recorder.count("bitcoind.failed_calls", failures)
+        await self._read_worker()
+        await self._peers.stop()
+        for cluster in reversed(self._clusters.values()):
+            await cluster.stop()
+        self._chain.close()
+        self.world.close()
+
+    async def inspect(self) -> Sequence[str]:
+        """What does not fit together within the processes."""
+        backends = self._backends()
+        if away := [f"{name}: the backend is away" for name in self._clusters if name not in backends]:
+            return away
+        fronts = {name: cluster.fronts for name, cluster in self._clusters.items()}
+        fronts |= {name: {peer.frontend.id: peer.frontend} for name, peer in self._peers.worker.nodes.items()}
+        found = [each for name, own in fronts.items() for each in discrepancies(name, backends[name], own)]
+        hub = backends.pop(HUB)
+        found += (
+            *(() if self.host.has_lost_data else remnants(hub)),  # a stale payment stays pending for good
+            *(
+                ()
+                if needs(self.scenario, InvalidHtlcs) or self._hub.has_policies
+                else unjust_refusals(hub, self._hub.first_fees.base_msat)
+            ),
+            *unforgotten(hub, self._hub.fronts),
+        )
+        if self.scenario.topology.graph is None:  # of a large one nobody is told all of it
+            found += missed_gossip(hub, backends)
+        if not may_lose_sessions(self.scenario):
+            await self._read_worker()
+            if lost := self.recorder.counter("swarm.lost"):
+                found.append(f"{lost:.0f} sessions of idle peers ended, and only the backend was disturbed")
+        return found
+
+    async def sizes(self) -> Counter[str]:
+        backend = self._hub.api.backend
+        if backend is None:
+            return Counter()
+        await backend.journal.settled()
+        return sizes(backend)
+
+    def frontend(self, name: str) -> Frontend:
+        """Of the life that is up, or was last."""
+        return self._hub.fronts[name]
+
+    def _backends(self) -> dict[str, Backend]:
+        """Of all nodes that are up."""
+        own = {name: backend for name, each in self._clusters.items() if (backend := each.api.backend)}
+        return own | self._peers.backends()
+
+    def _has_lost_data(self) -> bool:
+        return self.host.has_lost_data
+
+    def _published(self, name: str, tx: bytes) -> None:
+        self.audit.published(name, tx)
+        if name == HUB and self.host.has_lost_data:
+            self.host.broadcasts.offered(txid(tx))
+
+    def _honest(self) -> set[str]:
+        return {self.hub_id, *(node.node_id for group in self.groups.values() for node in group.nodes)}
+
+    def left_over(self) -> int:
+        return sum(
+            service.runtime is not None
+            for each in self._clusters.values()
+            for service in each.services.values()
+        )
+
+    async def sample(self) -> None:
+        """Whoever does not answer has no figures this time."""
+        info = await answered(self._hub.api.call("getinfo"))
+        if info is not None:
+            self._gauges.backend(info, self.frontends)
+        self._gauges.chain(self._chain.node.chain.height)
+        await self._read_worker()
+
+    async def _read_worker(self) -> None:
+        self._gauges.workers({RUNTIME: await self._peers.worker.call(WORKER, "stats", {})})
+
+    def random(self, name: str) -> random.Random:
+        return self.world.random(name)
+
+    # faults
+
+    async def kill(self, what: str) -> None:
+        cluster = self._cluster_of.get(what)
+        await (self._peers.kill(what) if cluster is None else cluster.service(what).kill())
+
+    async def restart(self, what: str) -> None:
+        """Returns when it is back. Raises CallFailed."""
+        await self._cluster_of[what].restart(what)
+
+    async def pause(self, what: str, for_s: float) -> None:
+        await self._cluster_of[what].service(what).pause(for_s)
+
+    def is_up(self, what: str) -> bool:
+        return self._cluster_of.get(what, self._peers).is_up(what)
+
+    async def set_link(self, frontend: str, state: LinkState, delay_s: float = 0.0) -> None:
+        network = self.world.network
+        for backend in self._hub.backends:
+            network.mend(frontend, backend)
+            match state:
+                case LinkState.CUT:
+                    network.cut(frontend, backend)
+                case LinkState.CLOGGED:
+                    network.clog(frontend, backend)
+                case LinkState.DELAYED:
+                    network.delay(frontend, backend, delay_s)
+                case LinkState.OPEN:
+                    pass
+
+    async def set_disk_delay(self, delay_s: float) -> None:
+        self._hub.set_disk_delay(delay_s)
+
+    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
+        self._hub.set_database_away(is_away=is_away, leader_alone=leader_alone)
+
+    # the processes
+
+    def _make_clusters(self) -> dict[str, WorldCluster]:
+        """By the names of their nodes, that under test first."""
+        topology = self.scenario.topology
+        ground = Ground(self.world, self._chain, self._plant, partial(note_takeover, self.recorder))
+        specs = {HUB: topology.cluster}
+        for group, peers in clustered(topology).items():
+            specs |= dict.fromkeys(node_names(group, peers), ClusterSpec(frontends=peers.frontends))
+        clusters = {}
+        for port, (name, spec) in enumerate(specs.items(), PORT):
+            address = f"127.0.0.1:{port}"
+            own = {**msgspec.to_builtins(self._config(name)), "announce_addresses": [address], **spec.backend}
+            policies = [end.policy for end in ends(topology) if end.node == name and end.policy]
+            config = msgspec.convert(own, BackendConfig)
+            clusters[name] = WorldCluster(ground, name, address, spec, config, policies)
+        return clusters
+
+    def _config(self, name: str) -> BackendConfig:
+        settings = node_settings(self.scenario.topology, name)
+        return BackendConfig(
+            data_dir=str(self.world.directory / name),
+            alias=name,
+            link=f"unix:/{name}/link",
+            flush_interval_s=FLUSH_INTERVAL_S,
+            bitcoind=BitcoindConfig(wallet=name, poll_interval_s=POLL_INTERVAL_S),
+            channels=msgspec.convert(settings["channels"], ChannelConfig),
+            fees=msgspec.convert(settings["fees"], FeeConfig),
+            assume_channels_valid=self.scenario.topology.graph is not None,
+        )
+
+    def _plant(self, store: Store) -> None:
+        """Everybody knows the graph from the start, as in a cluster; to a peer that looks at the chain all of it is a lie."""
+        if (graph := self.scenario.topology.graph) is not None:
+            self._deltas = self._deltas or tuple(deltas(graph, self.seed, self.world.now()))
+            plant(store, self._deltas)
+
+    # the peers
+
+    def _node_config(self, name: str) -> dict[str, Any]:
+        config = StandaloneConfig(listen="127.0.0.1:0", backend=self._config(name))
+        plain: dict[str, Any] = msgspec.to_builtins(config)
+        return plain
+
+    def _swarm_config(self, spec: PeersSpec) -> dict[str, Any]:
+        return {
+            "hub_id": self.hub_id,
+            "addresses": [self.hub_address],
+            "chain_hash": CHAIN_HASHES["regtest"].hex(),
+            "ping_interval_s": spec.ping_interval_s,
+            "listens": spec.listens,
+        }
+
+
+def _nodes(group: str, spec: PeersSpec) -> list[str]:
+    return node_names(group, spec) if spec.channels is not None else []

@@ -1,0 +1,1 @@
+"""The chain client: bitcoind's JSON-RPC."""

@@ -1,0 +1,1 @@
+"""Sweeping the outputs of force closes, with RBF and anchor CPFP."""

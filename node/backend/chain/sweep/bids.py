@@ -1,0 +1,225 @@
+"""The sweep that is out for each output, what the mempool holds in its place, and what replacing that costs (RBF).
+
+The mempool is the authority. A bid counts once bitcoind has answered, and a replacement is priced by the fee of what it
+replaces, so neither a restart nor a slow disk makes us outbid ourselves.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+
+from msgspec import Struct
+
+from node.backend.chain.bitcoind.chain_client import ChainClient, MempoolEntry, Outpoint, RpcError
+from node.backend.chain.publisher import Publisher
+from node.backend.channels.channels import Record
+from node.bitcoin.transaction import parse, txid
+from node.channel.onchain.claim_fees import (
+    INCREMENT_PER_KW,
+    TARGETS,
+    fee_sat,
+    is_urgent,
+    is_worth_bumping,
+    paced,
+)
+from node.channel.onchain.claim_witness import is_ours
+from node.channel.onchain.claims import Claim
+from node.errors import Refused
+from node.runtime import logs
+
+log = logs.get("claim")
+
+
+class Bid(Struct, frozen=True):
+    """What bitcoind has accepted for an output."""
+
+    txid: bytes
+    feerate_per_kw: int
+
+
+class Due(Struct, frozen=True):
+    """An output that the next block may give us."""
+
+    record: Record
+    claim: Claim
+    spender: bytes | None  # in the mempool
+
+
+class Offer(Struct, frozen=True):
+    feerate_per_kw: int
+    replaces: MempoolEntry | None = None
+
+
+class Bids:
+    def __init__(self, client: ChainClient, publisher: Publisher) -> None:
+        self._client = client
+        self._publisher = publisher
+        self._bids: dict[Outpoint, Bid] = {}
+        self._offered: dict[
+            Outpoint, tuple[int, int]
+        ] = {}  # the last feerate, accepted or not, and its height
+        self._wished: dict[bytes, int] = {}  # by channel: the least that an operator wants to pay
+        self.tip_height = 0  # bitcoind's, which may be ahead of the block that we are processing
+        self.has_evicted = False  # a replacement took descendants with it, which have to be rebuilt
+        self.rejected: dict[Outpoint, str] = {}  # outputs whose last bid bitcoind did not accept, and why
+        self.obstacles: dict[Outpoint, str] = {}  # why an output has no bid, for people
+
+    def get(self, outpoint: Outpoint) -> Bid | None:
+        return self._bids.get(outpoint)
+
+    def is_ours(self, outpoint: Outpoint, spender: bytes | None) -> bool:
+        known = self._bids.get(outpoint)
+        return known is not None and known.txid == spender
+
+    def wish(self, record: Record, feerate_per_kw: int) -> None:
+        """Nothing of this channel is bid less until the next restart."""
+        self._wished[record.channel.channel_id] = feerate_per_kw
+
+    def wished(self, record: Record) -> int:
+        return self._wished.get(record.channel.channel_id, 0)
+
+    def keep(self, outpoints: Collection[Outpoint]) -> None:
+        """Forget all others: a block has spent them, or a reorg has removed them."""
+        for known in (self._bids, self._offered, self.rejected, self.obstacles):
+            for outpoint in known.keys() - outpoints:
+                del known[outpoint]
+
+    async def refresh(self, claims: Sequence[tuple[Record, Claim]]) -> list[Due]:
+        """Those that no block has spent, each with its spender. Bids that left the mempool are broadcast again.
+
+        Raises ChainUnavailable where that is impossible. A lookup that fails only costs a needless broadcast.
+        """
+        outpoints = [claim.outpoint for _, claim in claims]
+        spenders: dict[Outpoint, bytes | None] = dict.fromkeys(outpoints)
+        with suppress(Refused):
+            spenders |= zip(outpoints, await self._client.mempool_spenders(outpoints), strict=True)
+        idle = [outpoint for outpoint, spender in spenders.items() if spender is None]
+        with suppress(Refused):
+            for outpoint, is_unspent in zip(idle, await self._client.unspent(idle), strict=True):
+                if not is_unspent:  # by a block that we are yet to process
+                    del spenders[outpoint]
+        again: dict[bytes, bool] = {}
+        for _, claim in claims:
+            if (outpoint := claim.outpoint) in spenders:
+                spenders[outpoint] = spenders[outpoint] or await self._broadcast_again(outpoint, again)
+                await self._note(claim, spenders[outpoint])
+        return [
+            Due(record, claim, spenders[claim.outpoint])
+            for record, claim in claims
+            if claim.outpoint in spenders
+        ]
+
+    async def _broadcast_again(self, outpoint: Outpoint, tried: dict[bytes, bool]) -> bytes | None:
+        """It is signed already, so this works with a locked wallet too."""
+        for name in self._publisher.claims_of(outpoint):
+            if name not in tried:
+                tried[name] = await self._publisher.resend_claim(name)
+            if tried[name]:
+                return name
+        return None
+
+    async def _note(self, claim: Claim, spender: bytes | None) -> None:
+        """Adopt a bid of ours that the mempool has, and give up those that it has not."""
+        outpoint = claim.outpoint
+        if spender is not None and self.is_ours(outpoint, spender):
+            return
+        if spender is not None and self._publisher.claim(spender) is None:
+            await self._recognize(claim, spender)
+        stored = self._publisher.claims_of(outpoint)
+        self._publisher.drop_claims(name for name in stored if name != spender)
+        if (known := self._bids.pop(outpoint, None)) is not None:
+            self._offered.setdefault(outpoint, (known.feerate_per_kw, 0))
+        if spender is not None and spender in stored:
+            entry = await self.entry(spender)
+            self.adopt(outpoint, Bid(spender, 0 if entry is None else entry.feerate_per_kw))
+
+    async def _recognize(self, claim: Claim, spender: bytes) -> None:
+        """A reorg returns sweeps to the mempool that we had forgotten, and a restored database never knew them."""
+        with suppress(Refused):
+            tx = await self._client.raw_transaction(spender)
+            inputs = () if tx is None else parse(tx).inputs
+            if tx and any(i.outpoint == claim.outpoint and is_ours(claim, i.witness) for i in inputs):
+                self._publisher.adopt_claim(tx)
+
+    def adopt(self, outpoint: Outpoint, bid: Bid) -> None:
+        """One that was made before a restart."""
+        self._bids[outpoint] = bid
+        self._offered.setdefault(outpoint, (bid.feerate_per_kw, 0))
+
+    async def entry(self, name: bytes) -> MempoolEntry | None:
+        """None also where bitcoind does not say: then it is bitcoind that judges our replacement."""
+        try:
+            return await self._client.mempool_entry(name)
+        except Refused as error:
+            log.warning("mempool_entry_unknown", txid=name[::-1].hex(), error=str(error))
+            return None
+
+    def paced(self, outpoint: Outpoint, wanted: int, height: int, estimates: Mapping[int, int]) -> int:
+        """As much of `wanted` as the last offer's failure to confirm justifies."""
+        last, last_height = self._offered.get(outpoint, (0, height))
+        return paced(wanted, estimates[TARGETS[0]], last, is_next_block=height > last_height)
+
+    def offered(self, outpoint: Outpoint, feerate_per_kw: int) -> None:
+        """Only blocks above bitcoind's tip can pass it over."""
+        last, last_height = self._offered.get(outpoint, (0, self.tip_height))
+        self._offered[outpoint] = feerate_per_kw, self.tip_height if feerate_per_kw > last else last_height
+
+    async def offer(self, due: Due, wanted: int, most: int, weight: int) -> Offer | None:
+        """The next bid, of about `weight`; None where the one that is out will do, or replacing costs more than `most`."""
+        claim, outpoint = due.claim, due.claim.outpoint
+        if due.spender is None:  # whoever evicts a bid must not reset its feerate
+            return Offer(max(wanted, min(most, self._offered.get(outpoint, (0, 0))[0])))
+        is_rival = not self.is_ours(outpoint, due.spender)
+        if is_rival and claim.htlc_id is not None:  # it shows the preimage, which settles upstream
+            self.obstacles[outpoint] = "claimed by the peer with the preimage"
+            return None
+        if not is_rival and not is_worth_bumping(self._bids[outpoint].feerate_per_kw, wanted):
+            return None
+        entry = await self.entry(due.spender)
+        if entry is None:
+            return Offer(wanted)
+        least = entry.feerate_per_kw + INCREMENT_PER_KW
+        needed = max(least, -(-entry.descendant_fee_sat * 1_000 // weight) + INCREMENT_PER_KW)
+        must = is_rival or is_urgent(claim.deadline_height, self.tip_height) or self.wished(due.record)
+        if needed > max(wanted, most if must else 0):
+            if is_rival:
+                self.obstacles[outpoint] = "outbid by the peer"
+                log.warning("not_worth_more", what=claim.what, sat=claim.sat, feerate_per_kw=needed)
+            return None
+        return Offer(max(wanted, needed), entry)
+
+    def replaced(self, entry: MempoolEntry | None) -> None:
+        self.has_evicted |= entry is not None and entry.descendant_fee_sat > entry.fee_sat
+
+    async def place(self, claims: Sequence[Claim], tx: bytes, feerate_per_kw: int) -> None:
+        """Store and broadcast a bid. Raises Refused; the one before stays in force then."""
+        for claim in claims:
+            self.offered(claim.outpoint, feerate_per_kw)
+        try:
+            await self._publisher.send_claim(tx)
+        except RpcError as error:
+            why = {claim.outpoint: f"rejected by bitcoind: {error}" for claim in claims}
+            self.obstacles |= why
+            self.rejected |= why
+            raise
+        bid = Bid(txid(tx), feerate_per_kw)
+        for claim in claims:
+            self._bids[claim.outpoint] = bid
+            self.obstacles.pop(claim.outpoint, None)
+            self.rejected.pop(claim.outpoint, None)
+        log.info(
+            "claim",
+            what=claims[0].what,
+            outputs=len(claims),
+            sat=sum(claim.sat for claim in claims),
+            txid=bid.txid[::-1].hex(),
+            feerate_per_kw=feerate_per_kw,
+            deadline_height=claims[0].deadline_height,
+        )
+
+
+def is_replacement(paid_sat: int, weight: int, replaced: MempoolEntry | None) -> bool:
+    """Whether RBF lets a transaction take the place of `replaced` and its descendants."""
+    if replaced is None:
+        return True
+    pays_for_all = paid_sat >= replaced.descendant_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
+    return pays_for_all and paid_sat * 1_000 > replaced.feerate_per_kw * weight

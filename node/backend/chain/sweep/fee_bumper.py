@@ -1,0 +1,133 @@
+"""Sweeps that pay their fee out of what they claim, and so need nothing of the wallet but an address.
+
+An output that the peer can spend too has a transaction of its own, which nothing can pin. The others are batched, which
+costs up to a third less.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+
+from node.backend.chain.sweep.bids import Bids, Due
+from node.backend.chain.wallet.health import WalletHealth
+from node.bitcoin.fees import script_dust_sat
+from node.bitcoin.transaction import Input, Output, Transaction, weight
+from node.channel.onchain.claim_fees import (
+    affords,
+    calm_feerate_per_kw,
+    fee_sat,
+    feerate_per_kw,
+    most_per_kw,
+    sweep_weight,
+    utmost_per_kw,
+)
+from node.channel.onchain.claim_witness import signed
+from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.runtime import logs
+
+VERSION = 2  # BIP 68: relative locks count
+MAX_TOGETHER = 50  # outputs of one transaction: more save nothing, and signing them all holds up others
+TOO_EXPENSIVE = "not worth its fee now"
+
+log = logs.get("claim")
+
+
+class Bidder:
+    def __init__(self, bids: Bids, wallet: WalletHealth) -> None:
+        self._bids = bids
+        self._wallet = wallet
+
+    async def sweep_alone(self, due: Due, height: int, estimates: Mapping[int, int]) -> None:
+        """Bid, or raise what is out, where that is worth it. Raises Refused."""
+        claim = due.claim
+        if claim.pays is not None:
+            await self._send_presigned(due, claim.pays)
+            return
+        size = sweep_weight([claim])
+        wanted = target(self._bids, due, size, height, estimates)
+        if wanted is None:
+            return
+        offer = await self._bids.offer(due, wanted, most_per_kw(claim, size, height), size)
+        if offer is not None:
+            await self._sweep([due], offer.feerate_per_kw)
+
+    async def _send_presigned(self, due: Due, pays: Output) -> None:
+        """An HTLC transaction of a channel without anchors: its fee was agreed long ago, and cannot be raised."""
+        claim = due.claim
+        if self._bids.is_ours(claim.outpoint, due.spender):
+            return
+        tx = await signed_by_us([due], unsigned([due], (pays,)))  # bolt5.htlc_txs.agreed_fee
+        await self._bids.place([claim], tx, (claim.sat - pays.sat) * 1_000 // weight(tx))
+
+    async def sweep_together(self, batch: Sequence[Due], height: int, estimates: Mapping[int, int]) -> None:
+        """Outputs that only we can spend, with one transaction, unless the one that is out will do. Raises Refused."""
+        wished = max(self._bids.wished(due.record) for due in batch)
+        wanted = max(calm_feerate_per_kw(estimates), wished)
+        worth = []
+        for due in batch:
+            if self._bids.wished(due.record) or affords(due.claim, sweep_weight([due.claim]), wanted):
+                worth.append(due)
+            else:
+                skip(self._bids, due, wanted)
+        if not worth:
+            return
+        claims = [due.claim for due in worth]
+        size = sweep_weight(claims)
+        wanted = min(wanted, utmost_per_kw(sum(claim.sat for claim in claims), size))
+        offer = await self._bids.offer(worth[0], wanted, wanted, size)
+        if offer is not None:
+            await self._sweep(worth, offer.feerate_per_kw)
+
+    async def _sweep(self, batch: Sequence[Due], feerate: int) -> None:
+        claims = [due.claim for due in batch]
+        script = await self._wallet.script_for(claims[0].outpoint, can_wait=claims[0].deadline_height is None)
+        whole_sat, size = sum(claim.sat for claim in claims), sweep_weight(claims)
+        paid_sat = max(whole_sat - fee_sat(feerate, size), script_dust_sat(script))
+        # What the dust limit leaves for the fee may be less than any node relays.
+        if whole_sat - paid_sat < max(1, fee_sat(min(feerate, MIN_FEERATE_PER_KW), size)):
+            for due in batch:
+                skip(self._bids, due, feerate)
+            return
+        tx = await signed_by_us(batch, unsigned(batch, (Output(paid_sat, script),)))
+        await self._bids.place(claims, tx, min(feerate, (whole_sat - paid_sat) * 1_000 // size))
+
+
+def batches(calm: Sequence[Due]) -> list[list[Due]]:
+    """Outputs that only we can spend. Those that one transaction of the mempool spends stay together."""
+    found: dict[bytes | None, list[Due]] = {}
+    for due in calm:
+        found.setdefault(due.spender, []).append(due)
+    return [
+        each[at : at + MAX_TOGETHER] for each in found.values() for at in range(0, len(each), MAX_TOGETHER)
+    ]
+
+
+def target(bids: Bids, due: Due, size: int, height: int, estimates: Mapping[int, int]) -> int | None:
+    """The feerate for an output that the peer can spend too; None where it is not worth its fee now."""
+    claim = due.claim
+    wanted = bids.paced(
+        claim.outpoint, feerate_per_kw(claim, size, height, estimates) or 0, height, estimates
+    )
+    wanted = max(wanted, min(bids.wished(due.record), utmost_per_kw(claim.sat, size)))
+    if not wanted:
+        skip(bids, due, estimates[min(estimates)])
+    return wanted or None
+
+
+def skip(bids: Bids, due: Due, feerate: int) -> None:
+    if bids.obstacles.get(due.claim.outpoint) != TOO_EXPENSIVE:
+        bids.obstacles[due.claim.outpoint] = TOO_EXPENSIVE
+        log.info("not_worth_claiming", what=due.claim.what, sat=due.claim.sat, feerate_per_kw=feerate)
+
+
+def unsigned(batch: Sequence[Due], outputs: Sequence[Output], more: Sequence[Input] = ()) -> bytes:
+    """The claims are its first inputs."""
+    inputs = [Input(*due.claim.outpoint, due.claim.sequence) for due in batch]  # bolt5.revoked.separate
+    return Transaction(VERSION, (*inputs, *more), tuple(outputs), batch[0].claim.locktime).serialize()
+
+
+async def signed_by_us(batch: Sequence[Due], tx: bytes) -> bytes:
+    """With the witnesses of its first inputs; the event loop has a turn after each."""
+    for index, due in enumerate(batch):
+        tx = signed(due.record.channel, due.record.keys, due.claim, tx, index)
+        await asyncio.sleep(0)
+    return tx

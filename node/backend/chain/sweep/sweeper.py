@@ -1,0 +1,367 @@
+"""Sweeps what closed channels leave to us, and bumps the fees until a block has it.
+
+What is to be claimed is derived anew in each round (`node.channel.onchain.claims`): at every block, and whenever a channel
+changes. So a restart, a reorg or a foreign spend needs no care here. No failure of one claim, of the wallet or of a
+lookup keeps another claim from being broadcast.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from msgspec import Struct
+
+from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, Outpoint, RpcError
+from node.backend.chain.publisher import Publisher
+from node.backend.chain.sweep.anchor_cpfp import Pusher, Stuck, is_waiting, stuck_of
+from node.backend.chain.sweep.bids import Bids, Due
+from node.backend.chain.sweep.fee_bumper import Bidder, batches
+from node.backend.chain.sweep.htlc_fee_bumper import Batch, HtlcBidder
+from node.backend.chain.wallet.fee_wallet import FeeWallet
+from node.backend.chain.wallet.fundings import Fundings
+from node.backend.chain.wallet.health import WalletHealth
+from node.backend.channels.channels import Channels, Record
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import GONE_HTLCS_OF_NUMBER, REVOKED_OF_NUMBER
+from node.channel import events as ev
+from node.channel.model import Channel
+from node.channel.onchain.claim_fees import TARGETS, is_urgent
+from node.channel.onchain.claims import Claim, Signer, at_stake, claims, without_haste
+from node.channel.onchain.spends import revoked_unread
+from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.errors import Refused
+from node.payment.htlc import HtlcKey
+from node.runtime import logs
+from node.runtime.runtime import Runtime
+from node.wire.ids import ChannelId
+
+AT_ONCE = 8  # sweeps that share one commit of the database
+MAX_RETRY_PAUSE = 12  # calls of `retry`: a round derives the claims of every closed channel
+REJECTED = (-25, -26, -27)  # by the mempool's rules: the same bid will fare no better before the next block
+
+log = logs.get("claim")
+
+
+class OpenClaims(Struct, frozen=True, kw_only=True):
+    """What the last round found, for those who watch the node."""
+
+    unconfirmed: int = 0  # commitments that no block holds yet
+    unconfirmed_sat: int = 0  # in their HTLCs with a deadline
+    unconfirmed_deadline_height: int | None = None  # the first of those
+    lacking_sat: int = 0  # fees of urgent transactions that the wallet could not pay in full
+    rejected: int = 0  # urgent outputs whose last bid bitcoind did not accept
+    claims: int = 0  # outputs that the next block may give us
+    sat: int = 0  # in them
+    deadline_height: int | None = None  # the first: from there on it may be somebody else's
+
+
+class Sweeper:
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        channels: Channels,
+        store: Store,
+        client: ChainClient,
+        fundings: Fundings,
+        publisher: Publisher,
+        wallet: WalletHealth,
+        tied_to: Callable[[HtlcKey], HtlcKey | None],
+        height: int,
+    ) -> None:
+        """`tied_to`: the incoming HTLC that an outgoing one was forwarded for."""
+        self._runtime = runtime
+        self._journal = journal
+        self._channels = channels
+        self._store = store
+        self._client = client
+        self._fundings = fundings
+        self._publisher = publisher
+        self._height = height
+        self._wallet = wallet
+        self._tied_to = tied_to
+        self._bids = Bids(client, publisher)
+        self._fee_wallet = FeeWallet(client, fundings, publisher, wallet, self._coins_in_use)
+        self._bidder = Bidder(self._bids, wallet)
+        self._htlc_bidder = HtlcBidder(self._bids, self._fee_wallet)
+        self._pusher = Pusher(journal, client, self._bids, self._fee_wallet)
+        self._estimates = dict[int, int]()  # by target: the last that bitcoind gave
+        self._tidied_height = 0
+        self._retries = 0  # since the last block
+        self._is_incomplete = False  # the last round met a failure that may pass before the next block
+        self.open = OpenClaims()
+        self.cheated = 0  # revoked commitments seen in this life
+        self._is_running = self._is_asked = False
+        self._put_off = 0  # height at which what has no deadline began to wait for others
+
+    def bump(self, record: Record, feerate_per_kw: int) -> None:
+        """Pay at least this for what is to be had of a channel, and for its commitment where that waits."""
+        self._bids.wish(record, feerate_per_kw)
+        self.look()
+
+    def overview(self, record: Record) -> list[dict[str, Any]]:
+        """For people: what there is to be had of a closed channel, until when, and what is out for it."""
+        return [self._shown(claim) for claim in self._claims(record)]
+
+    def pending(self, record: Record) -> list[dict[str, Any]]:
+        """As `overview`, with our anchor while the commitment is unconfirmed."""
+        anchor = stuck_of(record, 0, None).anchor if is_waiting(record.channel) else None
+        wished = self._bids.wished(record) or None
+        return [
+            self._shown(claim) | {"from_height": claim.from_height, "bumped_per_kw": wished}
+            for claim in (*self._claims(record), *filter(None, [anchor]))
+        ]
+
+    def _claims(self, record: Record) -> list[Claim]:
+        channel = record.channel
+        is_forward = partial(self._is_forward, channel)
+        return [without_haste(channel, claim, is_forward) for claim in claims(channel, record.keys)]
+
+    def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
+        return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None
+
+    def _shown(self, claim: Claim) -> dict[str, Any]:
+        bid = self._bids.get(claim.outpoint)
+        if claim.from_height > self._height + 1:
+            state = f"waits for block {claim.from_height}"
+        elif bid is not None:
+            state = "waits for a block"
+        else:
+            state = self._bids.obstacles.get(claim.outpoint, "not bid for yet")
+        return {
+            "what": claim.what,
+            "sat": claim.sat,
+            "outpoint": f"{claim.txid[::-1].hex()}:{claim.output_index}",
+            "state": state,
+            "deadline_height": claim.deadline_height,
+            "txid": bid.txid[::-1].hex() if bid else None,
+            "feerate_per_kw": bid.feerate_per_kw if bid else None,
+        }
+
+    # commitments that peers should not have published
+
+    async def _look_up_revoked(self) -> None:
+        """The HTLCs that they held; asked until there is an answer, since without it they are not ours."""
+        for record in list(self._channels.closing.values()):
+            number = revoked_unread(record.channel)
+            if number is None:
+                continue
+            channel_id = record.channel.channel_id
+            log.error("cheated", channel=channel_id.hex(), commitment_number=number)
+            await self._journal.stored()  # what left its last commitments may not be there yet
+            try:
+                gone, old = await self._runtime.run_blocking(
+                    "store", partial(self._held_at, channel_id, number)
+                )
+            except Refused as error:  # the rest of the channel does not wait for it
+                log.warning("not_looked_up", channel=channel_id.hex(), error=str(error))
+                continue
+            self.cheated += 1  # once, however often it was asked
+            self._channels.apply(record, ev.RevokedFound(gone, *old))
+
+    def _held_at(self, channel_id: ChannelId, number: int) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
+        """What the commitment of this number held: as it is kept today, and as release 0.1.0 kept it."""
+        gone = GONE_HTLCS_OF_NUMBER.read(self._store, channel_id, number, number)
+        old = REVOKED_OF_NUMBER.read(self._store, channel_id, number)
+        return tuple(row.data for row in gone), tuple(row.data for row in old)
+
+    # rounds
+
+    def block(self, height: int) -> None:
+        self._height, self._retries = height, 0
+        self.look()
+
+    def look(self) -> None:
+        """See what is to be had now: soon, and once for all who ask meanwhile."""
+        self._is_asked = True
+        if not self._is_running:
+            self._is_running = True
+            self._runtime.spawn(self._run(), "claims")
+
+    def retry(self) -> None:
+        """Every few seconds: bitcoind may be back, or the wallet unlocked or funded."""
+        self._retries += 1
+        is_time = self._retries in (1, 2, 4, 8) or self._retries % MAX_RETRY_PAUSE == 0
+        if self._is_incomplete and is_time:
+            self.look()
+
+    async def _run(self) -> None:
+        try:
+            while self._is_asked:
+                self._is_asked = False
+                await self._round()
+        finally:
+            self._is_running = False
+
+    async def _round(self) -> None:
+        self._is_incomplete = False
+        await self._tell_height()
+        await self._look_up_revoked()
+        due, stuck = await self._wanted()
+        outpoints = frozenset(claim.outpoint for _, claim in due)
+        anchors = frozenset(each.anchor.outpoint for each in stuck if each.anchor)
+        self._bids.keep(outpoints | anchors)
+        self._wallet.keep(outpoints | anchors)
+        self._pusher.keep(anchors)
+        self._publisher.claimed(outpoints)
+        self._fee_wallet.begin(self._demand())
+        self._report(due, stuck, self.open.lacking_sat)
+        if due or stuck:
+            try:
+                await self._bid_for(due, stuck)
+            except ChainUnavailable as error:
+                log.warning("no_claims_now", error=str(error))
+                self._is_incomplete = True
+        self._report(due, stuck, self._fee_wallet.lacking_sat)
+        self._is_asked |= self._bids.has_evicted
+        self._bids.has_evicted = False
+        self._is_incomplete |= self._fee_wallet.lacking_sat > 0
+        if self._tidied_height != self._height and self._wallet.trouble is None:
+            self._tidied_height = self._height
+            await self._fee_wallet.abandon_dead()
+        self._fundings.claiming(self._coins_in_use())
+
+    def _report(self, due: Sequence[tuple[Record, Claim]], stuck: Sequence[Stuck], lacking_sat: int) -> None:
+        self.open = OpenClaims(
+            unconfirmed=len(stuck),
+            unconfirmed_sat=sum(each.sat for each in stuck),
+            unconfirmed_deadline_height=min(
+                filter(None, (each.deadline_height for each in stuck)), default=None
+            ),
+            lacking_sat=lacking_sat,
+            rejected=sum(
+                is_urgent(claim.deadline_height, self._height) and claim.outpoint in self._bids.rejected
+                for _, claim in due
+            ),
+            claims=len(due),
+            sat=sum(claim.sat for _, claim in due),
+            deadline_height=min(filter(None, (claim.deadline_height for _, claim in due)), default=None),
+        )
+
+    def _coins_in_use(self) -> frozenset[Outpoint]:
+        return self._publisher.claim_coins | self._pusher.coins
+
+    def _demand(self) -> int:
+        """How many transactions may need a UTXO of the wallet: each commitment, its HTLC-successes, each expiry."""
+        channels = (record.channel for record in self._channels.closing.values())
+        return sum(
+            is_waiting(each) + bool(each.received) + len({htlc.cltv_expiry for htlc in each.offered.values()})
+            for each in channels
+            if each.form.has_anchors
+            and (each.spent is None or each.spent.kind == "local" or is_waiting(each))
+        )
+
+    async def _tell_height(self) -> None:
+        """Closed channels settle as they get deeper. It takes a moment for each of them, so the loop has turns between."""
+        for record in list(self._channels.closing.values()):
+            if record.channel.is_on_chain and record.channel.height != self._height:
+                self._channels.apply_all([record], ev.Block(self._height))
+                await asyncio.sleep(0)
+
+    async def _bid_for(self, wanted: Sequence[tuple[Record, Claim]], stuck: Sequence[Stuck]) -> None:
+        """Penalties and the like go first, since the wallet cannot hold them up. Raises ChainUnavailable."""
+        height, estimates = self._height, await self._estimate()
+        self._bids.tip_height = height
+        with suppress(Refused):
+            self._bids.tip_height = max(height, (await self._client.best_block()).height)
+        alone, with_wallet = list[Due](), list[Due]()
+        for due in await self._bids.refresh([each for each in wanted if not _is_calm(each[1])]):
+            needs_wallet = due.claim.pays is not None and due.record.channel.form.has_anchors
+            (with_wallet if needs_wallet else alone).append(due)
+        for at in range(0, len(alone), AT_ONCE):
+            part = alone[at : at + AT_ONCE]
+            tries = (self._tried(due.claim, self._bidder.sweep_alone(due, height, estimates)) for due in part)
+            errors = await asyncio.gather(*tries)
+            if all(isinstance(error, ChainUnavailable) for error in errors) and len(part) == AT_ONCE:
+                raise ChainUnavailable(str(errors[0]))
+        await self._bid_with_wallet(with_wallet, stuck, height, estimates)
+        if self._may_wait():
+            return
+        for batch in batches(await self._bids.refresh([each for each in wanted if _is_calm(each[1])])):
+            error = await self._tried(batch[0].claim, self._bidder.sweep_together(batch, height, estimates))
+            if isinstance(error, ChainUnavailable):
+                raise error
+            if error is not None and len(batch) > 1 and batch[0].spender is None:
+                for due in batch:  # what ails one of them is not to keep us from the others
+                    await self._tried(due.claim, self._bidder.sweep_together([due], height, estimates))
+
+    async def _bid_with_wallet(
+        self, dues: Sequence[Due], stuck: Sequence[Stuck], height: int, estimates: Mapping[int, int]
+    ) -> None:
+        """HTLC transactions and CPFP, by urgency. A wallet that hangs costs one timeout, not one for each."""
+        jobs: list[Batch | Stuck] = [
+            *self._htlc_bidder.batches(dues, height, estimates),
+            *sorted((each for each in stuck if each.anchor), key=lambda each: -each.sat),
+        ]
+        jobs.sort(key=lambda job: not is_urgent(job.deadline_height, height))
+        needs = [job.needs_sat(height, estimates) for job in jobs]
+        kept_sat = sum(needs)
+        for job, needs_sat in zip(jobs, needs, strict=True):
+            kept_sat -= needs_sat
+            if isinstance(job, Batch):
+                error = await self._tried(job.dues[0].claim, self._htlc_bidder.sweep(job, kept_sat))
+            else:
+                assert job.anchor is not None, "the others were left out"
+                error = await self._tried(job.anchor, self._pusher.push(job, height, estimates, kept_sat))
+            if isinstance(error, ChainUnavailable):
+                return
+
+    def _may_wait(self) -> bool:
+        """More news has come meanwhile, perhaps of more to be taken together. The next block ends the waiting."""
+        self._put_off = (self._put_off or self._height) if self._is_asked else 0
+        return self._put_off == self._height
+
+    async def _wanted(self) -> tuple[list[tuple[Record, Claim]], list[Stuck]]:
+        """What the next block may hold, the most urgent first; the loop has its turn between any two channels."""
+        due, stuck = list[tuple[Record, Claim]](), list[Stuck]()
+        for record in list(self._channels.closing.values()):
+            await asyncio.sleep(0)
+            channel = record.channel
+            try:
+                if is_waiting(channel):
+                    stuck.append(stuck_of(record, *at_stake(channel, partial(self._is_forward, channel))))
+                due += [
+                    (record, each) for each in self._claims(record) if each.from_height <= self._height + 1
+                ]
+            except Exception:  # the others do not wait for it
+                log.exception("internal_error", channel=channel.channel_id.hex())
+        return sorted(due, key=lambda each: each[1].deadline_height or math.inf), stuck
+
+    async def _estimate(self) -> dict[int, int]:
+        """By target. Where bitcoind has none, the next shorter target's does; where it fails, the last it gave."""
+        last = MIN_FEERATE_PER_KW
+        for target in TARGETS:
+            try:
+                last = await self._client.fee_estimate(target) or last
+            except Refused as error:
+                log.warning("no_fee_estimate", error=str(error))
+                self._is_incomplete = True
+                break
+            self._estimates[target] = max(last, MIN_FEERATE_PER_KW)
+        return {target: self._estimates.get(target, max(last, MIN_FEERATE_PER_KW)) for target in TARGETS}
+
+    async def _tried(self, claim: Claim, bidding: Awaitable[None]) -> Exception | None:
+        """What kept it from being bid for; whatever that is, the others do not wait."""
+        try:
+            await bidding
+        except Refused as error:
+            if claim.signer is Signer.FUNDING:
+                log.warning("not_pushed", txid=claim.txid[::-1].hex(), error=str(error))
+            else:
+                log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(error))
+            self._bids.obstacles.setdefault(claim.outpoint, str(error))
+            self._is_incomplete |= not (isinstance(error, RpcError) and error.code in REJECTED)
+            return error
+        except Exception as error:
+            log.exception("internal_error", what=claim.what, txid=claim.txid[::-1].hex())
+            return error
+        return None
+
+
+def _is_calm(claim: Claim) -> bool:
+    """Whether only we can spend it."""
+    return claim.deadline_height is None and claim.htlc_id is None

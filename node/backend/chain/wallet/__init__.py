@@ -1,0 +1,1 @@
+"""The on-chain wallet: channel funding, the anchor reserve and fee inputs."""

@@ -1,0 +1,362 @@
+"""The wallet's coins for channels. None stays locked for a channel that never came to be, wherever we are killed.
+
+bitcoind locks the coins of a funding transaction until they are spent or unlocked. What is locked before the wallet is
+asked is written down first, and what it locked for us with the answer. So at every moment the notes and bitcoind's list
+tell which locks are ours, and those of its user are left alone. One funding at a time: else neither could be told.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+import msgspec
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind.chain_client import (
+    ChainClient,
+    ChainUnavailable,
+    FundedTransaction,
+    Outpoint,
+    WalletCoin,
+)
+from node.backend.chain.publisher import CLAIM
+from node.backend.chain.wallet.leases import Leases
+from node.backend.chain.wallet.reserve import Reserve
+from node.backend.channels.batch import Wants
+from node.backend.channels.channels import Channels
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META, PUBLISHES
+from node.bitcoin.transaction import Output, parse
+from node.channel import events as ev
+from node.channel.model import OPENING, Phase
+from node.errors import Refused
+from node.runtime import logs
+from node.runtime.runtime import Runtime
+
+KEY = "fundings"
+NOT_FUNDED = "the channel can't be funded now"  # for the peer: what our wallet holds is not its business
+MAX_FEE_SHARE = 2  # of the channel: one part of so many; estimates have been absurd, and fees fall again
+
+log = logs.get("funding")
+
+
+class Notes(msgspec.Struct, frozen=True, kw_only=True):
+    """What is durable. The coins may be another wallet's, if the configuration has changed."""
+
+    wallet: str
+    before: frozenset[Outpoint] | None = (
+        None  # locked when the wallet was asked, while its answer is not noted
+    )
+    ours: frozenset[Outpoint] = (
+        frozenset()
+    )  # locked for transactions that were not published when this was noted
+
+
+class Fundings:
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        channels: Channels,
+        client: ChainClient,
+        reserve: Reserve,
+        wallet: str,
+    ) -> None:
+        self._runtime = runtime
+        self._journal = journal
+        self._channels = channels
+        self._client = client
+        self._reserve = reserve
+        self.leases = Leases(runtime.now, journal)
+        self._notes = Notes(wallet=wallet)
+        self._unpublished: dict[
+            bytes, int
+        ] = {}  # fundings that are being signed, and what each takes of the wallet
+        self._unaccepted: frozenset[Outpoint] = (
+            frozenset()
+        )  # of published ones, until the wallet has them as spent
+        self._needed: frozenset[Outpoint] = frozenset()  # by what will be published
+        self._claiming: frozenset[Outpoint] = frozenset()  # by what is out for a closed channel's outputs
+        self._one = asyncio.Lock()
+
+    def load(self, store: Store, *, is_older: bool) -> None:
+        """`is_older`: the database is a copy: what was locked since is not known."""
+        self.leases.load(store)
+        for _, raw, why in PUBLISHES.all.read(store):
+            if why == CLAIM:
+                self._claiming |= _coins(raw)
+            else:
+                self._unaccepted |= _coins(raw)
+        data = store.meta(KEY)
+        if data is None:
+            return
+        notes = msgspec.msgpack.decode(data, type=Notes)
+        if is_older or notes.wallet != self._notes.wallet:
+            log.warning("locks_are_left", wallet=notes.wallet, coins=len(notes.ours))
+            return
+        self._notes = notes
+
+    @property
+    def _reserved(self) -> frozenset[Outpoint]:
+        return self._needed | self._unaccepted | self._claiming
+
+    @property
+    def _is_due(self) -> bool:
+        """Whether coins may be locked that nobody needs."""
+        return self._notes.before is not None or not self._notes.ours <= self._reserved
+
+    def sweep(self) -> None:
+        """At the start and with every block: give back what could not be given back before."""
+        if self._is_due and not self._one.locked():
+            self._runtime.spawn(self._tidy(), "unlock")
+
+    def fund(
+        self, wants: Wants, feerate_per_kw: int, coins: Sequence[Outpoint] = (), min_confirmations: int = 0
+    ) -> None:
+        """One transaction for all that these channels want; each is answered. `coins`: to be spent, instead of any."""
+        self._runtime.spawn(self._fund(wants, feerate_per_kw, coins, min_confirmations), "fund")
+
+    async def _fund(
+        self, wants: Wants, feerate_per_kw: int, coins: Sequence[Outpoint], min_confirmations: int
+    ) -> None:
+        (_, first), *others = wants
+        more = [Output(effect.amount_sat, effect.script) for _, effect in others]
+        amount_sat = sum(effect.amount_sat for _, effect in wants)
+        async with self._one:
+            try:
+                relocked = await self._prepare(coins, min_confirmations)
+                made = await self._client.fund(
+                    first.script, first.amount_sat, feerate_per_kw, more, coins, min_confirmations
+                )
+                _check_fee(made.fee_sat, amount_sat)
+                await self.check_reserve(amount_sat, made.fee_sat)
+            except Refused as error:
+                log.warning("not_funded", error=str(error))
+                self._abandon(wants, f"the wallet: {error}")
+                await self._try_to_unlock()
+                return
+            if any(record.channel.phase is not Phase.FUNDING_TX for record, _ in wants):
+                self._abandon(wants, "a peer went away")
+                await self._try_to_unlock()
+                return
+            spent = _coins(made.tx)
+            self._needed |= spent
+            self._unpublished[made.tx] = amount_sat + made.fee_sat
+            self._write(replace(self._notes, before=None, ours=self._notes.ours | spent | relocked))
+            scripts = [output.script for output in parse(made.tx).outputs]
+            for record, effect in wants:
+                self._channels.apply(record, ev.Funded(made.tx, scripts.index(effect.script)))
+            if any(record.channel.phase is Phase.FUNDING_TX for record, _ in wants):
+                self._abandon(wants, "the wallet: its transaction can't fund a channel")
+                self._needed -= spent
+                self._unpublished.pop(made.tx, None)
+                await self._try_to_unlock()
+            elif relocked - self._reserved:  # leased: fee bumps must see them again
+                await self._try_to_unlock()
+
+    async def withdraw(
+        self,
+        output: Output,
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        height: int,
+        more: Sequence[Output] = (),
+        min_confirmations: int = 0,
+    ) -> bytes:
+        """The txid. Raises Refused; ChainUnavailable alone means that it may have been sent."""
+        async with self._one:
+            try:
+                await self._prepare(coins, min_confirmations)
+                made = await self._client.draft_payment(
+                    output,
+                    feerate_per_kw,
+                    coins,
+                    less_fee=less_fee,
+                    locktime=height,
+                    more=more,
+                    min_confirmations=min_confirmations,
+                )
+                await self.check_reserve(_paid_sat(made) + sum(each.sat for each in more), made.fee_sat)
+            except ChainUnavailable as error:
+                raise Refused(f"{error}; nothing was sent") from error
+            finally:
+                await self._try_to_unlock()
+            return await self._client.send_raw_transaction(made.tx)
+
+    async def quote(
+        self,
+        outputs: Sequence[Output],
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        min_confirmations: int,
+        change_address: str,
+    ) -> FundedTransaction:
+        """The unsigned transaction that would pay these outputs now. Raises Refused."""
+        async with self._one:
+            try:
+                await self._prepare(coins, min_confirmations)
+                return await self._client.quote_payment(
+                    outputs,
+                    feerate_per_kw,
+                    coins,
+                    less_fee=less_fee,
+                    min_confirmations=min_confirmations,
+                    change_address=change_address,
+                )
+            finally:
+                await self._try_to_unlock()
+
+    async def selectable_sat(self, min_confirmations: int, chosen: Sequence[Outpoint]) -> int:
+        """In the chosen UTXOs, or else in all that the wallet may select for an open or a withdrawal. Raises Refused."""
+        listed = {coin.outpoint: coin for coin in await self._client.wallet_coins()}
+        if missing := [each for each in chosen if each not in listed]:
+            raise Refused(f"coins: {named(missing[0])} is not a UTXO that the wallet can spend; see `coins`")
+        if chosen:
+            return sum(listed[each].output.sat for each in chosen)
+        taken = self._reserved | self.leases.held.keys()
+        coins = [coin for coin in listed.values() if coin.outpoint not in taken]
+        return sum(
+            c.output.sat for c in coins if c.is_trusted and c.output.confirmations >= min_confirmations
+        )
+
+    def is_reserved(self, outpoint: Outpoint) -> bool:
+        """Whether a funding or a claim needs it."""
+        return outpoint in self._needed or outpoint in self._unaccepted or outpoint in self._claiming
+
+    async def _prepare(self, chosen: Sequence[Outpoint], min_confirmations: int) -> frozenset[Outpoint]:
+        """Before the wallet selects coins: lock what is reserved, since bitcoind forgets its locks when it restarts.
+
+        Returns what that locked. Raises Refused where `chosen` are not free: bitcoind would take them even if spent.
+        """
+        if self._is_due:
+            await self._unlock_ours()
+        locked = await self._client.locked()
+        await self._note(replace(self._notes, before=locked))
+        if not chosen and not self._reserved and not self.leases.held:
+            return frozenset()
+        listed = {coin.outpoint: coin for coin in await self._client.wallet_coins()}
+        self._unaccepted &= frozenset(listed) | locked
+        for outpoint in chosen:
+            if outpoint in self._reserved | locked:
+                raise Refused(f"coins: {named(outpoint)} is needed by another transaction")
+            await self._check_chosen(outpoint, listed.get(outpoint), min_confirmations)
+        withheld = (self._reserved | frozenset(self.leases.held)) & frozenset(listed)
+        await self._client.lock_coins(sorted(withheld))
+        return withheld
+
+    async def _check_chosen(
+        self, outpoint: Outpoint, coin: WalletCoin | None, min_confirmations: int
+    ) -> None:
+        name = f"coins: {named(outpoint)}"
+        if coin is None:
+            raise Refused(f"{name} is not an unspent output of the wallet")
+        if outpoint in self.leases.held:
+            raise Refused(f"{name} is leased; `release` it first")
+        if coin.output.confirmations < min_confirmations:
+            raise Refused(f"{name} has {coin.output.confirmations} of {min_confirmations} confirmations")
+        parent = await self._client.raw_transaction(outpoint[0]) if self._claiming else None
+        if parent is not None and _coins(parent) & self._claiming:
+            raise Refused(
+                f"{name} is the output of a sweep that may be replaced by RBF; wait until it confirms"
+            )
+
+    async def check_reserve(self, amount_sat: int, fee_sat: int) -> None:
+        """Only now is the fee known. Raises Refused."""
+        wanted_sat = self._reserve.wanted_sat()
+        free_sat = await self._client.wallet_balance() - sum(self._unpublished.values()) - wanted_sat
+        if amount_sat + fee_sat > free_sat:
+            raise Refused(
+                f"{amount_sat} sat and a fee of {fee_sat} sat would cut into the anchor reserve of {wanted_sat} sat; "
+                f"at this feerate at most {max(0, free_sat - fee_sat)} sat are free"
+            )
+
+    def _abandon(self, wants: Wants, why: str) -> None:
+        for record, _ in wants:
+            if record.channel.phase in OPENING:
+                self._channels.apply(record, ev.Abandon(why, NOT_FUNDED))
+
+    @asynccontextmanager
+    async def exclusive(self) -> AsyncIterator[frozenset[Outpoint]]:
+        """No funding or withdrawal selects coins meanwhile. Yields those that fundings need."""
+        async with self._one:
+            yield self._needed | self._unaccepted
+
+    def claiming(self, coins: frozenset[Outpoint]) -> None:
+        """What bids for closed channels' outputs use now; coins of those that were replaced or mined are free."""
+        self._claiming = coins
+        self.sweep()
+
+    def release(self, tx: bytes) -> None:
+        """A transaction of ours that will never be published."""
+        self._needed -= _coins(tx)
+        self._unaccepted -= _coins(tx)
+        self._unpublished.pop(tx, None)
+        self._runtime.spawn(self._tidy(), "unlock")
+
+    def published(self, tx: bytes) -> None:
+        """From now on its row in the store speaks for its coins."""
+        coins = _coins(tx)
+        if self._unpublished.pop(tx, None) is not None:
+            self._needed -= coins
+            self._unaccepted |= coins
+            self._write(replace(self._notes, ours=self._notes.ours - coins))
+
+    async def _tidy(self) -> None:
+        async with self._one:
+            await self._try_to_unlock()
+
+    async def _try_to_unlock(self) -> None:
+        try:
+            await self._unlock_ours()
+        except Refused as error:  # with the next block, then
+            log.warning("not_unlocked", error=str(error))
+
+    async def _unlock_ours(self) -> None:
+        """Raises Refused where bitcoind does not answer; the notes stay as they are."""
+        notes = self._notes
+        locked = await self._client.locked()
+        ours = notes.ours if notes.before is None else notes.ours | (locked - notes.before)
+        reserved = self._reserved
+        free = (ours & locked) - reserved
+        refused = await self._client.unlock_coins(free)
+        if len(free) > len(refused):
+            log.info("coins_unlocked", coins=len(free) - len(refused))
+        # Release 0.2.0 locked coins that a fee bump had spent. They can be unlocked once that is abandoned.
+        later = {
+            each
+            for each, is_unspent in zip(refused, await self._client.unspent(refused), strict=True)
+            if is_unspent
+        }
+        self._write(replace(self._notes, before=None, ours=(ours | self._notes.ours) & reserved | later))
+
+    def _write(self, notes: Notes) -> None:
+        if notes != self._notes:
+            self._notes = notes
+            self._journal.write(META.put, KEY, msgspec.msgpack.encode(notes))
+
+    async def _note(self, notes: Notes) -> None:
+        """Returns once it is durable."""
+        self._write(notes)
+        await self._journal.stored()
+
+
+def named(outpoint: Outpoint) -> str:
+    return f"{outpoint[0][::-1].hex()}:{outpoint[1]}"
+
+
+def _check_fee(fee_sat: int, amount_sat: int) -> None:
+    if fee_sat > amount_sat // MAX_FEE_SHARE:
+        raise Refused(f"{fee_sat} sat of fees for a channel of {amount_sat}")
+
+
+def _paid_sat(made: FundedTransaction) -> int:
+    return parse(made.tx).outputs[made.output_index].sat
+
+
+def _coins(tx: bytes) -> frozenset[Outpoint]:
+    return frozenset(each.outpoint for each in parse(tx).inputs)

@@ -1,0 +1,161 @@
+"""Whether bitcoind's wallet can pay and be paid, and where sweeps pay while it cannot be asked."""
+
+from collections.abc import Collection
+from enum import Enum
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, Outpoint, RpcError
+from node.backend.chain.bitcoind.rpc import NO_SUCH_WALLET
+from node.backend.channels.channels import Channels
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META
+from node.errors import Refused
+from node.runtime import logs
+
+KEY = "wallet_address"
+WHICH_WALLET = -19
+REPLACED_BLOCKS = 144  # so long the alarm stays after a wallet was replaced
+
+log = logs.get("wallet")
+
+
+class Trouble(Enum):
+    """What is wrong, and the remedy."""
+
+    LOCKED = "is locked", "unlock it with `bitcoin-cli walletpassphrase`, for as long as the node runs"
+    WATCH_ONLY = "has no private keys", "name a wallet that can sign in bitcoind.wallet"
+    NOT_LOADED = "is not loaded", "load or restore it in bitcoind, or correct bitcoind.wallet"
+    AMBIGUOUS = "is one of several that are loaded", "name it in bitcoind.wallet"
+    FAILING = "does not answer as it should", "see bitcoind's debug.log"
+
+
+class KnownAddress(Struct, frozen=True):
+    """Stored. It shows whether the wallet is still the same, and is paid where the wallet gives no other."""
+
+    address: str
+    script: bytes
+
+
+class WalletHealth:
+    def __init__(
+        self, journal: Journal, channels: Channels, client: ChainClient, name: str, script: bytes
+    ) -> None:
+        """`script`: of the wallet; empty where it gave none at the start."""
+        self._journal = journal
+        self._channels = channels
+        self._client = client
+        self.name = name
+        self._known: KnownAddress | None = None
+        self._scripts: dict[Outpoint, bytes] = {}  # a sweep pays to the same one at every bump
+        self._gives_addresses = True
+        self._is_looking = False
+        self._is_other = False  # the wallet does not own the known address
+        self.trouble: Trouble | None = None
+        self.replaced_height: int | None = None
+        self.generation = 0  # counts the wallets
+        self._pay_to(script)
+        self._is_stale = not script
+
+    def load(self, store: Store) -> None:
+        """After the channels."""
+        if (data := store.meta(KEY)) is not None:
+            self._known = msgpack.decode(data, type=KnownAddress)
+        if not self.script:
+            channels = (record.channel for record in reversed(self._channels.by_id.values()))
+            # an upfront script is the operator's `close_address`, which need not be the wallet's
+            older = (each.shutdown_script for each in channels if not each.local.upfront_shutdown_script)
+            self._pay_to(self._known.script if self._known else next(filter(None, older), b""))
+            self._doubt(may_be_lost=True)  # until the first look
+
+    def _pay_to(self, script: bytes) -> None:
+        self.script = script
+        self._doubt(may_be_lost=False)
+
+    def _doubt(self, *, may_be_lost: bool) -> None:
+        """What is safe where it is does not move to a wallet whose keys may be gone."""
+        self._may_be_lost = may_be_lost
+        script = None if may_be_lost else self.script
+        self._channels.policy = replace(self._channels.policy, shutdown_script=script)
+
+    async def _is_gone(self) -> bool:
+        """After bitcoind said that it is not loaded. A named one is loaded on demand, so it is not on the disk."""
+        try:
+            return bool(self.name) or not await self._client.has_wallets()
+        except Refused:
+            return True
+
+    async def look(self, height: int) -> None:
+        """While bitcoind is unreachable nothing changes: another alarm says that."""
+        if self._is_looking:
+            return
+        self._is_looking = True
+        try:
+            trouble = await self._ask(height)
+        except RpcError as error:
+            causes = {NO_SUCH_WALLET: Trouble.NOT_LOADED, WHICH_WALLET: Trouble.AMBIGUOUS}
+            trouble = causes.get(error.code, Trouble.FAILING)
+            self._is_stale = True
+            is_gone = trouble is Trouble.NOT_LOADED and await self._is_gone()
+            self._doubt(may_be_lost=is_gone or self._is_other)
+        except Refused:
+            return
+        finally:
+            self._is_looking = False
+        if trouble is not self.trouble:
+            if trouble is None:
+                log.info("wallet_usable", name=self.name)
+            else:
+                log.error("wallet_unusable", name=self.name, why=trouble.value[0], remedy=trouble.value[1])
+        self.trouble, self._gives_addresses = trouble, True
+        if self.replaced_height is not None and height >= self.replaced_height + REPLACED_BLOCKS:
+            self.replaced_height = None
+
+    async def _ask(self, height: int) -> Trouble | None:
+        status = await self._client.wallet_status()
+        is_other = self._known is not None and not await self._client.is_mine(self._known.address)
+        if is_other and not self._is_other:
+            log.error("wallet_replaced", name=self.name)
+            self.replaced_height, self.generation = height, self.generation + 1
+            self._scripts.clear()
+        self._is_other = is_other
+        if is_other or self._is_stale or self._known is None:
+            address = await self._client.new_address()
+            self._known = KnownAddress(address, await self._client.script_of(address))
+            self._journal.write(META.put, KEY, msgpack.encode(self._known))
+            self._pay_to(self._known.script)
+            self._is_stale = self._is_other = False
+        if not status.has_private_keys:
+            return Trouble.WATCH_ONLY
+        return Trouble.LOCKED if status.is_locked else None
+
+    @property
+    def address(self) -> str:
+        """The last that the wallet gave; empty before the first."""
+        return "" if self._known is None else self._known.address
+
+    def keep(self, outpoints: Collection[Outpoint]) -> None:
+        for outpoint in self._scripts.keys() - outpoints:
+            del self._scripts[outpoint]
+
+    async def script_for(self, outpoint: Outpoint, *, can_wait: bool) -> bytes:
+        """Where the sweep of this output pays: a new address, or else the last that the wallet gave. Raises Refused.
+
+        What `can_wait` is not paid to a wallet that may be lost: bitcoind cannot find it, or has another.
+        """
+        if outpoint not in self._scripts and self._gives_addresses:
+            try:
+                self._scripts[outpoint] = await self._client.new_script()
+            except (RpcError, ChainUnavailable) as error:  # once: each try may take a timeout
+                log.warning("no_new_address", name=self.name, error=str(error))
+                self._gives_addresses = False
+                if isinstance(error, RpcError) and error.code == NO_SUCH_WALLET:
+                    self._is_stale = True
+                    self._doubt(may_be_lost=await self._is_gone())
+        if not self.script or (can_wait and self._may_be_lost):
+            raise Refused(
+                f'bitcoind.wallet: "{self.name}" may be lost, and no other gives an address to sweep to'
+            )
+        return self._scripts.get(outpoint, self.script)

@@ -1,0 +1,66 @@
+"""UTXOs that the operator keeps out of opens and withdrawals for a while.
+
+They are not locked in bitcoind: a fee bump for a force close may need them, and comes first.
+"""
+
+from collections.abc import Callable
+
+from msgspec import Struct, msgpack
+
+from node.backend.chain.bitcoind.chain_client import Outpoint
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META
+from node.errors import Already, ErrorCode, Refused
+
+KEY = "leases"
+MAX_LEASES = 1_000  # all are stored in one row
+
+
+class Lease(Struct, frozen=True):
+    outpoint: Outpoint
+    holder: str  # only who knows it renews or releases the lease
+    until_s: int
+
+
+class Leases:
+    def __init__(self, now: Callable[[], float], journal: Journal) -> None:
+        self._now = now
+        self._journal = journal
+        self._leases: list[Lease] = []
+
+    def load(self, store: Store) -> None:
+        if (data := store.meta(KEY)) is not None:
+            self._leases = msgpack.decode(data, type=list[Lease])
+
+    @property
+    def held(self) -> dict[Outpoint, Lease]:
+        now_s = self._now()
+        return {each.outpoint: each for each in self._leases if each.until_s > now_s}
+
+    def lease(self, outpoint: Outpoint, holder: str, for_s: int) -> Lease:
+        """Or renew it. Raises Refused."""
+        others = self._without(outpoint, holder)
+        if len(others) >= MAX_LEASES:
+            raise Refused(
+                f"{MAX_LEASES} UTXOs are leased, which is the limit; release some",
+                error_code=ErrorCode.LIMIT_REACHED,
+            )
+        lease = Lease(outpoint, holder, int(self._now()) + for_s)
+        self._write([*others, lease])
+        return lease
+
+    def release(self, outpoint: Outpoint, holder: str) -> None:
+        """Raises Refused where another holds it."""
+        self._write(self._without(outpoint, holder))
+
+    def _without(self, outpoint: Outpoint, holder: str) -> list[Lease]:
+        held = self.held
+        known = held.pop(outpoint, None)
+        if known is not None and known.holder != holder:
+            raise Already("coin: it is leased to another holder; `coins` shows to whom, and until when")
+        return list(held.values())
+
+    def _write(self, leases: list[Lease]) -> None:
+        self._leases = leases
+        self._journal.write(META.put, KEY, msgpack.encode(leases))

@@ -1,0 +1,181 @@
+"""CPFP and broadcasts that the operator asks for, checked against what channels need.
+
+Nothing is stored: the broadcast is the only effect, and bitcoind's wallet remembers it. While one runs, no funding,
+withdrawal or fee bump selects UTXOs.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from node.backend.chain.bitcoind.chain_client import (
+    ChainClient,
+    ChainUnavailable,
+    MempoolEntry,
+    Outpoint,
+    UnspentOutput,
+    WalletCoin,
+)
+from node.backend.chain.publisher import Publisher
+from node.backend.chain.sweep.fee_bumper import VERSION
+from node.backend.chain.wallet.fee_wallet import added
+from node.backend.chain.wallet.fundings import Fundings, named
+from node.backend.channels.channels import Channels
+from node.bitcoin.scripts import is_anchor_or_htlc
+from node.bitcoin.transaction import Transaction, parse, txid
+from node.channel.onchain.claim_fees import BARE_WEIGHT, BUDGET_PERCENT, INCREMENT_PER_KW
+from node.channel.onchain.fee_inputs import Need, Selection, Utxo, is_usable, select
+from node.channel.opening import channel_id_of
+from node.errors import Missing, Refused
+
+
+class ManualSpends:
+    def __init__(
+        self, channels: Channels, client: ChainClient, fundings: Fundings, publisher: Publisher
+    ) -> None:
+        self._channels = channels
+        self._client = client
+        self._fundings = fundings
+        self._publisher = publisher
+
+    async def cpfp(
+        self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
+    ) -> tuple[bytes, int]:
+        """Txid and fee of a child that pays an unconfirmed output back to the wallet, in place of an earlier one.
+
+        Raises Refused; ChainUnavailable alone means that it may have been sent.
+        """
+        async with self._fundings.exclusive():
+            with _nothing_sent():
+                child, fee_sat = await self._child(outpoint, feerate_per_kw, max_fee_sat)
+            return await self._client.send_raw_transaction(child, is_child=True), fee_sat
+
+    async def _child(
+        self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
+    ) -> tuple[bytes, int]:
+        listed = {coin.outpoint: coin for coin in await self._client.wallet_coins()}
+        coin, replaced = listed.get(outpoint), None
+        if coin is None:
+            coin, replaced = await self._earlier_child(outpoint, listed)
+        for each in (outpoint, coin.outpoint):
+            self._check_free(each)
+        parent = await self._client.raw_transaction(outpoint[0])
+        entry = await self._client.mempool_entry(outpoint[0])
+        if parent is None or entry is None:
+            raise Refused(f"coin: {named(outpoint)} is confirmed, or not in the mempool; CPFP cannot help it")
+        self._check_not_sweep(outpoint, parent)
+        output = parse(parent).outputs[outpoint[1]]
+        utxo = Utxo(outpoint, output.sat, output.script, entry.ancestor_weight, entry.ancestor_fee_sat)
+        chosen = _selected(utxo, feerate_per_kw, max_fee_sat, replaced)
+        if coin.is_trusted:  # else the balance does not count it yet
+            await self._fundings.check_reserve(0, chosen.fee_sat - (replaced.fee_sat if replaced else 0))
+        inputs, change = added(chosen, await self._client.new_script())
+        bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
+        signed = await self._client.sign(bare, {outpoint: UnspentOutput(output.sat, output.script, 0)})
+        return signed, chosen.fee_sat
+
+    async def _earlier_child(
+        self, outpoint: Outpoint, listed: dict[Outpoint, WalletCoin]
+    ) -> tuple[WalletCoin, MempoolEntry]:
+        """Its output and its fee. Anything else that spends the output stays: it may pay somebody, or fund a channel."""
+        (name,) = await self._client.mempool_spenders([outpoint])
+        if name is None:
+            raise Missing(f"coin: {named(outpoint)} is not a UTXO that the wallet can spend; see `coins`")
+        raw, entry = await self._client.raw_transaction(name), await self._client.mempool_entry(name)
+        coin = listed.get((name, 0))
+        if raw is not None and entry is not None and coin is not None:
+            child = parse(raw)
+            if len(child.inputs) == len(child.outputs) == 1 and entry.descendant_fee_sat == entry.fee_sat:
+                return coin, entry
+        raise Refused(
+            f"coin: {named(outpoint)} is spent by {name[::-1].hex()}; bump an output of that transaction"
+        )
+
+    async def broadcast(self, tx: bytes, network: str) -> bytes:
+        """The txid. Raises Refused; ChainUnavailable alone means that it may have been sent."""
+        async with self._fundings.exclusive():
+            with _nothing_sent():
+                await self._check_foreign(tx, network)
+            return await self._client.send_raw_transaction(tx)
+
+    async def _check_foreign(self, tx: bytes, network: str) -> None:
+        name, parsed = txid(tx), parse(tx)
+        if await self._client.mempool_entry(name) is not None:
+            return
+        outpoints = [each.outpoint for each in parsed.inputs]
+        for outpoint in outpoints:
+            self._check_not_close(outpoint, name)
+            if name not in self._publisher.spenders_of(outpoint):
+                self._check_free(outpoint)
+        (details,) = await self._client.wallet_details([tx], network)
+        ours = [outpoints[position] for position in details.our_inputs]
+        for outpoint, spender in zip(ours, await self._client.mempool_spenders(ours), strict=True):
+            if spender is not None:  # a funding or a fee bump may descend from it
+                raise Refused(f"tx: it would replace {spender[::-1].hex()} of the wallet; use `cpfp` instead")
+            if await self._client.mempool_entry(outpoint[0]) is not None:
+                self._check_not_sweep(outpoint, await self._client.wallet_transaction(outpoint[0]))
+        listed = {coin.outpoint for coin in await self._client.wallet_coins()}
+        locked = await self._client.locked()
+        spent_sat = sum(sat for n, sat in details.our_inputs.items() if outpoints[n] in listed | locked)
+        back_sat = sum(parsed.outputs[position].sat for position in details.our_outputs)
+        if spent_sat > back_sat:
+            await self._fundings.check_reserve(spent_sat - back_sat, 0)
+
+    def _check_not_close(self, outpoint: Outpoint, name: bytes) -> None:
+        """A commitment from elsewhere may be revoked, and would then lose the whole channel."""
+        record = self._channels.by_id.get(channel_id_of(*outpoint)) if outpoint[1] <= 0xFFFF else None
+        if record is None:
+            return
+        spent = record.channel.spent
+        if name not in self._publisher.waiting and not (spent and spent.height and spent.txid == name):
+            raise Refused(f"tx: it spends the channel {named(outpoint)}; use `close` or `forceclose`")
+
+    def _check_free(self, outpoint: Outpoint) -> None:
+        if self._fundings.is_reserved(outpoint) or self._publisher.spenders_of(outpoint):
+            raise Refused(f"{named(outpoint)} is needed by a funding transaction or a sweep")
+
+    def _check_not_sweep(self, outpoint: Outpoint, parent: bytes) -> None:
+        """A child raises the price of each replacement, and can pin a claim beyond its deadline."""
+        is_bump = any(each.witness and is_anchor_or_htlc(each.witness[-1]) for each in parse(parent).inputs)
+        if is_bump or self._publisher.claim(outpoint[0]) is not None:
+            raise Refused(
+                f"{named(outpoint)} is the output of a sweep that the node may replace by RBF; "
+                "use `bump` on its channel"
+            )
+
+
+def _selected(
+    utxo: Utxo, feerate_per_kw: int, max_fee_sat: int | None, replaced: MempoolEntry | None
+) -> Selection:
+    if not is_usable(utxo.script):
+        raise Refused(f"coin: {named(utxo.outpoint)} has a script whose spend cannot be sized")
+    if replaced is not None and feerate_per_kw < _package_per_kw(replaced) + INCREMENT_PER_KW:
+        least = _package_per_kw(replaced) + INCREMENT_PER_KW
+        raise Refused(
+            f"feerate_per_kw: {feerate_per_kw} does not replace the earlier child; use at least {least}"
+        )
+    need = Need(
+        weight=BARE_WEIGHT,
+        feerate_per_kw=feerate_per_kw,
+        max_fee_sat=utxo.sat,
+        replaced_fee_sat=replaced.fee_sat if replaced else 0,
+        needs_change=True,
+    )
+    chosen = select(need, [utxo], [])
+    if chosen is None or chosen.feerate_per_kw < feerate_per_kw:
+        raise Refused(f"coin: its {utxo.sat} sat cannot pay for {feerate_per_kw} sat/kw; use a lower feerate")
+    most_sat = utxo.sat * BUDGET_PERCENT // 100 if max_fee_sat is None else max_fee_sat
+    if chosen.fee_sat > most_sat:
+        raise Refused(f"max_fee_sat: this feerate costs {chosen.fee_sat} sat, and the limit is {most_sat}")
+    return chosen
+
+
+def _package_per_kw(entry: MempoolEntry) -> int:
+    return min(entry.feerate_per_kw, entry.ancestor_fee_sat * 1_000 // entry.ancestor_weight)
+
+
+@contextmanager
+def _nothing_sent() -> Iterator[None]:
+    try:
+        yield
+    except ChainUnavailable as error:
+        raise Refused(f"{error}; nothing was sent") from error

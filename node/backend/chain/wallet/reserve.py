@@ -1,0 +1,61 @@
+"""Coins of the wallet that are kept for closes: without them nobody can push a commitment or claim an HTLC in time."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from itertools import islice
+
+from node.backend.chain.bitcoind.chain_client import ChainClient
+from node.backend.channels.channels import Channels
+from node.errors import Refused
+from node.runtime import logs
+
+SAT_PER_CHANNEL = 10_000  # a child and a claim at 25 sat a virtual byte
+MAX_SAT = 100_000  # they seldom close together, and coins that come back pay for the next
+
+log = logs.get("reserve")
+
+
+class Reserve:
+    """Ours to keep, not to enforce: whoever has the wallet may spend it, and then an alarm says so."""
+
+    def __init__(self, channels: Channels, client: ChainClient) -> None:
+        self._channels = channels
+        self._client = client
+        self.wallet_sat: int | None = None  # when it was last asked
+        self.spending = asyncio.Lock()  # for who looks at what is free, and then takes it
+        self.promised_sat = 0  # to channels that are being opened: the wallet still has it
+
+    def wanted_sat(self, more: int = 0) -> int:
+        """With so many channels more than there are."""
+        needy = (1 for record in self._channels.by_id.values() if record.channel.form.has_anchors)
+        count = more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1))
+        return min(MAX_SAT, SAT_PER_CHANNEL * count)
+
+    def others_sat(self) -> int:
+        """What the channels need besides one of them that has anchors."""
+        return self.wanted_sat(-1)
+
+    async def look(self) -> None:
+        try:
+            self.wallet_sat = await self._client.wallet_balance()
+        except Refused as error:
+            log.debug("not_seen", error=str(error))
+
+    @asynccontextmanager
+    async def promise(self, funding_sat: int, channels: int = 1) -> AsyncIterator[None]:
+        """While channels are opened with it. Raises Refused where that would leave too little."""
+        async with self.spending:
+            wallet_sat, kept_sat = await self._client.wallet_balance(), self.wanted_sat(channels)
+            free_sat = wallet_sat - self.promised_sat - kept_sat
+            if funding_sat > free_sat:
+                others = f", {self.promised_sat} go into other channels now" if self.promised_sat else ""
+                raise Refused(
+                    f"funding_sat: {funding_sat} is too much: the wallet has {wallet_sat} sat{others}, and {kept_sat} sat "
+                    f"are the anchor reserve; at most {max(0, free_sat)} sat, less the fee, can go into a channel"
+                )
+            self.promised_sat += funding_sat
+        try:
+            yield
+        finally:
+            self.promised_sat -= funding_sat

@@ -1,0 +1,1 @@
+"""Following blocks and the mempool for the outputs that we watch."""

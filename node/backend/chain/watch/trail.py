@@ -1,0 +1,53 @@
+"""How far the chain's news have come to the channels: the last blocks whose news are stored with what they changed.
+
+After a restart the newest of them that is still in the chain says what has to be looked at, and what was believed of
+blocks that are no more.
+"""
+
+from msgspec import Struct, msgpack
+
+from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient
+from node.backend.store.store import Store
+
+KEY = "trail"
+MAX_TRAIL = 100  # BOLT 5: what is that deep is irrevocable; the row stays small, as every block writes it
+
+
+class Trail(Struct, frozen=True, array_like=True):
+    blocks: tuple[BlockId, ...] = ()  # ascending, of one branch, gaps allowed
+    unread_height: int | None = None  # from here up, bitcoind did not serve some blocks that a channel needs
+
+    def to(self, tip: BlockId) -> "Trail":
+        """One step on or back."""
+        below = tuple(block for block in self.blocks if block.height < tip.height)
+        return Trail((*below, tip)[-MAX_TRAIL:])
+
+    async def standing(self, client: ChainClient) -> "Trail":
+        """The part that is still in the chain; raises ChainUnavailable."""
+        now = await client.block_hashes([block.height for block in self.blocks])
+        blocks = tuple(b for b, digest in zip(self.blocks, now, strict=True) if b.hash == digest)
+        return Trail(blocks, self.unread_height)
+
+    @property
+    def height(self) -> int | None:
+        return self.blocks[-1].height if self.blocks else None
+
+    @property
+    def read_height(self) -> int | None:
+        """Up to here no block has to be read again."""
+        if self.height is None or self.unread_height is None:
+            return self.height
+        return min(self.height, self.unread_height - 1)
+
+
+NOWHERE = Trail()
+
+
+def load(store: Store) -> Trail:
+    """An empty one in a database that no backend has followed the chain with, or only an earlier release."""
+    data = store.meta(KEY)
+    return NOWHERE if data is None else msgpack.decode(data, type=Trail)
+
+
+def encode(trail: Trail) -> bytes:
+    return msgpack.encode(trail)

@@ -1,0 +1,22 @@
+"""The feature bits that the node announces."""
+
+from node.wire.features import Feature, Features
+
+FEATURES = Features.of(
+    compulsory=(Feature.VAR_ONION_OPTIN, Feature.OPTION_STATIC_REMOTEKEY, Feature.PAYMENT_SECRET),
+    optional=(
+        Feature.OPTION_DATA_LOSS_PROTECT,
+        Feature.OPTION_UPFRONT_SHUTDOWN_SCRIPT,
+        Feature.GOSSIP_QUERIES,
+        Feature.GOSSIP_QUERIES_EX,
+        Feature.BASIC_MPP,
+        Feature.OPTION_SUPPORT_LARGE_CHANNEL,
+        Feature.OPTION_ANCHORS,
+        Feature.OPTION_SHUTDOWN_ANYSEGWIT,
+        Feature.OPTION_PROVIDE_STORAGE,
+        Feature.OPTION_CHANNEL_TYPE,
+        Feature.OPTION_SCID_ALIAS,
+        Feature.OPTION_SIMPLE_CLOSE,
+        Feature.KEYSEND,
+    ),
+)

@@ -1,0 +1,1 @@
+"""HTLCs between channels: forwards, their circuits, and the interceptor."""

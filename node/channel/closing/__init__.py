@@ -1,0 +1,1 @@
+"""Cooperative close: shutdown and both fee negotiations."""

@@ -1,0 +1,1 @@
+"""BOLT 5: what a spent funding output means, and what can be claimed from it."""

@@ -1,0 +1,57 @@
+"""The signature that opens a claimed output, put into the transaction that the sweeper has built around it."""
+
+from collections.abc import Sequence
+from typing import assert_never
+
+from node.bitcoin.scripts import OP_CHECKSIG, OP_DUP, OP_EQUALVERIFY, OP_HASH160, PUSH_20
+from node.bitcoin.transaction import (
+    script_signature,
+    sighash,
+    with_witness,
+)
+from node.channel.model import Channel
+from node.channel.onchain.claims import Claim, Signer
+from node.crypto import keys as secp
+from node.crypto.derivation import ChannelKeys, derive_revocation_secret, derive_secret
+
+
+def signed(ch: Channel, keys: ChannelKeys, claim: Claim, tx: bytes, index: int) -> bytes:
+    """`tx` with input `index`, which spends the claim, opened. Nothing but witnesses may change after that."""
+    secret = _secret(keys, claim)
+    if (
+        claim.signer is Signer.PAYMENT and not ch.form.delay_blocks
+    ):  # P2WPKH: BIP 143 signs it as a P2PKH script
+        code = OP_DUP + OP_HASH160 + PUSH_20 + claim.script[2:] + OP_EQUALVERIFY + OP_CHECKSIG
+        signature = script_signature(secp.sign(secret, sighash(tx, index, code, claim.sat)))
+        return with_witness(tx, index, (signature, secp.public_key(secret)))
+    # bolt5.htlc_txs.our_signature
+    signature = script_signature(secp.sign(secret, sighash(tx, index, claim.script, claim.sat)))
+    if claim.pays is None:
+        return with_witness(tx, index, (signature, *claim.items, claim.script))
+    # BOLT 3, HTLC transactions: the peer leaves room for inputs and outputs that pay the fee
+    theirs = script_signature(claim.signature, ch.form.other_sighash)
+    return with_witness(tx, index, (b"", theirs, signature, *claim.items, claim.script))
+
+
+def _secret(keys: ChannelKeys, claim: Claim) -> bytes:
+    match claim.signer:
+        case Signer.DELAYED:
+            return derive_secret(keys.delayed_payment_base_secret, claim.point)
+        case Signer.PAYMENT:
+            return keys.payment_base_secret
+        case Signer.HTLC:
+            return derive_secret(keys.htlc_base_secret, claim.point)
+        case Signer.REVOCATION:
+            return derive_revocation_secret(keys.revocation_base_secret, claim.point)
+        case Signer.FUNDING:
+            return keys.funding_secret
+        case _:
+            assert_never(claim.signer)
+
+
+def is_ours(claim: Claim, witness: Sequence[bytes]) -> bool:
+    """Whether a spend of the claimed output takes the branch of the script that only we can sign for."""
+    if witness[-1:] != (claim.script,):  # P2WPKH has no other
+        return claim.signer is Signer.PAYMENT
+    signatures = 1 if claim.pays is None else 3
+    return len(witness) == signatures + len(claim.items) + 1 and tuple(witness[signatures:-1]) == claim.items

@@ -1,0 +1,44 @@
+"""What others took from a closed channel that was ours: read from the witness that they opened it with (BOLT 3)."""
+
+from node.bitcoin.scripts import OP_IF
+from node.bitcoin.transaction import parse
+from node.channel.events import OutputSpent
+from node.channel.model import SAT, Channel, Fulfilled, Spent
+from node.channel.onchain.claims import PENALTY
+from node.crypto.hashes import ripemd160
+
+TIMEOUT = b""  # before the script: no preimage
+# Items of the peer's witness where it takes back what it had offered: on our commitment directly, on its own by an
+# HTLC-timeout with two signatures.
+ITEMS_OF_TIMEOUT = {"local": 3, "remote": 5, "remote_next": 5}
+
+
+def lost_sat(ch: Channel, event: OutputSpent) -> int:
+    """Of the output that this spends; 0 where it was not ours, or we took it ourselves."""
+    spent = ch.spent
+    if spent is None or not event.height:
+        return 0
+    outpoint, sat = _output(spent, event)
+    witness = next((each.witness for each in parse(event.tx).inputs if each.outpoint == outpoint), ())
+    if len(witness) < 3:
+        return 0
+    *_, branch, script = witness
+    if (
+        script[:1] == OP_IF
+    ):  # a delayed balance: the holder was late with us, or we were the ones to be punished
+        is_cheater = spent.kind == "revoked"
+        return sat if branch == (TIMEOUT if is_cheater else PENALTY) else 0
+    if branch == TIMEOUT and len(witness) == ITEMS_OF_TIMEOUT.get(spent.kind):
+        ours = (h for h in ch.received.values() if isinstance(h.resolution, Fulfilled))
+        is_ours = any(h.amount_msat // SAT == sat and ripemd160(h.payment_hash) in script for h in ours)
+        return sat if is_ours else 0
+    return 0
+
+
+def _output(spent: Spent, event: OutputSpent) -> tuple[tuple[bytes, int], int]:
+    if not event.is_second:
+        return (spent.txid, event.output_index), parse(spent.tx).outputs[event.output_index].sat
+    for each in spent.second:
+        if each.from_output == event.output_index:
+            return (each.txid, each.output_index), each.sat
+    return (b"", 0), 0

@@ -1,0 +1,249 @@
+"""After a unilateral close: what spends the commitment's outputs tells us, and what its depth decides."""
+
+from collections.abc import Collection, Iterable, Iterator
+
+from msgspec.structs import replace
+
+from node.bitcoin import transaction
+from node.bitcoin.scripts import anchor, p2wsh
+from node.channel import events, views
+from node.channel.effects import Closed, Effect, Effects, HtlcFailed, HtlcFulfilled, HtlcSettled, Store
+from node.channel.model import ENDED, Channel, Fulfilled, Phase, SecondStage, Spent, State
+from node.channel.onchain import revoked
+from node.channel.onchain.claims import Claim, outputs, second_stage_script
+from node.crypto.derivation import ChannelKeys
+from node.crypto.hashes import sha256
+
+IRREVOCABLE_BLOCKS = 100  # BOLT 5, general nomenclature: no reorganisation is expected to reach that deep
+SETTLED_BLOCKS = 6  # what is less deep may be undone: no HTLC is failed upstream for it
+WORTH_CLAIMING_SAT = 200  # less than the cheapest claim costs at the lowest rate that is relayed
+# Less than twice what a claim costs at the highest rate that is paid without haste: it waits for fees to fall, though not
+# for ever.
+SMALL_SAT = 2_500
+PATIENCE_BLOCKS = 2_016
+PREIMAGE_SIZE = 32
+JUDGED = frozenset({"local", "remote", "remote_next", "revoked"})
+
+
+def funding_spent_by(ch: Channel, kind: str, number: int, event: events.FundingSpent) -> Spent:
+    """What is known of the transaction's outputs stays while it is merely confirmed, or no longer."""
+    if ch.spent is not None and ch.spent.tx == event.tx:
+        return replace(ch.spent, kind=kind, height=event.height)
+    return Spent(kind, event.tx, event.height, number=number)
+
+
+def watched_outputs(ch: Channel) -> dict[int, int]:
+    """The commitment's outputs whose fate concerns us, each with the height from which to look.
+
+    What is deep below the tip is not looked for again; what was spent while we were away is.
+    """
+    spent = ch.spent
+    if spent is None or spent.kind == "mutual" or ch.phase is Phase.CLOSED:
+        return {}
+    anchors = {p2wsh(anchor(party.funding_pubkey)) for party in (ch.local, ch.remote)}
+    since_height = spent.height or ch.height
+    return {
+        index: spent.outputs.get(index, since_height)
+        for index, output in enumerate(transaction.parse(spent.tx).outputs)
+        if output.script not in anchors
+        and ch.height < spent.outputs.get(index, ch.height) + IRREVOCABLE_BLOCKS  # bolt5.general.watch
+    }
+
+
+def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    """BOLT 5: a preimage counts as soon as it is seen; that the output is gone, once a block says so."""
+    ch, effects = learn(ch, preimages(transaction.parse(event.tx)).values())
+    if ch.spent is None:
+        return ch, effects
+    if not event.height:
+        after, forgotten = output_unspent(ch, events.OutputUnspent(event.output_index, event.is_second))
+        return after, effects or forgotten
+    if event.is_second:
+        spent = _second_spent(ch.spent, event.output_index, event.height, transaction.txid(event.tx))
+    else:
+        outputs = ch.spent.outputs | {event.output_index: event.height}
+        second = _second_stage(ch, keys, ch.spent, event)
+        revealed = set(ch.spent.preimage_outputs) - {event.output_index}
+        if (ch.spent.txid, event.output_index) in preimages(transaction.parse(event.tx)):
+            revealed.add(event.output_index)
+        spent = replace(
+            ch.spent,
+            outputs=outputs,
+            second=(*_without(ch.spent, event.output_index), *second),
+            preimage_outputs=tuple(sorted(revealed)),
+            spenders=ch.spent.spenders | {event.output_index: transaction.txid(event.tx)},
+        )
+    return replace(ch, spent=spent), effects or (Store(),)
+
+
+# bolt5.general.reorganisation
+def output_unspent(ch: Channel, event: events.OutputUnspent) -> tuple[Channel, Effects]:
+    if ch.spent is None:
+        return ch, ()
+    if event.is_second:
+        return replace(ch, spent=_second_spent(ch.spent, event.output_index, 0)), (Store(),)
+    if event.output_index not in ch.spent.outputs:
+        return ch, ()
+    outputs = {index: height for index, height in ch.spent.outputs.items() if index != event.output_index}
+    spent = replace(ch.spent, outputs=outputs, second=tuple(_without(ch.spent, event.output_index)))
+    return replace(ch, spent=spent), (Store(),)
+
+
+def revoked_unread(ch: Channel) -> int | None:
+    """The revoked commitment that a block holds, while nobody has looked up what HTLCs it had (RevokedFound)."""
+    spent = ch.spent
+    if spent is None or spent.kind != "revoked" or not spent.height or spent.revoked_htlcs is not None:
+        return None
+    return spent.number
+
+
+def revoked_found(ch: Channel, gone: Collection[bytes], commitment: bytes) -> tuple[Channel, Effects]:
+    if ch.spent is None or ch.spent.kind != "revoked":
+        return ch, ()
+    htlcs = revoked.held_by(ch, ch.spent.number, gone, commitment)
+    return replace(ch, spent=replace(ch.spent, revoked_htlcs=htlcs)), (Store(),)
+
+
+def _without(spent: Spent, output_index: int) -> Iterator[SecondStage]:
+    return (each for each in spent.second if each.from_output != output_index)
+
+
+def _second_spent(spent: Spent, output_index: int, height: int, spender: bytes = b"") -> Spent:
+    second = [
+        replace(each, spent_height=height, spender=spender) if each.from_output == output_index else each
+        for each in spent.second
+    ]
+    return replace(spent, second=tuple(second))
+
+
+def _second_stage(
+    ch: Channel, keys: ChannelKeys, spent: Spent, event: events.OutputSpent
+) -> Iterator[SecondStage]:
+    """What an HTLC transaction made of the output, if it was one. It may have other inputs, of other HTLCs too."""
+    tx = transaction.parse(event.tx)
+    script = second_stage_script(ch, keys, spent)
+    outpoint = spent.txid, event.output_index
+    for place, (each, output) in enumerate(zip(tx.inputs, tx.outputs, strict=False)):
+        # bolt5.revoked.invalidated
+        if each.outpoint == outpoint and script and output.script == p2wsh(script):
+            yield SecondStage(
+                from_output=event.output_index,
+                txid=transaction.txid(event.tx),
+                output_index=place,
+                sat=output.sat,
+                height=event.height,
+            )
+
+
+def block(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    """What a close by force settles as it gets deeper."""
+    spent = ch.spent
+    if spent is None or not spent.height or ch.height - spent.height + 1 < SETTLED_BLOCKS:
+        ch, told = _give_up(ch, _without_output(ch))
+        return ch, (Store(), *told) if told else ()
+    ours = outputs(ch, keys)
+    ch, told = _give_up(ch, _came_to_nothing(ch, spent, ours))
+    if not _is_over(ch, spent, ours):
+        return ch, (Store(), *told) if told else ()
+    # what the chain said nothing of: nobody will show a preimage any more
+    ch, last = _give_up(ch, _undecided(ch))
+    settled = [HtlcSettled(h.id, isinstance(h.resolution, Fulfilled)) for h in ch.received.values()]
+    # bolt5.failing.keep
+    return replace(ch, phase=Phase.CLOSED), (Store(), *told, *last, *settled, Closed())
+
+
+def _undecided(ch: Channel) -> list[int]:
+    """Offered HTLCs of which nothing has been told yet."""
+    open_ended = (h.id for h in ch.offered.values() if not isinstance(h.resolution, Fulfilled))
+    return [htlc_id for htlc_id in open_ended if htlc_id not in ch.given_up]
+
+
+def _give_up(ch: Channel, htlc_ids: Iterable[int]) -> tuple[Channel, Effects]:
+    """Told once, whatever commitment comes after a reorganisation."""
+    failed = tuple(htlc_ids)
+    return replace(ch, given_up=ch.given_up + failed), tuple([HtlcFailed(each, b"") for each in failed])
+
+
+def _without_output(ch: Channel) -> Iterator[int]:
+    """Offered HTLCs that no commitment has an output for which a block may hold: they need not wait for one."""
+    if (
+        ch.phase is not Phase.FORCE_CLOSED
+        or ch.is_doubted
+        or (ch.spent is not None and ch.spent.kind not in JUDGED)
+    ):
+        return
+    commits = (
+        (ch.local_commit, views.SIGNED, True),
+        (ch.remote_commit, views.UNREVOKED, False),
+        (ch.remote_next, views.SIGNED, False),
+    )
+    there = set[int]()
+    for commit, states, local in commits:
+        if commit is not None:
+            trimmed_below_msat = views.dust(
+                ch, local=local, feerate_per_kw=commit.feerate_per_kw
+            ).offered_msat
+            offered, _ = views.select(ch, states, local=local)
+            there |= {htlc.id for htlc in offered if htlc.amount_msat >= trimmed_below_msat}
+    yield from (htlc_id for htlc_id in _undecided(ch) if htlc_id not in there)
+
+
+def _came_to_nothing(ch: Channel, spent: Spent, ours: Collection[Claim]) -> Iterator[int]:
+    """Offered HTLCs that nobody can claim with a preimage any more (BOLT 5, HTLC output handling).
+
+    Where we lost data, or published an old state, the chain does not tell which those are.
+    """
+    if spent.kind not in JUDGED:
+        return
+    places = {claim.htlc_id: claim.output_index for claim in ours if claim.htlc_id is not None}
+    for htlc_id in _undecided(ch):  # bolt5.htlcs.absent_fulfilled
+        # one that is not in the commitment was decided when that was; else its output has to be gone as deep
+        # bolt5.htlcs.absent_failed
+        height = spent.outputs.get(places[htlc_id]) if htlc_id in places else spent.height
+        if height is not None and ch.height - height + 1 >= SETTLED_BLOCKS:  # bolt5.htlcs.fail_upstream
+            yield htlc_id
+
+
+def _is_over(ch: Channel, spent: Spent, ours: Collection[Claim]) -> bool:
+    """Whether nothing is left to be had, and no reorganisation will bring anything back."""
+    second = [(each.height, each.spent_height) for each in spent.second]
+    heights = [spent.height, *spent.outputs.values(), *(height for pair in second for height in pair)]
+    # a preimage may still come for what the peer has not taken back, and for what we can't tell the end of
+    waiting = (*ch.received.values(), *(ch.offered[htlc_id] for htlc_id in _undecided(ch)))
+    expiry = max((htlc.cltv_expiry for htlc in waiting), default=0)
+    calm_blocks = ch.height - max(*heights, expiry) + 1
+    name = spent.txid
+    taken = {(name, index) for index in spent.outputs}
+    least_sat = WORTH_CLAIMING_SAT if calm_blocks < PATIENCE_BLOCKS else SMALL_SAT
+    # bolt5.general.resolve
+    left = [each for each in ours if each.outpoint not in taken and each.sat >= least_sat]
+    return not left and calm_blocks >= IRREVOCABLE_BLOCKS
+
+
+def preimages(tx: transaction.Transaction) -> dict[tuple[bytes, int], bytes]:
+    """What may be a preimage, by the outpoint that it was shown for.
+
+    BOLT 3 has it right before the script, in an HTLC-success transaction as in a claim from the offerer's commitment;
+    a time-out has an empty item there, a penalty a longer one. One transaction may take many HTLCs.
+    """
+    # bolt5.htlcs.read_preimage
+    shown = ((spent.outpoint, spent.witness[-2]) for spent in tx.inputs if len(spent.witness) > 1)
+    return {outpoint: item for outpoint, item in shown if len(item) == PREIMAGE_SIZE}
+
+
+def learn(ch: Channel, preimages: Collection[bytes]) -> tuple[Channel, Effects]:
+    """Preimages that came by another way than the channel's own turns: told at once, whatever is in the way.
+
+    By hash, not by output: a commitment of any age may hold the HTLC, and of two with one hash the peer can take both.
+    """
+    known = {sha256(preimage): Fulfilled(preimage) for preimage in preimages}
+    offered, told = dict(ch.offered), list[Effect]()
+    for htlc in ch.offered.values():
+        resolution = known.get(htlc.payment_hash)
+        if resolution is None or htlc.resolution == resolution:
+            continue
+        if ch.phase in ENDED or htlc.state <= State.COMMITTED:
+            # else the peer's failure is half way through the commitments, and both sides must go on counting with it
+            offered[htlc.id] = replace(htlc, resolution=resolution)
+        told.append(HtlcFulfilled(htlc.id, resolution.preimage))
+    return (replace(ch, offered=offered), (Store(), *told)) if told else (ch, ())

@@ -1,0 +1,241 @@
+"""Module paths of earlier releases: each still imports, with a DeprecationWarning, and gives today's code."""
+
+import sys
+import warnings
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import find_spec
+from types import CodeType, ModuleType
+
+# A package stands for all its modules that have no line of their own. A tuple names the parts of a module that was split.
+MOVED: dict[str, str | tuple[str, ...]] = {
+    "lnsim.api_client": "lnsim.process.api_client",
+    "lnsim.background_graph": "lnsim.scenario.background_graph",
+    "lnsim.bench": "lnsim.commands.bench",
+    "lnsim.bench.closing_channels": "lnsim.commands.bench.fixtures.closing_channels",
+    "lnsim.bench.link_sender": "lnsim.commands.bench.fixtures.link_sender",
+    "lnsim.bench.loop": "lnsim.process.loop",
+    "lnsim.bench.peer_socket": "lnsim.commands.bench.fixtures.peer_socket",
+    "lnsim.bench.restarts": "lnsim.commands.bench.fixtures.restarts",
+    "lnsim.bench.stand_in": "lnsim.commands.bench.fixtures.stand_in",
+    "lnsim.bench.stored_channels": "lnsim.commands.bench.fixtures.stored_channels",
+    "lnsim.bench.watch": "lnsim.commands.bench.fixtures.watch",
+    "lnsim.bench.watched_backend": "lnsim.commands.bench.fixtures.watched_backend",
+    "lnsim.bitcoin_cli": "lnsim.chain.bitcoin_cli",
+    "lnsim.chain_control": "lnsim.chain.chain_control",
+    "lnsim.cli": "lnsim.commands.cli",
+    "lnsim.cluster": "lnsim.stages.cluster",
+    "lnsim.cluster.cluster": (
+        "lnsim.stages.cluster.cluster",
+        "lnsim.peers.hub",
+        "lnsim.process.waiting",
+        "lnsim.chain.model",
+    ),
+    "lnsim.cluster.gauges": "lnsim.peers.gauges",
+    "lnsim.cluster.generator": "lnsim.peers.generator",
+    "lnsim.cluster.page": "lnsim.peers.hub_page",
+    "lnsim.cluster.peer": "lnsim.peers.peer",
+    "lnsim.cluster.ports": "lnsim.process.ports",
+    "lnsim.cluster.process": "lnsim.process.process",
+    "lnsim.clustered_peer": "lnsim.peers.clustered_peer",
+    "lnsim.demo": "lnsim.commands.demo",
+    "lnsim.demo.place": "lnsim.process.place",
+    "lnsim.entry": "lnsim.commands.entry",
+    "lnsim.explore": "lnsim.commands.explore",
+    "lnsim.foreign": "lnsim.peers.foreign",
+    "lnsim.graph_generator": "lnsim.scenario.graph_generator",
+    "lnsim.json_lines": "lnsim.process.json_lines",
+    "lnsim.left_on_chain": "lnsim.chain.left_on_chain",
+    "lnsim.link_proxy": "lnsim.stages.cluster.link_proxy",
+    "lnsim.neighbour": "lnsim.conformance",
+    "lnsim.onion": "lnsim.stages.onion",
+    "lnsim.outage": "lnsim.stages.outage",
+    "lnsim.peer_load": "lnsim.peers.peer_load",
+    "lnsim.record": "lnsim.commands.record",
+    "lnsim.report.command": "lnsim.commands.report",
+    "lnsim.run.accounts": "lnsim.run.checks.accounts",
+    "lnsim.run.afterwards": "lnsim.run.checks.afterwards",
+    "lnsim.run.blocks": "lnsim.run.workloads.blocks",
+    "lnsim.run.books": "lnsim.run.checks.books",
+    "lnsim.run.burial": "lnsim.run.checks.burial",
+    "lnsim.run.by_force": "lnsim.run.workloads.force_closes",
+    "lnsim.run.channel_churn": "lnsim.run.workloads.channel_churn",
+    "lnsim.run.clues": "lnsim.run.checks.clues",
+    "lnsim.run.command": "lnsim.commands.run.command",
+    "lnsim.run.execute": "lnsim.commands.run.execute",
+    "lnsim.run.faults": "lnsim.run.workloads.faults",
+    "lnsim.run.hodl": "lnsim.run.workloads.hold_invoices",
+    "lnsim.run.invariants": "lnsim.run.checks.invariants",
+    "lnsim.run.leaks": "lnsim.run.checks.leaks",
+    "lnsim.run.ledger": "lnsim.run.checks.ledger",
+    "lnsim.run.light": "lnsim.run.workloads.light",
+    "lnsim.run.onion": "lnsim.run.workloads.onion",
+    "lnsim.run.payments": "lnsim.run.workloads.payments",
+    "lnsim.run.screen": "lnsim.commands.run.screen",
+    "lnsim.run.show": "lnsim.commands.run.show",
+    "lnsim.run.totals": "lnsim.run.checks.totals",
+    "lnsim.slow_backend": "lnsim.stages.cluster.slow_backend",
+    "lnsim.stage": "lnsim.scenario.stage",
+    "lnsim.swarm": "lnsim.peers.swarm",
+    "lnsim.target": "lnsim.stages.target",
+    "lnsim.view": "lnsim.commands.view",
+    "lnsim.view.time_left": "lnsim.report.time_left",
+    "lnsim.worker": "lnsim.peers.worker",
+    "lnsim.world": "lnsim.stages.world",
+    "lnsim.world.audit": "lnsim.stages.world.checks.audit",
+    "lnsim.world.coherent": "lnsim.stages.world.checks.coherent",
+    "lnsim.world.departed": "lnsim.stages.world.checks.departed",
+    "lnsim.world.fence": "lnsim.stages.world.checks.fence",
+    "lnsim.world.idle": "lnsim.stages.world.checks.idle",
+    "lnsim.world.inside": "lnsim.stages.world.checks.inside",
+    "lnsim.world.main": "lnsim.commands.world_run",
+    "lnsim.world.overheard": "lnsim.stages.world.checks.overheard",
+    "lnsim.world.rehearsal": "lnsim.stages.world.checks.rehearsal",
+    "lnsim.world.sizes": "lnsim.stages.world.checks.sizes",
+    "lnsim.world.stored": "lnsim.stages.world.checks.stored",
+    "node.backend.books.once": "node.backend.books.idempotency",
+    "node.backend.chain.bidder": "node.backend.chain.sweep.fee_bumper",
+    "node.backend.chain.bitcoind": "node.backend.chain.bitcoind.client",
+    "node.backend.chain.bitcoind_rpc": "node.backend.chain.bitcoind.rpc",
+    "node.backend.chain.block_follower": "node.backend.chain.watch.block_follower",
+    "node.backend.chain.chain_client": "node.backend.chain.bitcoind.chain_client",
+    "node.backend.chain.chain_watcher": "node.backend.chain.watch.chain_watcher",
+    "node.backend.chain.fundings": "node.backend.chain.wallet.fundings",
+    "node.backend.chain.mempool_turns": "node.backend.chain.watch.mempool_turns",
+    "node.backend.chain.pusher": "node.backend.chain.sweep.anchor_cpfp",
+    "node.backend.chain.recall": "node.backend.chain.watch.recall",
+    "node.backend.chain.reserve": "node.backend.chain.wallet.reserve",
+    "node.backend.chain.sweeper": "node.backend.chain.sweep.sweeper",
+    "node.backend.chain.trail": "node.backend.chain.watch.trail",
+    "node.backend.chain.watches": "node.backend.chain.watch.watches",
+    "node.backend.channels.htlcs": "node.backend.relay.htlcs",
+    "node.backend.channels.ties": "node.backend.relay.circuits",
+    "node.backend.recovery.depot": "node.backend.recovery.peer_storage",
+    "node.channel.claim_fees": "node.channel.onchain.claim_fees",
+    "node.channel.claim_witness": "node.channel.onchain.claim_witness",
+    "node.channel.claims": "node.channel.onchain.claims",
+    "node.channel.closing": "node.channel.closing.shutdown",
+    "node.channel.closing_legacy": "node.channel.closing.legacy",
+    "node.channel.closing_model": "node.channel.closing.model",
+    "node.channel.closing_simple": "node.channel.closing.simple",
+    "node.channel.losses": "node.channel.onchain.losses",
+    "node.channel.onchain": "node.channel.onchain.spends",
+    "node.channel.revoked": "node.channel.onchain.revoked",
+    "node.crypto.spoken": "node.crypto.signmessage",
+    "node.frontend.door": "node.frontend.proxy_protocol",
+    "node.frontend.shaking": "node.frontend.pending_handshakes",
+    "node.gossip.along": "node.pathfinding.along",
+    "node.gossip.claims": "node.pathfinding.failure_updates",
+    "node.gossip.liquidity": "node.pathfinding.liquidity",
+    "node.gossip.routes": "node.pathfinding.routes",
+    "node.gossip.search": "node.pathfinding.search",
+    "node.gossip.topology": "node.pathfinding.topology",
+    "node.operations.care": "node.operations.maintenance",
+    "node.operations.doctor": "node.operations.doctor.checks",
+    "node.operations.doctor_backend": "node.operations.doctor.backend",
+    "node.operations.doctor_tor": "node.operations.doctor.tor",
+    "node.operations.finding": "node.operations.doctor.finding",
+    "node.runtime.admin": "node.runtime.http.admin",
+    "node.runtime.allowance_config": "node.runtime.config.allowance",
+    "node.runtime.api_client": "node.runtime.http.api_client",
+    "node.runtime.backup_config": "node.runtime.config.backup",
+    "node.runtime.certificates": "node.runtime.tls.certificates",
+    "node.runtime.config": "node.runtime.config.model",
+    "node.runtime.documented": "node.runtime.config.documented",
+    "node.runtime.environment": "node.runtime.config.environment",
+    "node.runtime.http_body": "node.runtime.http.body",
+    "node.runtime.http_callers": "node.runtime.http.callers",
+    "node.runtime.http_client": "node.runtime.http.client",
+    "node.runtime.http_server": "node.runtime.http.server",
+    "node.runtime.limits_config": "node.runtime.config.limits",
+    "node.runtime.section": "node.runtime.config.section",
+    "node.runtime.tls": "node.runtime.tls.mutual",
+    "node.runtime.tls_listener": "node.runtime.tls.listener",
+    "node.runtime.tor_config": "node.runtime.config.tor",
+    "node.runtime.web_config": "node.runtime.config.web",
+}
+
+
+def places_of(old: str) -> tuple[str, ...]:
+    """Where the module is today; empty if it has not moved."""
+    package = old
+    while package and package not in MOVED:
+        package = package.rpartition(".")[0]
+    if not package or (package != old and _became_package(package)):
+        return ()
+    return tuple(place + old.removeprefix(package) for place in _listed(package))
+
+
+def _listed(old: str) -> tuple[str, ...]:
+    places = MOVED[old]
+    return (places,) if isinstance(places, str) else places
+
+
+def _became_package(old: str) -> bool:
+    return any(place.startswith(f"{old}.") for place in _listed(old))
+
+
+def _warn(old: str, new: str) -> None:
+    """Blames the first caller outside this file; `warnings` itself skips importlib's frames."""
+    warnings.warn(f"{old} has moved: import {new}", DeprecationWarning, stacklevel=3)
+
+
+def _lookup(old: str, places: Sequence[str], *, warns: bool) -> Callable[[str], object]:
+    """A module's `__getattr__`. It leaves submodules to the import system."""
+
+    def find(name: str) -> object:
+        if not name.startswith("__") and not (warns and find_spec(f"{old}.{name}")):
+            for module in map(import_module, places):
+                if hasattr(module, name):
+                    if warns:
+                        _warn(f"{old}.{name}", f"it from {module.__name__}")
+                    return getattr(module, name)
+        raise AttributeError(f"module {old!r} has no attribute {name!r}")
+
+    return find
+
+
+class _Package(SourceFileLoader):
+    """Loads a package that took a module's name, and gives it that module's attributes."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        vars(module)["__getattr__"] = _lookup(self.name, places_of(self.name), warns=True)
+
+
+class _Alias(SourceFileLoader):
+    """Loads an old path. `python -m` runs the file of its first place."""
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        return super().get_code(self.name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        places = places_of(self.name)
+        _warn(self.name, " or ".join(places))
+        if len(places) == 1 and not hasattr(module, "__path__"):
+            sys.modules[self.name] = import_module(places[0])  # the same object, so that patching it works
+        else:
+            vars(module)["__getattr__"] = _lookup(self.name, places, warns=False)
+
+
+class OldPaths:
+    """A finder for `sys.meta_path`."""
+
+    @staticmethod
+    def find_spec(name: str, path: Sequence[str] | None, _target: object = None, /) -> ModuleSpec | None:
+        if not (places := places_of(name)):
+            return None
+        if name in MOVED and _became_package(name):
+            if (spec := PathFinder.find_spec(name, path)) and spec.origin:
+                spec.loader = _Package(name, spec.origin)
+            return spec
+        new = find_spec(places[0])
+        if new is None or new.origin is None:
+            return None
+        was_package = new.submodule_search_locations is not None or any(
+            old.startswith(f"{name}.") for old in MOVED
+        )
+        spec = ModuleSpec(name, _Alias(name, new.origin), origin=new.origin, is_package=was_package)
+        spec.has_location = True
+        return spec

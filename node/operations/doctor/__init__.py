@@ -1,0 +1,1 @@
+"""`lnnode doctor`: checks of a configuration and of what it points to."""

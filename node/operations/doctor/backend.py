@@ -1,0 +1,170 @@
+"""The doctor's look at what a backend depends on: database, chain, clock, wallet, and the backend that runs."""
+
+import asyncio
+import sqlite3
+from collections.abc import AsyncIterator, Iterator
+from typing import TYPE_CHECKING
+
+from node.errors import Refused
+from node.operations.doctor.finding import Finding, Level, bad, good, warn
+from node.runtime.config.model import BackendConfig
+from node.runtime.release import release
+
+if TYPE_CHECKING:
+    from node.backend.chain.bitcoind.chain_client import ChainClient
+    from node.operations.doctor.state import Contents
+
+MAX_CLOCK_AHEAD_S = 600  # of a block's time over ours: miners' clocks differ by less, on the whole
+MAX_TIP_AGE_S = 3 * 3_600  # without a block on a public chain: either it is not synced or our clock is ahead
+CHAIN_TIMEOUT_S = 5.0  # the client itself waits for as long as a bitcoind takes to load
+INSTALL_POSTGRES = "pip install 'lnsim[postgres]'"
+TIME_AT, TIME_SIZE = 68, 4  # of a block's header
+
+
+def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
+    if config.database:
+        yield from _postgres(config, now_s)
+        return
+    from node.backend.store.sqlite_store import DATABASE  # noqa: PLC0415 - only here
+    from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - as above
+
+    yield from doctor_state.engine(config, is_empty=False)
+    path = config.directory / DATABASE
+    if not path.exists():
+        yield warn(
+            f"database: {path} is not there", "expected before the first start; otherwise restore your backup"
+        )
+        return
+    try:
+        db = sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=1.0)
+        try:
+            (answer,) = db.execute("PRAGMA quick_check").fetchone()
+            epoch = db.execute("SELECT value FROM meta WHERE key = 'epoch'").fetchone()
+        finally:
+            db.close()
+    except sqlite3.Error as error:
+        if "locked" in str(error):
+            yield good(f"database: {path} is held by a running backend; stop it to have its contents checked")
+        else:
+            yield bad(f"database: {path}: {error}", "restore your backup (docs/operate/backup-recovery.md)")
+        return
+    if answer == "ok":
+        yield good(f"database: {path} is sound, epoch {int.from_bytes(epoch[0], 'big') if epoch else 0}")
+    else:
+        yield bad(
+            f"database: {path}: {answer}",
+            "do not start on it: restore your backup (docs/operate/backup-recovery.md)",
+        )
+
+
+def _postgres(config: BackendConfig, now_s: float) -> Iterator[Finding]:
+    try:
+        from node.operations.doctor import postgres as doctor_postgres  # noqa: PLC0415 - needs an extra
+        from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - likewise
+    except ImportError as error:
+        yield bad(f"database: {error}", INSTALL_POSTGRES)
+        return
+    found = list(doctor_postgres.examine(config.database, now_s))
+    yield from found
+    if all(each.level is not Level.BAD for each in found):
+        try:
+            yield from doctor_state.postgres(config, lambda: contents(config))
+        except Refused as error:
+            yield bad(str(error), "see docs/operate/database.md")
+
+
+def contents(config: BackendConfig) -> "Contents":
+    """Of its PostgreSQL database. Raises Refused."""
+    try:
+        from node.operations.doctor import postgres as doctor_postgres  # noqa: PLC0415 - needs an extra
+    except ImportError as error:
+        raise Refused(f"database: {error}; {INSTALL_POSTGRES}") from error
+    return doctor_postgres.contents(config.database)
+
+
+async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
+    from node.backend.store.identity import CHAIN_HASHES  # noqa: PLC0415 - a frontend never needs it
+    from node.standalone import chain_client  # noqa: PLC0415 - as above
+
+    client, http = chain_client(config.bitcoind)
+    try:
+        async with asyncio.timeout(CHAIN_TIMEOUT_S):
+            tip = await client.best_block()
+        (genesis,) = await client.block_hashes([0])
+        block = await client.block(tip.hash)
+        if genesis == CHAIN_HASHES[config.network]:
+            yield good(f"chain: bitcoind is on {config.network}, block {tip.height}")
+        else:
+            yield bad(f"chain: bitcoind is not on {config.network}", "set network, or bitcoind.url")
+        if block is not None:
+            yield _clock(
+                int.from_bytes(block[TIME_AT : TIME_AT + TIME_SIZE], "little") - now_s, config.network
+            )
+        yield await _mempool(client, config.bitcoind.zmq)
+        balance_sat = await client.wallet_balance()
+        yield good(f'wallet: "{config.bitcoind.wallet}" is loaded, {balance_sat} sat')
+        if await client.is_wallet_locked():
+            yield warn(
+                f'wallet: "{config.bitcoind.wallet}" is locked, no channel can be opened',
+                "unlock it with bitcoin-cli walletpassphrase",
+            )
+    except (Refused, TimeoutError) as error:
+        yield bad(
+            f"chain: {str(error) or 'no answer in time'}",
+            "check bitcoind.url and its credentials; a wallet that is not there: bitcoin-cli createwallet NAME",
+        )
+    finally:
+        await http.close()
+
+
+async def _mempool(client: "ChainClient", endpoint: str) -> Finding:
+    from node.backend.chain import chain_start  # noqa: PLC0415 - only here
+
+    if await chain_start.is_blocks_only(client):
+        return bad(f"chain: {chain_start.BLOCKS_ONLY}", chain_start.RELAY_TRANSACTIONS)
+    try:
+        topics = await client.notices(endpoint) if endpoint else frozenset()
+    except Refused as error:  # an rpcwhitelist may lack the call: what follows is asked all the same
+        return warn(f"chain: no word of what bitcoind tells by ZMQ: {error}", chain_start.TELL_TRANSACTIONS)
+    if "pubrawtx" not in topics:
+        return warn(f"chain: {chain_start.UNSEEN}", chain_start.TELL_TRANSACTIONS)
+    return good(f"chain: bitcoind tells of blocks and transactions at {endpoint}")
+
+
+def _clock(ahead_s: float, network: str) -> Finding:
+    if ahead_s > MAX_CLOCK_AHEAD_S:
+        return bad(
+            f"clock: the last block is {ahead_s:.0f} s in our future", "set the clock: run an NTP client"
+        )
+    if network != "regtest" and -ahead_s > MAX_TIP_AGE_S:
+        return warn(
+            f"clock: the last block is {-ahead_s / 3_600:.1f} h old", "is bitcoind synced, the clock right?"
+        )
+    return good("clock: fits the last block's")
+
+
+def running(config: BackendConfig) -> Iterator[Finding]:
+    """What a backend that runs here says, where one does."""
+    from node.runtime.http.api_client import NobodyAnswers, api_of, call  # noqa: PLC0415 - only here
+
+    try:
+        view = call(api_of(config), "cluster")
+    except NobodyAnswers:
+        yield good("no backend runs here now")
+        return
+    except Refused as error:
+        yield bad(f"API: {error}", "does it run with this configuration?")
+        return
+    theirs, ours = view["backend"]["version"], release()
+    if theirs != ours:
+        yield warn(
+            f"versions: the backend that runs is {theirs}, installed is {ours}", "restart it when it suits"
+        )
+    if view["backend"]["chain_trouble"]:
+        yield bad(f"chain: {view['backend']['chain_trouble']}", "fix bitcoind: no channel is safe without it")
+    for each in view["frontends"]:
+        if each["version"] != theirs:
+            yield warn(
+                f"versions: frontend {each['id']} runs {each['version']}, the backend {theirs}", "upgrade it"
+            )
+    yield good(f"a backend runs here, with {len(view['frontends'])} frontends")

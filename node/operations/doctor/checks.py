@@ -1,0 +1,222 @@
+"""Looks at a host before and while a process of a node runs on it, and says what to mend. Changes nothing."""
+
+import asyncio
+import errno
+import os
+import socket
+import stat
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from typing import assert_never
+
+from msgspec import Struct
+
+from node.errors import Refused
+from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor import link as doctor_link
+from node.operations.doctor import tor as doctor_tor
+from node.operations.doctor.finding import Finding, Level, bad, good, warn
+from node.operations.probe import is_alive
+from node.runtime.addresses import split_address
+from node.runtime.config.model import (
+    KINDS,
+    BackendConfig,
+    FrontendConfig,
+    StandaloneConfig,
+    TlsConfig,
+    kind_of_file,
+    load,
+)
+from node.runtime.config.section import Section
+from node.runtime.files import raise_file_limit
+from node.runtime.release import release
+from node.runtime.tls import mutual as tls
+from node.runtime.tls.certificates import Role, member_of, read_certificate
+
+MIN_FILES = 4_096  # sockets are files
+MIN_DAYS = 30  # that a certificate is still good for
+
+
+class Patient(Struct, frozen=True):
+    kind: str
+    config: Section
+
+
+def patient(path: Path, kind: str | None) -> Patient:
+    """The configuration, and what it is of: told by its fields unless said. Raises Refused."""
+    name = kind or kind_of_file(path)
+    if name not in KINDS:
+        raise Refused(f'"{name}" is not a kind of process; use one of {", ".join(KINDS)}')
+    return Patient(name, load(KINDS[name], path))
+
+
+async def examine(who: Patient, now_s: float) -> list[Finding]:
+    """All that was found, good news too."""
+    found = [good(f"lnnode {release()}, configuration of a {who.kind}"), *_files()]
+    config = who.config
+    match config:
+        case BackendConfig():
+            found += [each async for each in _backend(config, now_s)]
+            found += [each async for each in doctor_tor.socks("tor.socks", config.tor.socks, elsewhere=True)]
+        case FrontendConfig():
+            found += [each async for each in _frontend(config, now_s)]
+            found += [each async for each in doctor_tor.socks("socks", config.socks, elsewhere=False)]
+        case StandaloneConfig():
+            found += port("listen", config.listen)
+            found += [each async for each in _backend(config.backend, now_s)]
+            proxy = config.backend.tor.socks
+            found += [each async for each in doctor_tor.socks("tor.socks", proxy, elsewhere=False)]
+        case _:
+            assert_never(config)  # type: ignore[arg-type]  # no other section is in KINDS
+    return found
+
+
+def worst(found: list[Finding]) -> Level:
+    return max((each.level for each in found), default=Level.GOOD)
+
+
+async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
+    is_running = await asyncio.to_thread(is_alive, config.admin)
+    for name, address in (*leaders_ports(config), ("admin", config.admin)):
+        for finding in port(name, address, is_running=is_running):
+            yield finding
+    for finding in (
+        *credentials(config, Role.BACKEND, now_s),
+        *_secrets(config),
+        *doctor_tor.address_file(config.tor),
+        *doctor_backend.database(config, now_s),
+    ):
+        yield finding
+    async for finding in doctor_backend.chain(config, now_s):
+        yield finding
+    for finding in doctor_backend.running(config):
+        yield finding
+
+
+def leaders_ports(config: BackendConfig) -> list[tuple[str, str]]:
+    """Each setting with its address; a standby opens these when it takes over."""
+    return [
+        ("link", config.link_address),
+        ("api", config.api_address),
+        ("cluster.listen", config.cluster.listen),
+        ("web.listen", config.web.listen),
+    ]
+
+
+async def _frontend(config: FrontendConfig, now_s: float) -> AsyncIterator[Finding]:
+    found = [*credentials(config, Role.FRONTEND, now_s), *_certified_name(config)]
+    is_running = await asyncio.to_thread(is_alive, config.admin)
+    found += port("listen", config.listen, is_running=is_running or config.cluster.is_managed)  # it is shared
+    found += port("proxy_listen", config.proxy_listen, is_running=is_running)
+    found += port("admin", config.admin, is_running=is_running)
+    for finding in found:
+        yield finding
+    async for finding in doctor_link.backends(config):
+        yield finding
+
+
+def _files() -> Iterator[Finding]:
+    limit = raise_file_limit()
+    if limit < MIN_FILES:
+        yield warn(
+            f"{limit} open files are allowed",
+            f"raise LimitNOFILE to {MIN_FILES} or more: each peer needs one",
+        )
+    else:
+        yield good(f"{limit} open files are allowed")
+
+
+def port(
+    name: str, address: str, *, is_running: bool = False, must_be_free: bool = False
+) -> Iterator[Finding]:
+    """Whether it can be had, or somebody has it. `is_running`: the process that it is meant for."""
+    if not address:
+        return
+    kind, host, number = split_address(address)
+    if kind == "unix":
+        folder = Path(host).parent
+        if folder.exists() and stat.S_IMODE(folder.stat().st_mode) & 0o002:
+            yield bad(f"{name}: everybody may write to {folder}", f"chmod o-w {folder}")
+        return
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with socket.socket(family) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((host, number))
+        except OSError as error:
+            text, remedy = f"{name}: {address}: {error.strerror}", "see `ss -ltnp`, or choose another address"
+            if must_be_free:
+                yield bad(text, remedy)
+            elif is_running and error.errno == errno.EADDRINUSE:
+                yield good(f"{name}: {address} is in use")
+            else:
+                yield warn(text, f"expected while this process runs; otherwise {remedy}")
+        else:
+            yield good(f"{name}: {address} is free")
+
+
+def credentials(config: BackendConfig | FrontendConfig, role: Role, now_s: float) -> Iterator[Finding]:
+    if not config.cluster.is_managed:
+        yield from certificates(config.tls, role, now_s)
+    elif role is Role.BACKEND and not os.path.lexists(Path(config.tls.certificate).expanduser()):
+        yield good("certificates: the backend issues its own when it starts to lead")
+    else:
+        remedy = (
+            "a running member renews by itself; one that was removed or has expired joins with a new token"
+        )
+        found = certificates(config.tls, role, now_s)
+        yield from (Finding(each.level, each.text, each.mend and remedy) for each in found)
+
+
+def certificates(config: TlsConfig, role: Role, now_s: float) -> Iterator[Finding]:
+    """Files, rights, dates and role, as a process would look at them at its start."""
+    if not config.configured:
+        return
+    try:
+        tls.check(config, role)
+    except Refused as error:
+        yield bad(f"certificates: {error}", "see docs/operate/manual-setup.md")
+        return
+    path = Path(config.certificate).expanduser()
+    held = read_certificate(path.read_bytes(), "tls.certificate")
+    days = int((held.not_valid_after_utc.timestamp() - now_s) / 86_400)
+    if days < MIN_DAYS:
+        yield warn(
+            f"certificates: {path} ends in {days} days", "lnnode certs issue it again, and copy both files"
+        )
+    else:
+        yield good(f"certificates: {path} is good for {days} days")
+
+
+def _certified_name(config: FrontendConfig) -> Iterator[Finding]:
+    """A frontend gets in under its certificate's name alone; systemd's unit gives it one, HOST-N."""
+    path = Path(config.tls.certificate).expanduser()
+    try:
+        member = member_of(read_certificate(path.read_bytes(), "tls.certificate"))
+    except (OSError, Refused):  # none, or one that was complained of
+        return
+    if member.role is Role.SHARED:
+        return
+    if config.id and config.id != member.name:
+        yield bad(
+            f'certificates: {path} is that of "{member.name}", not of "{config.id}"',
+            f"lnnode certs issue {config.id}, or set id to {member.name}",
+        )
+    else:
+        yield good(f'certificates: the backend takes this frontend as "{member.name}", and under no other id')
+
+
+def _secrets(config: BackendConfig) -> Iterator[Finding]:
+    from node.backend.store.identity import SEED_FILE  # noqa: PLC0415 - a frontend never needs it
+
+    path = config.directory / SEED_FILE
+    if not path.exists():
+        yield warn(
+            f"{path} is not there", "expected before the first start; otherwise restore it from your backup"
+        )
+        return
+    mode = stat.S_IMODE(path.stat().st_mode)
+    if mode & 0o077:
+        yield bad(f"{path} may be read by others ({mode:o})", f"chmod 600 {path}")
+    else:
+        yield good(f"{path} is its owner's alone")

@@ -1,0 +1,96 @@
+"""The options and the output of `lnnode doctor`. It imports its checks when it runs."""
+
+import asyncio
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from node.errors import Refused
+from node.operations.doctor.finding import Finding, Level, bad
+from node.runtime.addresses import split_address
+from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, find_configs
+from node.runtime.config.model import KINDS, BackendConfig, StandaloneConfig
+from node.runtime.runtime import SystemRuntime
+
+SIGNS = {Level.GOOD: "ok  ", Level.WARNING: "WARN", Level.BAD: "BAD "}
+
+
+def doctor(
+    config: Annotated[
+        Path | None,
+        typer.Argument(help="YAML configuration of a process. By default, each one of this host."),
+    ] = None,
+    kind: Annotated[
+        str | None, typer.Option(help="backend, frontend or standalone. Detected from the file by default.")
+    ] = None,
+    *,
+    cluster: Annotated[
+        bool,
+        typer.Option(
+            "--cluster",
+            help="On the leader's host: also shake hands with every member, and test the standby.",
+        ),
+    ] = False,
+    through: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="With --cluster: HOST:PORT of a balancer, instead of port 9735 of each. Repeatable."
+        ),
+    ] = None,
+    socks: Annotated[
+        str,
+        typer.Option(help="With --cluster: Tor's SOCKS port, to dial onion addresses. Default: `tor.socks`."),
+    ] = "",
+    quiet: Annotated[bool, typer.Option("--quiet", help="Print only problems.")] = False,
+) -> None:
+    """Check this host, or the whole cluster, and suggest fixes. Exits with 1 on a serious problem."""
+    from node.operations.doctor.checks import examine, patient, worst  # noqa: PLC0415 - loads much
+
+    if (through or socks) and not cluster:
+        raise Refused("--through and --socks need --cluster")
+    for address in (*(through or ()), *filter(None, [socks])):
+        split_address(address)
+    paths = (
+        [config] if config else [path for each in ([kind] if kind else KINDS) for path in find_configs(each)]
+    )
+    if not paths:
+        raise Refused(
+            f"no configuration in {USER_DIRECTORY} or {SYSTEM_DIRECTORY}; name a file, or run `lnnode init`"
+        )
+    patients = {path: patient(path, kind) for path in paths}
+    sections = (each.config for each in patients.values())
+    backends = [each.backend if isinstance(each, StandaloneConfig) else each for each in sections]
+    backend = next((each for each in backends if isinstance(each, BackendConfig)), None)
+    if cluster and backend is None:
+        raise Refused("--cluster: needs a backend's configuration; run it on the leader's host")
+    now = SystemRuntime(lambda *_: None).now
+    found: list[Finding] = []
+    for path, who in patients.items():
+        found += _shown(
+            "" if config and not cluster else str(path), asyncio.run(examine(who, now())), quiet=quiet
+        )
+    if cluster and backend:
+        found += _shown("cluster", _cluster(backend, through or [], socks, now()), quiet=quiet)
+    if worst(found) is Level.BAD:
+        raise typer.Exit(1)
+
+
+def _cluster(config: BackendConfig, through: list[str], socks: str, now_s: float) -> list[Finding]:
+    from node.operations.doctor import cluster as doctor_cluster  # noqa: PLC0415 - only here
+    from node.runtime.http.api_client import NobodyAnswers, api_of, call  # noqa: PLC0415 - as above
+
+    try:
+        info, members = (call(api_of(config), name) for name in ("getinfo", "members"))
+    except NobodyAnswers:
+        return [bad("no backend leads on this host", "start it, or run this on the leader's host")]
+    return asyncio.run(doctor_cluster.examine(info, members, through, socks or config.tor.socks, now_s))
+
+
+def _shown(title: str, found: list[Finding], *, quiet: bool) -> list[Finding]:
+    shown = [each for each in found if not (quiet and each.level is Level.GOOD)]
+    if title and shown:
+        typer.secho(f"{title}:", bold=True)
+    for each in shown:
+        typer.echo(f"{SIGNS[each.level]}  {each.text}" + (f"\n      {each.mend}" if each.mend else ""))
+    return found

@@ -1,0 +1,138 @@
+"""What a node needs of its operator: alarms, closes by force, copies of the database, payments that hang."""
+
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from node.errors import Refused
+from node.inputs.text import printable
+from node.operations.asking import Node, asks
+from node.operations.daily import (
+    AsJson,
+    ChannelName,
+    channel_name,
+    find_channel,
+    per_kw,
+    print_json,
+    print_table,
+    shown_sat,
+)
+from node.runtime.config.model import load_backend
+
+COPY_TIMEOUT_S = 3_600.0  # a large database on a slow disk
+
+
+def register(app: typer.Typer) -> None:
+    for command in (alarms, closes, bump, htlcs, backup):
+        app.command(rich_help_panel="Monitoring and maintenance")(asks(command))
+
+
+def alarms(node: Node, as_json: AsJson = False) -> None:
+    """List conditions that need attention. Exits with 1 if one is urgent."""
+    seen = node("alarms")
+    if as_json:
+        print_json(seen)
+    elif not seen:
+        typer.echo("no alarms")
+    else:
+        for each in seen:
+            typer.secho(printable(each["text"]), fg="red" if each["urgent"] else "yellow")
+            typer.echo(f"    {each['remedy']}")
+    if any(each["urgent"] for each in seen):
+        raise typer.Exit(1)
+
+
+def closes(node: Node, as_json: AsJson = False) -> None:
+    """List force closes with their unswept outputs and deadlines."""
+    seen = node("closes", mempool=True)["closes"]
+    if as_json:
+        print_json(seen)
+        return
+    print_table(
+        ("channel", "peer", "output", "sat", "deadline", "state"),
+        (row for close in seen for row in _claims(close)),
+        "none",
+        aside=("peer", "state"),
+    )
+
+
+def _claims(close: dict[str, Any]) -> list[tuple[str, ...]]:
+    names = channel_name(close), close["node_id"][:16]
+    claims = [*close["claims"], *close["expected"]]
+    if not claims and close["commitment"] is None:
+        return [(*names, "unknown", "", "", "waits for the peer's force close")]
+    if not claims:
+        depth = f"{close['depth']} confirmations" if close["depth"] else "commitment unconfirmed"
+        return [(*names, "nothing to sweep", "", "", depth)]
+    return [
+        (
+            *names,
+            each["what"].replace("_", " "),
+            f"{each['sat']:,}",
+            str(each.get("deadline_height") or "-"),
+            each["state"],
+        )
+        for each in claims
+    ]
+
+
+def bump(
+    node: Node,
+    channel: ChannelName,
+    sat_per_vbyte: Annotated[float, typer.Argument(min=1, help="Minimum feerate in sat/vB.")],
+) -> None:
+    """Raise the feerate of a force close: CPFP the unconfirmed commitment and RBF its sweeps."""
+    found = find_channel(node("channels"), channel)
+    node("bump", channel_id=found["channel_id"], feerate_per_kw=per_kw(sat_per_vbyte))
+    typer.echo("feerate raised; `lnnode closes` shows the progress")
+
+
+def htlcs(
+    node: Node,
+    payment_hash: Annotated[str, typer.Argument(help="Show only the HTLCs of this payment.")] = "",
+    as_json: AsJson = False,
+) -> None:
+    """List pending HTLCs and what each is waiting for."""
+    seen = node("htlcs", payment_hash=payment_hash)["htlcs"]
+    if as_json:
+        print_json(seen)
+        return
+    print_table(
+        ("payment", "peer", "direction", "sat", "blocks left", "waits for"),
+        (
+            (
+                each["payment_hash"][:16],
+                each["node_id"][:16],
+                each["direction"],
+                shown_sat(each["amount_msat"]),
+                str(each["blocks_left"]),
+                each["waits_for"] or "-",
+            )
+            for each in seen
+        ),
+        "no pending HTLCs",
+    )
+
+
+def backup(
+    node: Node,
+    places: Annotated[
+        list[Path],
+        typer.Argument(
+            metavar="[CONFIG] TARGET",
+            help="TARGET is a new file on the backend's host. With CONFIG, the backend need not be running.",
+        ),
+    ],
+) -> None:
+    """Copy the SQLite database. Read docs/operate/backup-recovery.md before restoring a copy."""
+    *configs, target = places
+    if len(configs) > 1:
+        raise Refused(f"expected [CONFIG] TARGET, got {len(places)} paths")
+    if configs:
+        from node.backend.store.backup import take  # noqa: PLC0415 - loads the database's library
+
+        typer.echo(take(load_backend(configs[0]), target.absolute()))
+        return
+    made = node("backup", answer_s=COPY_TIMEOUT_S, target=str(target.absolute()))
+    typer.echo(f"{made['target']}, {made['duration_ms'] / 1_000:.1f} s")

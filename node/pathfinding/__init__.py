@@ -1,0 +1,1 @@
+"""Pathfinding: routes over the public graph, and what payments showed of its liquidity."""

@@ -1,0 +1,63 @@
+"""channel_updates that failures of our payments have shown: for our own routes, never part of the graph that others see.
+
+A node may send one only to whoever pays (BOLT 4, receiving failure codes), and passed on it would say who that was.
+"""
+
+from node.errors import MalformedMessage
+from node.gossip import raw as gossip
+from node.gossip.graph import Graph
+from node.gossip.validation import is_signed_by
+from node.pathfinding.topology import Topology
+
+MAX_CLAIMS = 1_000  # any node on a route can make one for each attempt of ours
+
+
+class Claims:
+    """What nodes said of their channels, where the graph has nothing newer."""
+
+    def __init__(self, graph: Graph, topology: Topology) -> None:
+        self._graph = graph
+        self._topology = topology
+        self._written_in = topology.version
+        self._updates: dict[tuple[int, int], bytes] = {}  # by channel and side
+
+    def hear(self, raw: bytes, node_id: bytes) -> None:
+        """A channel_update in a failure of this node, as yet unchecked."""
+        try:
+            if gossip.check_size(raw) != gossip.CHANNEL_UPDATE:
+                return
+        except MalformedMessage:
+            return
+        key = int.from_bytes(gossip.update_channel(raw), "big"), gossip.update_direction(raw)
+        if not self._is_news(key, raw, node_id) or not is_signed_by(raw, node_id):
+            return
+        self._updates.pop(key, None)
+        self._updates[key] = raw
+        if len(self._updates) > MAX_CLAIMS:
+            del self._updates[next(iter(self._updates))]
+        self._topology.update(raw)  # bolt4.blame.update
+
+    def refresh(self, now_s: float) -> None:
+        """Before a search: a topology that was rebuilt knows of the graph alone."""
+        self._topology.refresh(now_s)
+        if self._topology.version == self._written_in:
+            return
+        self._written_in = self._topology.version
+        for key, raw in self._updates.items():
+            channel = self._graph.channels.get(key[0])
+            if channel is not None and self._is_news(key, raw, channel.node_id(key[1])):
+                self._topology.update(raw)
+
+    def terms(self, short_channel_id: int, node_id: bytes, target: bytes) -> gossip.UpdateFields | None:
+        """What this node has said of its channel to the other, which may be known from a route hint alone."""
+        raw = self._updates.get((short_channel_id, int(node_id > target)))
+        return gossip.update_fields(raw) if raw is not None and is_signed_by(raw, node_id) else None
+
+    def _is_news(self, key: tuple[int, int], raw: bytes, node_id: bytes) -> bool:
+        """Whether the graph has nothing newer, and the node may speak for this side of the channel."""
+        channel = self._graph.channels.get(key[0])
+        if channel is None:
+            return True
+        known = channel.update(key[1])
+        is_newer = known is None or gossip.update_timestamp(raw) > gossip.update_timestamp(known)
+        return is_newer and channel.node_id(key[1]) == node_id

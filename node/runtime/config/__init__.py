@@ -1,0 +1,1 @@
+"""The configuration of a frontend, a backend or a standalone node."""

@@ -1,0 +1,577 @@
+"""Configuration: one YAML file a process, checked strictly, every field with a default and a sentence about it.
+
+Any field can be overridden from the environment: `LNNODE_` and its path in capitals, joined by double underscores
+(`LNNODE_BITCOIND__WALLET=hot`).
+"""
+
+import ipaddress
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any, Literal, TypeVar
+
+import msgspec
+from msgspec import Meta
+
+from node.channel.deadlines import MIN_DELTA_BLOCKS
+from node.errors import Invalid, Refused
+from node.inputs.addresses import check_address, check_url, expand_home
+from node.inputs.yaml_fields import resolve
+from node.inputs.yaml_files import read_yaml
+from node.payment.terms import MAX_FEE
+from node.runtime.addresses import is_loopback, split_address
+from node.runtime.config.allowance import AllowanceConfig
+from node.runtime.config.backup import ChannelBackupConfig
+from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig, check_cluster
+from node.runtime.config.environment import override
+from node.runtime.config.limits import LimitsConfig
+from node.runtime.config.section import Section, about
+from node.runtime.config.tor import TorConfig, check_announced, check_socks, check_tor
+from node.runtime.config.web import WebConfig, check_web
+
+ENVIRONMENT_PREFIX = "LNNODE_"
+EXAMPLE = "alias: mynode"
+ALIAS_BYTES = 32  # BOLT 7
+
+
+Reach = Literal["ipv4", "ipv6", "dns", "onion"]
+
+
+class LogConfig(Section, frozen=True):
+    level: Annotated[
+        str,
+        about("Minimum log level: debug, info, warning or error.", pattern="^(debug|info|warning|error)$"),
+    ] = "info"
+    format: Annotated[
+        str, about("Log format: json (one object per line) or text.", pattern="^(json|text)$")
+    ] = "json"
+
+
+class BitcoindConfig(Section, frozen=True):
+    url: Annotated[str, about("URL of bitcoind's JSON-RPC interface.")] = "http://127.0.0.1:18443"
+    user: Annotated[str, about("RPC user. If empty, `cookie_file` is used.")] = ""
+    password: Annotated[str, about("RPC password.")] = ""
+    cookie_file: Annotated[str, about("Path of bitcoind's .cookie file.")] = ""
+    wallet: Annotated[
+        str,
+        about("Name of the bitcoind wallet that funds channels, pays fee bumps and receives swept funds."),
+    ] = ""
+    zmq: Annotated[
+        str, about("Endpoint of both zmqpubhashblock and zmqpubrawtx. If empty, bitcoind is polled.")
+    ] = ""
+    poll_interval_s: Annotated[float, about("Interval between polls for new blocks.", gt=0)] = 1.0
+    max_block_gap_s: Annotated[
+        float | None,
+        about(
+            "After this long without a block, raise an alarm and refuse new channels and payments. If "
+            "null: 7200, or no limit on regtest."
+        ),
+    ] = None
+
+
+class FeeConfig(Section, frozen=True):
+    """The default routing policy; `lnnode fees` overrides it."""
+
+    base_msat: Annotated[int, about("Base fee of a forward.", ge=0, le=MAX_FEE)] = 1_000
+    ppm: Annotated[int, about("Proportional fee, in millionths of the amount.", ge=0, le=MAX_FEE)] = 200
+    cltv_delta: Annotated[
+        int, about("cltv_expiry_delta of a forward, in blocks.", ge=MIN_DELTA_BLOCKS, le=2016)
+    ] = 80
+
+
+class ChannelConfig(Section, frozen=True):
+    minimum_depth: Annotated[
+        Annotated[int, Meta(ge=1, le=144)] | None,
+        about(
+            "Confirmations required of a channel that a peer opens; more above 1 BTC. If null: 6, or 3 on "
+            "regtest."
+        ),
+    ] = None
+    max_accepted_htlcs: Annotated[
+        int, about("Maximum number of HTLCs that a peer may offer on a channel.", ge=1, le=483)
+    ] = 30
+    max_htlc_value_in_flight_msat: Annotated[
+        int, about("Maximum total value of the HTLCs that a peer may offer on a channel.", ge=1)
+    ] = 20_000_000_000
+    htlc_minimum_msat: Annotated[int, about("Smallest HTLC that is accepted.", ge=0)] = 1
+    to_self_delay: Annotated[
+        int,
+        about(
+            "Blocks that a peer must wait for its balance after it force-closes; more above 0.7 BTC.",
+            ge=1,
+            le=2016,
+        ),
+    ] = 144
+    max_dust_exposure_msat: Annotated[
+        int, about("Maximum total of trimmed (dust) HTLCs, which a force close loses to fees.", ge=0)
+    ] = 50_000_000
+    max_pending_per_peer: Annotated[int, about("Maximum pending channels per peer.", ge=1)] = 3
+    max_pending: Annotated[
+        int, about("Maximum pending channels of all peers that have no open channel.", ge=1)
+    ] = 100
+    max_peers_without_channels: Annotated[int, about("Maximum connected peers without channels.", ge=1)] = (
+        1_000
+    )
+    feerate_per_kw: Annotated[int, about("Fallback feerate when bitcoind has no estimate.", ge=253)] = 2_500
+
+    dust_limit_sat: Annotated[
+        int, about("Our dust limit in new channels: smaller outputs are trimmed.", ge=354, le=1_000)
+    ] = 354
+    reserve_ppm: Annotated[
+        int,
+        about(
+            "Channel reserve that the peer must keep in new channels, in millionths of the capacity (at least 1,000 sat).",
+            ge=0,
+            le=100_000,
+        ),
+    ] = 10_000
+
+
+class TlsConfig(Section, frozen=True):
+    certificate: Annotated[str, about("Path of this member's certificate, from `lnnode certs`.")] = ""
+    key: Annotated[str, about("Path of the certificate's private key (mode 0600).")] = ""
+    authority: Annotated[
+        str, about("Path of the CA certificate. With a shared certificate, that same file.")
+    ] = ""
+    revoked: Annotated[
+        str, about("Path of the certificate revocation list. It is reloaded when it changes.")
+    ] = ""
+    clear_on_loopback: Annotated[
+        bool,
+        about("Allow a TCP link without TLS on loopback. Any local user can then connect as a frontend."),
+    ] = False
+
+    @property
+    def configured(self) -> bool:
+        return bool(self.certificate)
+
+
+def _managed_tls(cluster: ClusterConfig) -> TlsConfig:
+    member = str(cluster.path / MEMBER_FILE)
+    return TlsConfig(certificate=member, key=member, authority=str(cluster.path / AUTHORITY_FILE))
+
+
+def _fill_tls(config: "BackendConfig | FrontendConfig") -> None:
+    if config.cluster.is_managed and config.tls == TlsConfig():
+        msgspec.structs.force_setattr(config, "tls", _managed_tls(config.cluster))
+
+
+Host = Annotated[str, Meta(max_length=300)]
+
+
+class NodeKeyConfig(Section, frozen=True):
+    """Where a frontend that runs handshakes itself has the node's key from; checked against the backend's."""
+
+    provider: Annotated[
+        str, about("Source of the node key: seed, file, env or aws-sm.", pattern="^(seed|file|env|aws-sm)$")
+    ] = "file"
+    path: Annotated[str, about("For `seed`, the backend's seed file. For `file`, the key in hex.")] = ""
+    variable: Annotated[str, about("For `env`, the environment variable that holds the key in hex.")] = (
+        "NODE_PRIV_KEY"
+    )
+    secret: Annotated[str, about("For `aws-sm`, the secret that holds the key in hex.")] = "node-priv-key"  # noqa: S105 - the name of it
+    region: Annotated[str, about("For `aws-sm`, the region. If empty, the AWS SDK's default.")] = ""
+    endpoint: Annotated[str, about("For `aws-sm`, the service URL. If empty, Amazon's.")] = ""
+
+
+class BackendConfig(Section, frozen=True):
+    """`lnnode backend`: channels, wallet, database, graph."""
+
+    data_dir: Annotated[str, about("Directory of the seed, the SQLite database and the sockets.")] = (
+        "~/.lnnode"
+    )
+    network: Annotated[
+        str,
+        about(
+            "Bitcoin network: mainnet, testnet (testnet3), testnet4, signet or regtest.",
+            pattern="^(mainnet|testnet|testnet4|signet|regtest)$",
+        ),
+    ] = "regtest"
+    alias: Annotated[str, about("Alias in the node_announcement, at most 32 bytes.", max_length=32)] = (
+        "lnnode"
+    )
+    color: Annotated[str, about("Color in the node_announcement, as RRGGBB.", pattern="^[0-9a-fA-F]{6}$")] = (
+        "3399ff"
+    )
+    announce_addresses: Annotated[
+        tuple[str, ...], about("Public HOST:PORT addresses at which peers reach the frontends.")
+    ] = ()
+    database: Annotated[
+        str,
+        about(
+            "PostgreSQL URL, postgresql://USER@HOST/NAME. If empty, SQLite in DATA_DIR. Changing it does "
+            "not migrate data."
+        ),
+    ] = ""
+    lease_s: Annotated[
+        float,
+        about("Length of the leader's lease on PostgreSQL. A standby takes over when it expires.", ge=0.5),
+    ] = 10.0
+    link: Annotated[str, about("Address on which frontends connect. If empty, DATA_DIR/link.sock.")] = ""
+    link_group_access: Annotated[
+        bool,
+        about("Let the group of a Unix `link` socket connect, so that frontends can run as another user."),
+    ] = False
+    api: Annotated[str, about("Address of the HTTP API. If empty, DATA_DIR/api.sock.")] = ""
+    api_password: Annotated[str, about("Password that authorizes every API call. Required on TCP.")] = ""
+    api_read_password: Annotated[str, about("Password that authorizes read-only API calls.")] = ""
+    api_onion_password: Annotated[
+        str,
+        about("Password that authorizes only `onion_address`, for lntor on another host."),
+    ] = ""
+    api_tls: Annotated[bool, about("Serve a TCP API over TLS, with `tls.certificate`.")] = False
+    handshakes: Annotated[
+        str,
+        about(
+            "Where the BOLT 8 handshake runs. `backend`: frontends hold no key. `frontend`: they hold the "
+            "node key and are trusted to authenticate peers.",
+            pattern="^(backend|frontend)$",
+        ),
+    ] = "backend"
+    allowance: AllowanceConfig = AllowanceConfig()
+    web: WebConfig = WebConfig()
+    admin: Annotated[
+        str, about("Address of /healthz, /readyz and /metrics, which have no authentication. If empty, off.")
+    ] = ""
+    handshakes_per_s: Annotated[int, about("Rate limit on inbound handshakes, over all frontends.", ge=1)] = (
+        500
+    )
+    flush_interval_s: Annotated[float, about("Interval at which gossip is relayed to peers.", gt=0)] = 60.0
+    reconnect: Annotated[bool, about("Reconnect automatically to peers with channels.")] = True
+    assume_channels_valid: Annotated[
+        bool,
+        about(
+            "Skip the funding output check of announced channels, for a pruned bitcoind or a simulation. "
+            "Anyone can then add fake channels to the graph."
+        ),
+    ] = False
+    bitcoind: BitcoindConfig = BitcoindConfig()
+    fees: FeeConfig = FeeConfig()
+    channels: ChannelConfig = ChannelConfig()
+    channel_backup: ChannelBackupConfig = ChannelBackupConfig()
+    limits: LimitsConfig = LimitsConfig()
+    tor: TorConfig = TorConfig()
+    tls: TlsConfig = TlsConfig()
+    log: LogConfig = LogConfig()
+    cluster: ClusterConfig = ClusterConfig()
+
+    def __post_init__(self) -> None:
+        _fill_tls(self)
+
+    @property
+    def directory(self) -> Path:
+        return Path(self.data_dir).expanduser()
+
+    @property
+    def link_address(self) -> str:
+        return self.link or f"unix:{self.directory / 'link.sock'}"
+
+    @property
+    def api_address(self) -> str:
+        return self.api or f"unix:{self.directory / 'api.sock'}"
+
+
+class FrontendConfig(Section, frozen=True):
+    """`lnnode frontend`: connections and gossip, no keys, no state."""
+
+    id: Annotated[
+        str,
+        about("Name in logs and metrics. If empty, the name in its certificate, or `f` and the process id."),
+    ] = ""
+    listen: Annotated[str, about("Address on which peers connect. Frontends on one host can share it.")] = (
+        "0.0.0.0:9735"
+    )
+    backend: Annotated[
+        str | tuple[str, ...], about("Link address of the backend, or a list that includes its standbys.")
+    ] = "unix:~/.lnnode/link.sock"
+    max_connections: Annotated[int, about("Maximum peer connections of this frontend.", ge=1)] = 20_000
+    backend_away_timeout_s: Annotated[
+        float, about("How long peers stay connected while no backend is available.", gt=0)
+    ] = 60.0
+    reconnect_s: Annotated[float, about("Delay between attempts to reach the backend.", gt=0)] = 0.5
+    proxy_listen: Annotated[
+        str, about("Extra address for a load balancer, on which every connection starts with a PROXY header.")
+    ] = ""
+    proxy_on_listen: Annotated[bool, about("Expect PROXY headers from `proxy_from` on `listen` too.")] = False
+    proxy_from: Annotated[
+        tuple[Host, ...], about("Addresses and networks whose PROXY headers are trusted.")
+    ] = ()
+    limits_exempt: Annotated[
+        tuple[Host, ...],
+        about("Addresses and networks exempt from per-address limits, such as a Tor daemon."),
+    ] = ("127.0.0.0/8", "::1")
+    handshakes: Annotated[
+        str,
+        about(
+            "Where the BOLT 8 handshake runs. `frontend` needs `node_key` and the same setting on the "
+            "backend.",
+            pattern="^(backend|frontend)$",
+        ),
+    ] = "backend"
+    node_key: NodeKeyConfig = NodeKeyConfig()
+    tls: TlsConfig = TlsConfig()
+    admin: Annotated[
+        str, about("Address of /healthz, /readyz and /metrics, which have no authentication. If empty, off.")
+    ] = ""
+    drain_s: Annotated[float, about("On SIGTERM, disconnect peers gradually over this time.", ge=0)] = 0.0
+    reaches: Annotated[
+        tuple[Reach, ...], about("Address types that this frontend can dial: ipv4, ipv6, dns, onion.")
+    ] = ("ipv4", "ipv6", "dns", "onion")
+    socks: Annotated[
+        str, about("HOST:PORT of this host's SOCKS proxy. If empty, the backend's `tor.socks`.")
+    ] = ""
+    log: LogConfig = LogConfig()
+    cluster: ClusterConfig = ClusterConfig()
+
+    def __post_init__(self) -> None:
+        _fill_tls(self)
+
+    @property
+    def backends(self) -> tuple[str, ...]:
+        return (self.backend,) if isinstance(self.backend, str) else self.backend
+
+
+class StandaloneConfig(Section, frozen=True):
+    """`lnnode standalone`: a backend and one frontend in one process."""
+
+    listen: Annotated[str, about("Address on which peers connect.")] = "127.0.0.1:9735"
+    backend: BackendConfig = BackendConfig()
+
+
+KINDS: dict[str, type[Section]] = {
+    "backend": BackendConfig,
+    "frontend": FrontendConfig,
+    "standalone": StandaloneConfig,
+}
+
+C = TypeVar("C", bound=Section)
+
+# Fields of former releases that mean nothing any more: a node that has one must still start after an upgrade.
+RETIRED = ("accept_mainnet_without_onchain_claims",)
+
+
+def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.environ) -> C:
+    """The configuration in `path` (None: defaults), environment applied.
+
+    Raises Refused with one line that names the file, the field and the remedy.
+    """
+    raw = {} if path is None else read_yaml(path, EXAMPLE)
+    source = "the defaults" if path is None else str(path)
+    overrides = {k: v for k, v in environment.items() if k.startswith(ENVIRONMENT_PREFIX)}
+    for name, text in sorted(overrides.items()):
+        keys = [key.lower() for key in name.removeprefix(ENVIRONMENT_PREFIX).split("__")]
+        if keys[0] in kind.__struct_fields__:  # one environment may serve several processes
+            override(raw, kind, keys, text, name)
+            source += f" with {name}"
+    return checked(kind, raw, source)
+
+
+def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
+    """The configuration that these settings make. Raises Refused with one line that begins with `source`."""
+    for part in (raw, raw.get("backend")):  # standalone has a backend's configuration within
+        if isinstance(part, dict):
+            for name in RETIRED:
+                part.pop(name, None)
+    try:
+        config = msgspec.convert(resolve(raw, kind), kind)
+    except msgspec.ValidationError as error:
+        if kind is not StandaloneConfig and _kind_of(raw) == "standalone":
+            raise Refused(
+                f"{source}: is a standalone node's configuration; run it with `lnnode standalone`"
+            ) from error
+        raise Refused(f"{source}: {_explain(error, kind)}") from error
+    except Invalid as error:
+        raise Refused(f"{source}: {error}") from error
+    _check_database(config, source)
+    _check_addresses(config, f"{source}: ")
+    inner = config.backend if isinstance(config, StandaloneConfig) else config
+    if isinstance(config, StandaloneConfig) and split_address(config.backend.link_address)[0] != "unix":
+        raise Refused(
+            f"{source}: backend.link: {config.backend.link} is TCP, and a standalone node needs unix:PATH"
+        )
+    _check_alias(inner, source)
+    _check_link(inner, source)
+    _check_front(config, source)
+    _check_api(inner, source)
+    _check_bitcoind(inner, source)
+    _check_tor(inner, source, config.listen if isinstance(config, StandaloneConfig) else "")
+    return config
+
+
+def load_backend(path: Path | None, environment: Mapping[str, str] = os.environ) -> BackendConfig:
+    """The backend's configuration, from its own file or a standalone node's. Raises Refused."""
+    if path is not None and kind_of_file(path) == "standalone":
+        return load(StandaloneConfig, path, environment).backend
+    return load(BackendConfig, path, environment)
+
+
+def kind_of_file(path: Path) -> str:
+    """Which of KINDS a file is for, going by its fields. Raises Refused."""
+    return _kind_of(read_yaml(path, EXAMPLE))
+
+
+def _kind_of(raw: dict[str, Any]) -> str:
+    if isinstance(raw.get("backend"), dict):
+        return "standalone"
+    backends, frontends = set(BackendConfig.__struct_fields__), set(FrontendConfig.__struct_fields__)
+    return "frontend" if set(raw) & (frontends - backends) else "backend"
+
+
+def _explain(error: msgspec.ValidationError, kind: type[Section]) -> str:
+    message, _, where = str(error).partition(" - at `")
+    field = where.rstrip("`").removeprefix("$.") or "top level"
+    known = ", ".join(kind.__struct_fields__)
+    remedy = (
+        f"known fields here are: {known}"
+        if "unknown field" in message and field in ("$", "top level")
+        else ""
+    )
+    name = next((name for name, known in KINDS.items() if known is kind), None)
+    asked = f"`lnnode check-config {name} --defaults`" if name else "its command with --defaults"
+    remedy = remedy or f"{asked} shows every field with its meaning"
+    return f"{field}: {message}; {remedy}"
+
+
+def _check_addresses(config: Section, source: str) -> None:
+    """`source` ends with what precedes a field's name."""
+    for name in ("link", "api", "listen", "rpc_listen", "backends", "proxy_listen", "admin"):
+        for address in _addresses(config, name):
+            check_address(address, f"{source}{name.removesuffix('s')}")
+    if isinstance(config, StandaloneConfig):
+        _check_addresses(config.backend, f"{source}backend.")
+    if isinstance(config, BackendConfig):
+        expand_home(config.data_dir, f"{source}data_dir")
+        for address in (config.link_address, config.api_address):
+            check_address(address, f"{source}data_dir")
+
+
+def _check_alias(config: Section, source: str) -> None:
+    if (
+        isinstance(config, BackendConfig)
+        and (size := len(config.alias.encode(errors="replace"))) > ALIAS_BYTES
+    ):
+        raise Refused(
+            f"{source}: alias: has {size} bytes in UTF-8, and the limit is {ALIAS_BYTES}; shorten it"
+        )
+
+
+def _addresses(config: Section, name: str) -> tuple[str, ...]:
+    """Those that are set, of a field that has one or of one that has several."""
+    value = getattr(config, name, "")
+    return (value,) if value and isinstance(value, str) else tuple(value)
+
+
+def _check_database(config: Section, source: str) -> None:
+    """The URL is not shown: it may hold a password."""
+    if isinstance(config, StandaloneConfig) and config.backend.database:
+        raise Refused(
+            f"{source}: backend.database: a standalone node supports only SQLite; use `lnnode backend`"
+        )
+    if isinstance(config, FrontendConfig) and not config.backends:
+        raise Refused(f"{source}: backend: is empty; set unix:PATH or HOST:PORT")
+    database = getattr(config, "database", "")
+    if database and not database.startswith(("postgresql://", "postgres://")):
+        raise Refused(f"{source}: database: is not a PostgreSQL URL; use postgresql://USER@HOST/NAME")
+
+
+def _check_bitcoind(config: Section, source: str) -> None:
+    """What would otherwise be found out by a node that waits in vain."""
+    if not isinstance(config, BackendConfig):
+        return
+    check_web(config.web, config.network, source)
+    bitcoind = config.bitcoind
+    login = "put it in bitcoind.user and bitcoind.password"
+    check_url(bitcoind.url, f"{source}: bitcoind.url", ("http", "https"), login)
+    if not bitcoind.user and not bitcoind.cookie_file:
+        raise Refused(f"{source}: bitcoind: no credentials; set cookie_file, or user and password")
+    if bitcoind.zmq and not bitcoind.zmq.startswith("ipc://"):
+        check_url(bitcoind.zmq, f"{source}: bitcoind.zmq", ("tcp",))
+        check_address(bitcoind.zmq.removeprefix("tcp://"), f"{source}: bitcoind.zmq")
+
+
+def _check_tor(config: Section, source: str, listen: str) -> None:
+    """`listen`: where a standalone node's own frontend does."""
+    if isinstance(config, BackendConfig):
+        check_announced(config.announce_addresses, source)
+        elsewhere = {
+            "bitcoind.url": config.bitcoind.url,
+            "bitcoind.zmq": config.bitcoind.zmq,
+            "database": config.database,
+        }
+        check_tor(config.tor, source, config.announce_addresses, elsewhere, listen)
+
+
+def _check_link(config: Section, source: str) -> None:
+    """Transport keys of peers go over the link: never in clear where others listen, or come in by themselves."""
+    if not isinstance(config, BackendConfig | FrontendConfig):
+        return
+    if isinstance(config, BackendConfig) and config.link_group_access and not config.link.startswith("unix:"):
+        raise Refused(
+            f"{source}: link_group_access: needs a socket outside data_dir; set link: unix:/run/lnnode/link.sock"
+        )
+    tls = config.tls
+    check_cluster(config.cluster, source, is_backend=isinstance(config, BackendConfig))
+    if config.cluster.is_managed and tls != _managed_tls(config.cluster):
+        raise Refused(f"{source}: tls: cannot be combined with cluster.directory; remove one of them")
+    if any((tls.certificate, tls.key, tls.authority)):
+        for part in ("certificate", "key", "authority"):
+            if not getattr(tls, part):
+                raise Refused(f"{source}: tls.{part}: is missing; `lnnode certs` makes all three files")
+        return
+    name = "link" if isinstance(config, BackendConfig) else "backend"
+    for address in _addresses(config, "link" if name == "link" else "backends"):
+        if split_address(address)[0] != "tcp" or (tls.clear_on_loopback and is_loopback(address)):
+            continue
+        remedy = "set tls.certificate, tls.key and tls.authority (`lnnode certs` makes them)"
+        if is_loopback(address):
+            remedy += ", use unix:PATH, or set tls.clear_on_loopback"
+        raise Refused(f"{source}: {name}: TLS is missing for {address}; {remedy}")
+
+
+def _check_front(config: Section, source: str) -> None:
+    """Whom a frontend believes in front of it."""
+    if not isinstance(config, FrontendConfig):
+        return
+    check_socks(config.socks, f"{source}: socks")
+    for field in ("proxy_from", "limits_exempt"):
+        for network in getattr(config, field):
+            try:
+                ipaddress.ip_network(network, strict=False)
+            except ValueError as error:
+                raise Refused(f"{source}: {field}: {error}; use an address or NETWORK/BITS") from error
+    if (config.proxy_listen or config.proxy_on_listen) and not (
+        config.proxy_from or config.cluster.is_managed
+    ):
+        raise Refused(f"{source}: proxy_from: is missing; list the addresses of the load balancers")
+    if (
+        config.handshakes == "frontend"
+        and config.node_key.provider in ("seed", "file")
+        and not config.node_key.path
+    ):
+        raise Refused(f"{source}: node_key.path: is missing; name the file")
+
+
+def _check_api(config: Section, source: str) -> None:
+    """Whoever reaches the API can spend; a socket file is its owner's alone, a port is everybody's."""
+    if not isinstance(config, BackendConfig):
+        return
+    if split_address(config.api_address)[0] == "tcp" and not config.api_password:
+        raise Refused(
+            f"{source}: api: {config.api} is TCP and has no password; set api_password, or use unix:PATH"
+        )
+    taken = {config.api_password: "api_password"}
+    others = {
+        "api_read_password": config.api_read_password,
+        "api_onion_password": config.api_onion_password,
+        "allowance.password": config.allowance.password,
+    }
+    for field, password in others.items():
+        if not password:
+            continue
+        if not config.api_password:
+            raise Refused(f"{source}: {field}: has no effect without api_password; set both")
+        if password in taken:
+            raise Refused(f"{source}: {field}: is the same as {taken[password]}; choose another password")
+        taken[password] = field
+    if config.api_tls and not config.tls.configured:
+        raise Refused(f"{source}: api_tls: needs tls.certificate and tls.key; `lnnode certs` makes them")

@@ -1,0 +1,27 @@
+"""The section `web`: a page for people, who watch the cluster in a browser."""
+
+from typing import Annotated
+
+from node.errors import Refused
+from node.inputs.addresses import check_address
+from node.runtime.addresses import is_loopback
+from node.runtime.config.section import Section, about
+
+
+class WebConfig(Section, frozen=True):
+    listen: Annotated[str, about("HOST:PORT of the web dashboard. If empty, off.")] = ""
+    password: Annotated[str, about("Password of the dashboard; the user name is ignored.")] = ""
+    controls: Annotated[bool, about("Allow the dashboard to drain frontends. Otherwise it is read-only.")] = (
+        False
+    )
+
+
+def check_web(web: WebConfig, network: str, source: str) -> None:
+    """Raises Refused."""
+    if not web.listen:
+        return
+    check_address(web.listen, f"{source}: web.listen")
+    if not web.password and (network != "regtest" or not is_loopback(web.listen)):
+        raise Refused(
+            f"{source}: web.password: is missing; anyone who reaches {web.listen} could see all balances"
+        )

@@ -1,0 +1,75 @@
+"""The admin listener: whether a process lives, whether it is ready, and its metrics. It can be read, nothing else.
+
+Starlette and uvicorn are loaded with it, so only a process that is asked to listen pays for them.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
+
+from node.runtime.http.server import HttpServer
+
+Complaints = Callable[[], list[str]]
+Check = Callable[[], Awaitable[bytes]]  # gives JSON
+
+UNAVAILABLE = 503
+CHECK_INTERVAL_S = 1.0  # a self-check calls the database and bitcoind, and anybody may ask for one
+
+
+def application(complaints: Complaints, registry: CollectorRegistry, check: Check | None = None) -> Starlette:
+    """`complaints` are the reasons why this process should not be sent any work."""
+
+    async def healthy(_: Request) -> Response:
+        return PlainTextResponse("alive\n")  # the loop turns, or nothing would answer
+
+    async def ready(_: Request) -> Response:
+        reasons = complaints()
+        if reasons:
+            return PlainTextResponse("".join(f"{reason}\n" for reason in reasons), UNAVAILABLE)
+        return PlainTextResponse("ready\n")
+
+    async def metrics(_: Request) -> Response:
+        return Response(generate_latest(registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
+
+    routes = [Route("/healthz", healthy), Route("/readyz", ready), Route("/metrics", metrics)]
+    return Starlette(routes=routes if check is None else [*routes, Route("/checkz", _Checks(check).answer)])
+
+
+class _Checks:
+    """One at a time, and not too often; whoever asks meanwhile shares its answer."""
+
+    def __init__(self, check: Check) -> None:
+        self._check = check
+        self._running: asyncio.Task[bytes] | None = None
+        self._next_s = 0.0
+
+    async def answer(self, _: Request) -> Response:
+        if self._running is None or self._running.done():
+            self._running = asyncio.create_task(self._run())
+        return Response(await asyncio.shield(self._running), media_type="application/json")
+
+    async def _run(self) -> bytes:
+        clock = asyncio.get_running_loop().time
+        await asyncio.sleep(max(0.0, self._next_s - clock()))
+        self._next_s = clock() + CHECK_INTERVAL_S
+        return await self._check()
+
+
+@asynccontextmanager
+async def admin(
+    address: str, complaints: Complaints, registry: CollectorRegistry, check: Check | None = None
+) -> AsyncIterator[str]:
+    """Serve meanwhile; yields the address. Raises Refused where it can't be had."""
+    server = HttpServer(application(complaints, registry, check), address)
+    await server.start()
+    try:
+        yield server.address
+    finally:
+        await server.stop()

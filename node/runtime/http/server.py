@@ -1,0 +1,145 @@
+"""An HTTP server for an ASGI application, on the running loop; ends with the process, takes no signals."""
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import uvicorn
+
+from node.errors import Refused
+from node.runtime import logs
+from node.runtime.addresses import join_address, split_address
+from node.runtime.http.callers import MAX_CALLERS, Caller
+from node.runtime.private_files import stamps
+from node.runtime.socket_files import binding
+
+BACKLOG = 32  # accepted at once, before any of them can be let go
+
+
+class _Server(uvicorn.Server):
+    @contextlib.contextmanager
+    def capture_signals(self) -> Iterator[None]:
+        """SIGTERM is the node's own business."""
+        yield
+
+
+def _leave_for_owner(path: str) -> None:
+    """A socket file with the rights that ours is to have: uvicorn keeps those, and opens a new one to everybody."""
+    with binding(path), socket.socket(socket.AF_UNIX) as place:
+        place.bind(path)
+
+
+def _bound(host: str, port: int) -> socket.socket:
+    """Bound here and not by uvicorn, which ends the process where a port is taken."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        return socket.create_server((host, port), family=family, backlog=BACKLOG)
+    except OSError as error:
+        raise Refused(f"{join_address(host, port)}: {error.strerror}; choose another address") from error
+
+
+def _ending_streams(application: Any) -> Any:
+    """When the server ends, so does what it streams, as if there were no more of it."""
+
+    async def answering(scope: Any, receive: Any, send: Any) -> None:
+        is_open = False
+
+        async def sending(message: Any) -> None:
+            nonlocal is_open
+            is_open = message["type"] == "http.response.start" or message.get("more_body", False)
+            await send(message)
+
+        try:
+            await application(scope, receive, sending)
+        except asyncio.CancelledError:
+            if not is_open:
+                raise
+            await send({"type": "http.response.body", "body": b""})
+
+    return answering
+
+
+class _Renewed:
+    """Gives each TLS connection the certificate that the files hold now."""
+
+    def __init__(self, certificate: str, key: str) -> None:
+        self._files = (certificate, key)
+        self._stamps: object = None
+        self._context: ssl.SSLContext | None = None
+
+    def __call__(self, connection: Any, _name: str | None, _first: object) -> None:
+        if (now := stamps(*self._files)) != self._stamps:
+            self._stamps = now
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            try:
+                context.load_cert_chain(*self._files)
+                self._context = context
+            except OSError as error:  # half written, perhaps: what was read before stays in force
+                logs.get("tls").error("tls_files_unusable", error=f"{self._files[0]}: {error}")
+        if self._context is not None:
+            connection.context = self._context
+
+
+class HttpServer:
+    def __init__(
+        self,
+        application: Any,
+        address: str,
+        tls: tuple[str, str] | None = None,
+        *,
+        max_callers: int = MAX_CALLERS,
+    ) -> None:
+        """Takes its address at once; `tls`: files of a certificate and its key. Raises Refused where it can't have it."""
+        kind, host, port = split_address(address)
+        certificate, key = (
+            (str(Path(each).expanduser()) for each in tls) if tls and kind == "tcp" else (None, None)
+        )
+        self._sockets: list[socket.socket] | None = None
+        self.address = address
+        if kind == "unix":
+            _leave_for_owner(host)
+        else:
+            self._sockets = [_bound(host, port)]
+            bound = self._sockets[0].getsockname()
+            self.address = join_address(bound[0], bound[1])
+        self._server = _Server(
+            uvicorn.Config(
+                _ending_streams(application),
+                uds=host if kind == "unix" else None,
+                ssl_certfile=certificate,
+                ssl_keyfile=key,
+                lifespan="off",
+                log_config=None,
+                access_log=False,
+                backlog=BACKLOG,
+                ws="none",
+                http=partial(Caller, max_callers=max_callers),  # type: ignore[arg-type]  # it is only called
+                proxy_headers=False,  # or any client on loopback could claim an address by X-Forwarded-For
+                timeout_graceful_shutdown=1,
+            )
+        )
+        self._renewed = _Renewed(certificate, key) if certificate and key else None
+        self._task: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Returns once it listens. Raises OSError where it can't."""
+        self._task = asyncio.get_running_loop().create_task(self._server.serve(self._sockets))
+        while not self._server.started:
+            if self._task.done():
+                await self._task
+                raise OSError("the HTTP server did not start")
+            await asyncio.sleep(0.01)
+        if self._server.config.ssl is not None:  # OpenSSL calls it also for clients that name no server
+            self._server.config.ssl.sni_callback = self._renewed
+
+    async def stop(self) -> None:
+        self._server.should_exit = True
+        if self._task is not None:
+            await self._task
+        for each in self._sockets or ():
+            each.close()

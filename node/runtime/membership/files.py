@@ -1,0 +1,82 @@
+"""What a member keeps in `cluster.directory`: its key and certificate, the CAs, and the last roster."""
+
+from pathlib import Path
+
+import msgspec
+
+from node.errors import Refused
+from node.runtime.addresses import is_loopback, split_address
+from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE
+from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.membership.join_protocol import Ports, Roster
+from node.runtime.private_files import write_private
+from node.runtime.tls.certificates import Key, Member, key_pem, member_of, read_certificate
+
+ROSTER_FILE = "cluster.json"
+
+
+def make_directory(directory: Path) -> None:
+    """Raises Refused."""
+    try:
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    except OSError as error:
+        raise Refused(
+            f"cluster.directory: {directory}: {error.strerror}; let this user write there"
+        ) from error
+
+
+def read_roster(directory: Path) -> Roster | None:
+    try:
+        return msgspec.json.decode((directory / ROSTER_FILE).read_bytes(), type=Roster)
+    except (OSError, msgspec.MsgspecError):
+        return None
+
+
+def required_roster(directory: Path) -> Roster:
+    """Raises Refused."""
+    roster = read_roster(directory)
+    if roster is None:
+        raise Refused(
+            f"cluster.directory: {directory / ROSTER_FILE} is missing or unreadable; run `lnnode join TOKEN`"
+        )
+    return roster
+
+
+def keep_roster(directory: Path, roster: Roster) -> None:
+    """Writes only what has changed. Raises Refused."""
+    for name, data in (
+        (AUTHORITY_FILE, roster.authority.encode()),
+        (ROSTER_FILE, msgspec.json.encode(roster)),
+    ):
+        try:
+            is_current = (directory / name).read_bytes() == data
+        except OSError:
+            is_current = False
+        if not is_current:
+            write_private(directory / name, data)
+
+
+def read_member(directory: Path) -> Member | None:
+    try:
+        return member_of(read_certificate((directory / MEMBER_FILE).read_bytes(), MEMBER_FILE))
+    except (OSError, Refused):
+        return None
+
+
+def keep_member(directory: Path, key: Key, certificate: bytes) -> None:
+    """Raises Refused."""
+    if read_certificate(certificate, "the backend's answer").public_key() != key.public_key():
+        raise Refused("the backend sent a certificate for another key")
+    write_private(directory / MEMBER_FILE, certificate + key_pem(key))
+
+
+def ports_of(config: BackendConfig | FrontendConfig) -> Ports:
+    """As other hosts reach them: an admin listener on loopback is none, unless the whole member is there."""
+    if isinstance(config, BackendConfig):
+        main, ports = config.cluster.listen, {"link": config.link, "join": config.cluster.listen}
+    else:
+        main = config.proxy_listen or config.listen
+        ports = {"listen": config.listen, "proxy_listen": config.proxy_listen}
+    if config.admin and (not is_loopback(config.admin) or (main and is_loopback(main))):
+        ports["admin"] = config.admin
+    return Ports(**{name: split_address(address)[2] for name, address in ports.items() if address})

@@ -1,0 +1,60 @@
+"""How a frontend or a standby follows the cluster: it polls the leader, and renews its certificate when asked."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from node.errors import ErrorCode, Refused
+from node.runtime import logs
+from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.membership import join_protocol
+from node.runtime.membership.files import ports_of, required_roster
+from node.runtime.membership.join_protocol import Roster
+from node.runtime.membership.joining import Unreachable, keep_up
+from node.runtime.runtime import Runtime
+
+log = logs.get("cluster")
+
+
+class MemberSync:
+    def __init__(self, runtime: Runtime, config: BackendConfig | FrontendConfig) -> None:
+        """Raises Refused on a host that has not joined."""
+        self._runtime = runtime
+        self._directory = config.cluster.path
+        self._ports = ports_of(config)
+        self._leader = ""
+        self._failure = ""
+        self.roster = required_roster(self._directory)
+        self.removed = ""  # the leader's words, while it refuses this member
+
+    async def follow(self, changed: Callable[[Roster], None]) -> None:
+        """For ever; no failure here disturbs a link that is up."""
+        while True:
+            before = self.roster
+            await self.once()
+            if self.roster != before:
+                changed(self.roster)
+            await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
+
+    async def once(self, trouble: str = "") -> None:
+        """Try each backend, the last leader first."""
+        others = [each.join for each in self.roster.backends if each.name != self.roster.name]
+        failures = []
+        for address in sorted(others, key=lambda each: each != self._leader):
+            ask = partial(keep_up, self._directory, self._ports, trouble, address)
+            try:
+                self.roster = await self._runtime.run_blocking("cluster", ask)
+            except (Unreachable, OSError) as error:
+                failures.append(str(error))
+                continue
+            except Refused as error:
+                if error.error_code is ErrorCode.MEMBER_REMOVED:
+                    self.removed = str(error)
+                failures = [str(error)]
+                break
+            self._leader, self._failure, self.removed = address, "", ""
+            return
+        failure = "; ".join(sorted(failures))
+        if failure != self._failure:
+            log.warning("cluster_sync_failed", error=failure)
+        self._failure = failure

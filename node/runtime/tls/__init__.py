@@ -1,0 +1,1 @@
+"""Certificates and mutual TLS for the link."""
