@@ -12,6 +12,7 @@ from lndapi.handlers.channel_stages import Stage, balance_msat
 from lndapi.handlers.peers import checked_key, is_connected
 from lndapi.node import SAT, Node, View, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
+from node.wire.fields import encode_bigsize
 
 Order = ln.OpenChannelRequest | ln.BatchOpenChannel
 
@@ -47,7 +48,13 @@ async def channel_balance(node: Node, _: ln.ChannelBalanceRequest) -> ln.Channel
         unsettled_remote_balance=_amount(h["amount_msat"] for h in htlcs if h["direction"] == "offered"),
         pending_open_local_balance=pending,
         pending_open_remote_balance=_balance(opening, "remote"),
+        custom_channel_data=_no_custom_data(opened) + _no_custom_data(opening),
     )
+
+
+def _no_custom_data(views: Sequence[View]) -> bytes:
+    """LND's framing: the number of channels, then the length of each one's Taproot Assets data."""
+    return encode_bigsize(len(views)) + bytes(len(views))
 
 
 def _balance(views: Iterable[View], side: str) -> ln.Amount:

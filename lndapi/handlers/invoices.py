@@ -9,7 +9,7 @@ from typing import Any
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed, invalid, wrong
 from lndapi.features import feature_map
-from lndapi.handlers import terms
+from lndapi.handlers import spending, terms
 from lndapi.handlers.invoice_views import fallback, invoice_state, shown_invoice
 from lndapi.handlers.paging import MAX_INDEX, MAX_LISTED, Span, listed
 from lndapi.news import Listener
@@ -82,6 +82,8 @@ async def _made(node: Node, request: ln.Invoice | invoices_pb2.AddHoldInvoiceReq
     except Failed as error:
         if error.error_code == ErrorCode.ALREADY_EXISTS:
             raise wrong("invoice with payment hash already exists") from error
+        if request.fallback_addr and error.error_code == ErrorCode.INVALID_ARGUMENT:
+            await spending.check_addresses(node, [request.fallback_addr], "invalid fallback address: ")
         raise
     return made
 

@@ -1,7 +1,10 @@
 """The wallet: its balance, addresses and UTXOs, and sending from it."""
 
-from collections.abc import Mapping
+import asyncio
+from collections.abc import Iterator, Mapping
 from typing import Any
+
+import wallycore as wally
 
 from lndapi.calls import serve
 from lndapi.errors import Code, NodeRefused, wrong
@@ -10,6 +13,7 @@ from lndapi.handlers.spending import ACCOUNT, check_account
 from lndapi.node import Node, View
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import walletkit_pb2 as kit
+from node.bitcoin.addresses import address_of
 
 BECH32, BECH32M, NESTED = "bech32", "bech32m", "p2sh-segwit"
 NEW_TYPES = {ln.WITNESS_PUBKEY_HASH: BECH32, ln.NESTED_PUBKEY_HASH: NESTED, ln.TAPROOT_PUBKEY: BECH32M}
@@ -113,23 +117,48 @@ async def _accounts(node: Node) -> list[View]:
 async def list_addresses(node: Node, request: kit.ListAddressesRequest) -> kit.ListAddressesResponse:
     """Of change addresses, only those that hold funds."""
     check_account(request.account_name, "account_name")
-    addresses = await node.ask("addresses")
-    return kit.ListAddressesResponse(
-        account_with_addresses=[
-            kit.AccountWithAddresses(
-                name=ACCOUNT,
-                address_type=ACCOUNT_TYPES[account["address_type"]],
-                derivation_path=account["path"].rpartition("/")[0],
-                addresses=[
-                    kit.AddressProperty(
-                        address=each["address"], is_internal=each["change"], balance=each["sat"]
-                    )
-                    for each in addresses
-                    if _address_type(each["address"]) == account["address_type"]
-                ],
+    network, addresses = (await node.ask("getinfo"))["network"], await node.ask("addresses")
+    found = [
+        await asyncio.to_thread(_with_addresses, each, addresses, network) for each in await _accounts(node)
+    ]
+    return kit.ListAddressesResponse(account_with_addresses=found)
+
+
+def _with_addresses(account: View, addresses: list[View], network: str) -> kit.AccountWithAddresses:
+    keys = {address_of(script, network): (path, key) for path, key, script in _derived(account)}
+    shown = kit.AccountWithAddresses(
+        name=ACCOUNT, address_type=ACCOUNT_TYPES[account["address_type"]], derivation_path=account["path"]
+    )
+    for each in addresses:
+        if _address_type(each["address"]) == account["address_type"]:
+            path, key = keys.get(each["address"], ("", b""))  # imported, or of an earlier account
+            shown.addresses.add(
+                address=each["address"],
+                is_internal=each["change"],
+                balance=each["sat"],
+                derivation_path=path,
+                public_key=key,
             )
-            for account in await _accounts(node)
-        ]
+    return shown
+
+
+def _derived(account: View) -> Iterator[tuple[str, bytes, bytes]]:
+    """Path, public key and script of each key that the account has handed out."""
+    root, public = wally.bip32_key_from_base58(account["xpub"]), wally.BIP32_FLAG_KEY_PUBLIC
+    for chain, count in enumerate((account["receive_keys"], account["change_keys"])):
+        parent = wally.bip32_key_from_parent(root, chain, public)
+        for index in range(count):
+            key = bytes(wally.bip32_key_get_pub_key(wally.bip32_key_from_parent(parent, index, public)))
+            yield f"{account['path']}/{chain}/{index}", key, _script(account["address_type"], key)
+
+
+def _script(address_type: str, key: bytes) -> bytes:
+    if address_type == BECH32M:
+        return bytes(wally.scriptpubkey_p2tr_from_bytes(key, 0))
+    program = wally.witness_program_from_bytes(key, wally.WALLY_SCRIPT_HASH160)
+    is_nested = address_type == NESTED
+    return bytes(
+        wally.scriptpubkey_p2sh_from_bytes(program, wally.WALLY_SCRIPT_HASH160) if is_nested else program
     )
 
 
