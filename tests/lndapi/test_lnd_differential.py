@@ -1,7 +1,7 @@
-"""One story, told to a real LND and to lnd-api: every field of every answer agrees, or the chapter says why not.
+"""One story, told to a real LND and to lnd-api: every field of every answer agrees, or story_differences.py says why not.
 
-A chapter is story/chapter_NAME.py (run one with `-k NAME`), with `async def tell(story)` and
-`DIFFERENCES = {"step: path.of.a.field": reason}`, where `*` matches anything. `UNORDERED` may name more lists to sort.
+A chapter is story/chapter_NAME.py (run one with `-k NAME`), with `async def tell(story)`.
+`UNORDERED` may name more lists to sort, and `WHOLE` lists and maps that count as one field.
 With LND_STORY_RECORDS=DIRECTORY, both records are kept there, and LND's is reused until its chapter changes.
 """
 
@@ -14,12 +14,14 @@ import json
 import os
 import shutil
 from fnmatch import fnmatchcase
+from itertools import chain
 from pathlib import Path
 
 import pytest
 from story import story_network
 from story.story_client import declared
 from story.story_compare import compare
+from story.story_differences import BY_CHANCE, DELIBERATE
 
 from lndapi.table import CALLS
 
@@ -33,7 +35,7 @@ MISSING = [program for program in ("lnd", "bitcoind") if not shutil.which(progra
 def version(chapter) -> str:
     """Changes with whatever may change the answers."""
     code = ast.parse(inspect.getsource(chapter) + inspect.getsource(story_network)).body
-    lines = [line for line in map(ast.unparse, code) if not line.startswith(("DIFFERENCES", "UNORDERED"))]
+    lines = [line for line in map(ast.unparse, code) if not line.startswith(("UNORDERED", "WHOLE"))]
     return hashlib.sha256("".join(lines).encode()).hexdigest()
 
 
@@ -52,6 +54,10 @@ async def told(chapter, subject, directory, path):
     return record
 
 
+def is_among(places, chapter_name, difference):
+    return any(fnmatchcase(f"{chapter_name}/{difference.place}", place) for place in places)
+
+
 @pytest.mark.e2e
 @pytest.mark.neighbours
 @pytest.mark.timeout(900)
@@ -64,10 +70,9 @@ async def test_we_answer_as_lnd_does(name, tmp_path):
     for record in records:
         if isinstance(record, BaseException):
             raise record
-    found = list(compare(*records, getattr(chapter, "UNORDERED", ())))
-    unexplained = [
-        each for each in found if not any(fnmatchcase(each.place, known) for known in chapter.DIFFERENCES)
-    ]
+    found = compare(*records, getattr(chapter, "UNORDERED", ()), getattr(chapter, "WHOLE", ()))
+    found = [each for each in found if not is_among(BY_CHANCE, name, each)]
+    unexplained = [each for each in found if not is_among(chain(*DELIBERATE.values()), name, each)]
     print(
         f"{name}: {len(records[0]['steps'])} steps, {len(found)} fields differ, {len(unexplained)} unexplained"
     )

@@ -7,23 +7,7 @@ STRANGER = bytes.fromhex("0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2
 NOWHERE = {"funding_txid_str": "ab" * 32, "output_index": 1}
 
 UNORDERED = {"channels", "pending_open_channels"}
-DEFAULTS = "the node's configured defaults for a new channel are not LND's"
-DIFFERENCES = {
-    "*_constraints.csv_delay": DEFAULTS,
-    "*_constraints.max_pending_amt_msat": DEFAULTS,
-    "*_policy.max_htlc_msat": DEFAULTS,
-    "*_policy.min_htlc": DEFAULTS,
-    "*.expiration_height": "the node adds more blocks to the last hop's expiry",
-    "*balance: custom_channel_data": "LND's framing of Taproot Assets data, of which there is none",
-    "graph: nodes.2.features.*": "these are the node's own features",
-    "proof: auth_proof.*": "DER signatures vary in length",
-    "*output_index": "each wallet orders outputs its own way",
-    "*lifetime": "it counts seconds",
-    "*uptime": "it counts seconds",
-    "open: delay: error.message": "the node's own words",
-    "one backup: chan_backup": "the node's own format",
-    "peers: *.bytes_*": "frontends hold the connections, and report no traffic per peer",
-}
+WHOLE = {"features"}
 
 
 def place(point):
@@ -42,12 +26,14 @@ async def tell(story):
 
 async def listing(story):
     preimage, payment_hash = story.secret("held")
+    events = story.stream("SubscribeChannelEvents")
     for payer, payee, sat in ((story.me, story.alice, 7_000), (story.alice, story.me, 3_000)):
         invoice = (await payee.call("AddInvoice", value=sat))["payment_request"]
         await payer.call("SendPaymentV2", payment_request=invoice, timeout_seconds=30)
     await story.until(
         story.me, "ListChannels", lambda found: not any(c["pending_htlcs"] for c in found["channels"])
     )
+    story.record("events of a payment", " ".join(each["type"] for each in await events.take(1, wait_s=1)))
     held = (await story.alice.call("AddHoldInvoice", hash=payment_hash, value=20_000))["payment_request"]
     paying = story.me.stream("SendPaymentV2", payment_request=held, timeout_seconds=30)
     await story.until(

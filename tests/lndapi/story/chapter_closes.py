@@ -4,21 +4,8 @@ import base64
 
 from story.chapter_channels import ADDRESS, NOWHERE, place
 
-UNORDERED = {"pending_sweeps", "resolutions"}
-ANCHOR = "the node does not sweep anchors after confirmation, so it does not count them"
-LATER = "LND sweeps a block later, which moves the rest of the story"
-DIFFERENCES = {
-    "closed: 0.chan_close.local_close_output.amount_sat": "ours is the output's amount; LND's is not less the fee",
-    "bob's channel: remote_constraints.max_pending_amt_msat": "the node's configured default is not LND's",
-    "bob's in a block: *": "LND lists the peer's force close as pending only from its third confirmation",
-    "*.num_forwarding_packages": "LND's internal bookkeeping",
-    "limbo: *limbo_balance": ANCHOR,
-    "limbo: *maturity*": f"{LATER}; and the node adds more blocks to the last hop's expiry",
-    "limbo: *.pending_htlcs.0.outpoint": "the second stage has no txid before its fee inputs are chosen",
-    "pending sweeps: *": f"{ANCHOR}; it lists an HTLC before its expiry, and has no budgets",
-    "all closed: *.close_height": LATER,
-    "labels: *": "bitcoind's wallet lists only transactions that pay it or spend from it, which these closes do not",
-}
+UNORDERED = {"resolutions"}
+MAX_SWEEP_BLOCKS = 40
 
 
 async def tell(story):
@@ -31,7 +18,7 @@ async def tell(story):
         story.record(kind, [each["close_type"] for each in found["channels"]])
     await story.step("sweeps", "ListSweeps")
     labels = {each["label"] for each in (await story.me.call("GetTransactions"))["transactions"]}
-    story.record("labels", sorted({each.rstrip("0123456789") for each in labels}))
+    story.record("labels", {each.rstrip("0123456789"): True for each in labels})
     await story.step("nothing pending", "PendingChannels")
 
 
@@ -86,17 +73,18 @@ async def theirs(story):
     await story.active(story.bob, point)
     (update,) = await story.bob.stream("CloseChannel", channel_point=place(point), force=True).take(1)
     await published(story, update, "bob's commitment")
-    await story.mine(1)
+    height = await story.mine(1)
     await story.step("bob's in a block", "PendingChannels")
-    await resolved(story, "remote_force")
+    # LND sweeps later than the node: the story goes on from the same height
+    await story.mine(height + MAX_SWEEP_BLOCKS + 1 - await resolved(story, "remote_force"))
 
 
 async def resolved(story, kind):
-    """Sweeps are published a moment after a block, so mine until one has them."""
-    for _ in range(40):
-        await story.mine(1)
+    """Sweeps are published a moment after a block, so mine until one has them. The height then."""
+    for _ in range(MAX_SWEEP_BLOCKS):
+        height = await story.mine(1)
         if (await story.me.call("ClosedChannels", **{kind: True}))["channels"]:
-            return
+            return height
     raise AssertionError(await story.me.call("PendingChannels"))
 
 
@@ -122,8 +110,10 @@ async def ours(story):
         lambda found: any(c["maturity_height"] for c in found["pending_force_closing_channels"]),
     )
     await story.step("limbo", "PendingChannels")
-    sweeps = (await story.step("pending sweeps", "PendingSweeps"))["pending_sweeps"]
-    (delayed,) = (each for each in sweeps if each["witness_type"] == "COMMITMENT_TIME_LOCK")
+    sweeps = (await story.me.call("PendingSweeps"))["pending_sweeps"]
+    delayed = story.record("pending sweeps", {each["witness_type"]: each for each in sweeps})[
+        "COMMITMENT_TIME_LOCK"
+    ]
     await story.step("bump a sweep", "BumpFee", outpoint=delayed["outpoint"], sat_per_vbyte=12)
     for _ in range(24):
         await story.mine(20)

@@ -4,15 +4,7 @@ import hmac
 
 from lndapi.table import CALLS
 
-DIFFERENCES = {
-    "debug info: config.*": "these are LND's own settings",
-    "* commit*": "it names this implementation and its version",
-    "info: version": "it names this implementation and its version",
-    "info: features.*": "each node lists the features that it has",
-    "version: build_tags.*": "we name only the subservers that we have",
-    "version: go_version": "nothing is written in Go",
-    "readonly looks up an invoice: *": "earlier releases allowed it, and LND asks for invoices:write",
-}
+WHOLE = {"features", "build_tags", "config"}
 INFO = {"entity": "info", "action": "read"}
 PEERS = {"entity": "peers", "action": "read"}
 TOWER = {"pubkey": b"\2" * 33}

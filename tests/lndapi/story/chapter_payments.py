@@ -6,22 +6,6 @@ KEYSEND = 5482373484
 NOBODY = bytes.fromhex("0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798")
 ADDRESS = "mk2QpYatsKicvFVuTAQLBryyccRXMUaGHP"
 
-ACCOUNTABLE = "LND adds an experimental record to update_add_htlc, which this node neither sends nor keeps"
-DIFFERENCES = {
-    "*custom_records.106823": ACCOUNTABLE,
-    "*htlcs.0.custom_channel_data": ACCOUNTABLE,
-    "intercepted: 0.auto_fail_height": "the node's own deadline",
-    "intercepted: 0.onion_blob": "the node does not hand out onions",
-    "*features.25": "the node does not support route blinding",
-    "events of a payment: *.incoming_htlc_id": "attempt ids are unique, but do not count from 0",
-    "probability: probability": "another estimator: a balance is as likely anywhere between its bounds",
-    "hold invoice *, changes: 1.htlcs.0.expiry_height": "while held, it is the height at which the node fails it back",
-    "hold invoice cancelled, changes: 2.amt_paid*": "nothing was paid; LND keeps what it once held",
-    "keysend received: cltv_expiry": "the node's own minimum",
-    "*no invoice*: error.message": "the node says what the text is, or should be",
-    "refused invoice, bad address: error.message": "LND passes on the text of its address library",
-    "deleted, unknown: error.message": "LND passes on the text of its database",
-}
 UNORDERED = {"pairs"}
 
 

@@ -3,29 +3,9 @@
 ELSEWHERE = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"
 OTHER = "bcrt1qrp33g0q5c5txsp9arysrx4k6zdkfs4nce4xj0gdcccefvpysxf3qzf4jry"
 ON_MAINNET = "bc1qw508d6qejxtdg4y5r3zarvary0c5xw7kv8f3t4"
+CHANNEL_KEYS = "m/1017'"  # LND lists an account for each of its key families
 LEASE, OTHER_LEASE = b"\1" * 32, b"\2" * 32
-
-CHANGE = (
-    "LND's change is Taproot and ours P2WPKH, so fees differ; each wallet selects and orders in its own way"
-)
-ESTIMATE = "regtest has no fee estimates, and the fallback feerates differ"
-DIFFERENCES = {
-    "accounts: *": "the accounts are bitcoind's; LND also lists those of its channel keys",
-    "addresses: *": "each wallet has handed out its own; bitcoind lists no spent change addresses",
-    "balance*: *_balance": CHANGE,
-    "sent: amount": CHANGE,
-    "sent: total_fees": CHANGE,
-    "sent: dest_addresses.*": CHANGE,
-    "sent: output_details.*": CHANGE,
-    "sent: previous_outpoints.*.outpoint": CHANGE,
-    "fee: inputs.*": CHANGE,
-    "feerate: sat_per_kw": ESTIMATE,
-    "fee: *sat*": ESTIMATE,
-    "leases: *.pk_script": "each wallet has its own keys",
-    "deposits: *.output_details.*": "the miner shuffles its outputs",
-    "*output_index": "the payer shuffles its outputs",
-    "what is left: locked_balance": "LND goes on counting the leases of inputs that it has spent",
-}
+UNORDERED = {"output_details", "dest_addresses"}
 
 
 async def tell(story):
@@ -43,8 +23,19 @@ async def addresses(story):
         story.record(f"unused {kind} is repeated", one == other)
     await story.step("change address", "NextAddr", type="TAPROOT_PUBKEY", change=True)
     await story.step("hybrid address", "NextAddr", type="HYBRID_NESTED_WITNESS_PUBKEY_HASH")
-    await story.step("accounts", "ListAccounts")
-    listed = (await story.step("addresses", "ListAddresses"))["account_with_addresses"]
+    accounts = (await story.me.call("ListAccounts"))["accounts"]
+    funds = [each for each in accounts if not each["derivation_path"].startswith(CHANNEL_KEYS)]
+    story.record("accounts", funds)
+    story.record("accounts of channel keys", len(accounts) - len(funds))
+    listed = (await story.me.call("ListAddresses"))["account_with_addresses"]
+    for account, group in zip(
+        funds, listed, strict=True
+    ):  # each wallet has handed out its own number of them
+        path = account["derivation_path"]
+        (first,) = (each for each in group["addresses"] if each["derivation_path"] == f"{path}/0/0")
+        first = {name: first[name] for name in ("address", "is_internal", "public_key")}
+        shown = {"derivation_path": group["derivation_path"] == path, "addresses": [first]}
+        story.record(f"addresses of {account['address_type']}", group | shown)
     total = sum(int(each["balance"]) for account in listed for each in account["addresses"])
     story.record("addresses add up", total == int((await story.me.call("WalletBalance"))["total_balance"]))
 

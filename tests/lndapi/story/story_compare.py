@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 TIME = re.compile(r"(^|_)(time|timestamp|date|stamp)(_ns)?$|^last_update$|_ns$|^expiration$")
 INDEX = re.compile(r"^(add|settle|payment)_index$|_index_offset$|^attempt_id$")
+BYTE_COUNTS = {"bytes_sent", "bytes_recv"}
+SIGNATURE = re.compile(r"_sig[12]$")  # in DER, whose length varies
 PATTERNS = {
     r"\blnbcrt\w{90,}": "<invoice>",
     r"\bbcrt1q\w{58}\b": "<p2wsh address>",
@@ -21,7 +23,17 @@ PATTERNS = {
     r"127\.0\.0\.1:\d+": "<host and port>",
 }
 UNORDERED = {"peers", "nodes", "utxos"}  # lists that LND fills from a map, or by node id
-SORTED_BY = ("pub_key", "capacity", "chan_id", "channel_id", "amount_sat", "amt_msat")
+SORTED_BY = (
+    "is_our_address",
+    "amount",
+    "pub_key",
+    "capacity",
+    "chan_id",
+    "channel_id",
+    "amount_sat",
+    "amt_msat",
+)
+SHORTEST_RANDOM_BYTES = 22  # a P2WPKH script
 MISSING = "<missing>"
 
 
@@ -68,31 +80,38 @@ def _vague(field, value):
             return f"<time of {len(str(value))} digits>"
         if INDEX.search(field):
             return "<index>"
+        if field in BYTE_COUNTS:
+            return "<some bytes>"
     if not isinstance(value, str):
         return value
     for pattern, name in PATTERNS.items():
         value = re.sub(pattern, name, value)
     with suppress(ValueError):
-        if len(data := base64.b64decode(value, validate=True)) >= 32 and any(data):
-            return f"<{len(data)} bytes>"
+        if len(data := base64.b64decode(value, validate=True)) >= SHORTEST_RANDOM_BYTES and any(data):
+            return "<signature>" if SIGNATURE.search(field) else f"<{len(data)} bytes>"
     return value
 
 
-def differences(place, lnd, ours, field=""):
+def differences(place, lnd, ours, whole, field=""):
     joint = "." if field else " "
-    if isinstance(lnd, dict) and isinstance(ours, dict) and ("error" in lnd) == ("error" in ours):
+    if field in whole:
+        if lnd != ours:
+            yield Difference(place, lnd, ours)
+    elif isinstance(lnd, dict) and isinstance(ours, dict) and ("error" in lnd) == ("error" in ours):
         for key in lnd | ours:
-            yield from differences(f"{place}{joint}{key}", lnd.get(key, MISSING), ours.get(key, MISSING), key)
+            yield from differences(
+                f"{place}{joint}{key}", lnd.get(key, MISSING), ours.get(key, MISSING), whole, key
+            )
     elif isinstance(lnd, list) and isinstance(ours, list):
         for number in range(max(len(lnd), len(ours))):
             pair = (side[number] if number < len(side) else MISSING for side in (lnd, ours))
-            yield from differences(f"{place}{joint}{number}", *pair, field or "list")
+            yield from differences(f"{place}{joint}{number}", *pair, whole, field or "list")
     elif _vague(field, lnd) != _vague(field, ours):
         yield Difference(place if field else f"{place} all", lnd, ours)
 
 
-def compare(lnd, ours, unordered=()):
-    """Of two records, {"steps": ..., "names": ...}."""
+def compare(lnd, ours, unordered=(), whole=()):
+    """Of two records, {"steps": ..., "names": ...}. A list or map named in `whole` counts as one field."""
     one, other = (named(side["steps"], side["names"], unordered) for side in (lnd, ours))
     for label in one | other:
-        yield from differences(f"{label}:", one.get(label, MISSING), other.get(label, MISSING))
+        yield from differences(f"{label}:", one.get(label, MISSING), other.get(label, MISSING), whole)
