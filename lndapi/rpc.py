@@ -7,10 +7,11 @@ from typing import Any
 from urllib.parse import unquote
 
 import grpc
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from lndapi.calls import Call
-from lndapi.errors import Failed, invalid
+from lndapi.codec.protobuf import decode, encode
+from lndapi.errors import Failed
 from lndapi.gate import MAX_CALLS, Gate
 from lndapi.keyring import Keyring
 from lndapi.node import Node
@@ -67,24 +68,24 @@ def _handler(node: Node, gate: Gate, call: Call) -> Any:
     async def heard(messages: AsyncIterator[bytes]) -> AsyncIterator[Message]:
         """Each is read once the last one is done with; the others wait with the client."""
         async for data in messages:
-            yield _decoded(call, data)
+            yield decode(call.request, data)
 
     async def answer(data: bytes, context: Any) -> bytes:
         try:
-            admitted = await admit(context)
+            admitted = await admit(context)  # before the request is decoded
             with gate.place(call):
-                return (await call.answer(admitted, _decoded(call, data))).SerializeToString()
+                return encode(await call.answer(admitted, decode(call.request, data)))
         except Failed as error:
             return await _refuse(context, error)
 
     async def stream(data: Any, context: Any) -> AsyncIterator[bytes]:
         try:
             admitted = await admit(context)
-            asked = heard(data) if call.hears else _decoded(call, data)
+            asked = heard(data) if call.hears else decode(call.request, data)
             with gate.place(call):
                 async with aclosing(call.stream(admitted, asked)) as messages:
                     async for message in messages:
-                        yield message.SerializeToString()
+                        yield encode(message)
         except Failed as error:
             await _refuse(context, error)
 
@@ -93,14 +94,6 @@ def _handler(node: Node, gate: Gate, call: Call) -> Any:
     if call.streams:
         return grpc.unary_stream_rpc_method_handler(stream)
     return grpc.unary_unary_rpc_method_handler(answer)
-
-
-def _decoded(call: Call, data: bytes) -> Message:
-    """Only after the macaroon is checked. Raises Failed."""
-    try:
-        return call.request.FromString(data)
-    except DecodeError as error:
-        raise invalid(f"the request is not a valid {call.request.DESCRIPTOR.full_name}") from error
 
 
 async def _refuse(context: Any, error: Failed) -> bytes:

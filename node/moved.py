@@ -10,6 +10,21 @@ from types import CodeType, ModuleType
 
 # A package stands for all its modules that have no line of their own. A tuple names the parts of a module that was split.
 MOVED: dict[str, str | tuple[str, ...]] = {
+    "lndapi.handlers.ends": "lndapi.handlers.terms",
+    "lndapi.messages": "lndapi.protos",
+    "lndapi.messages.backup": "lndapi.protos.lightning_pb2",
+    "lndapi.messages.channels": ("lndapi.protos.lightning_pb2", "lndapi.protos.router_pb2"),
+    "lndapi.messages.fees": "lndapi.protos.lightning_pb2",
+    "lndapi.messages.forwards": "lndapi.protos.router_pb2",
+    "lndapi.messages.graph": "lndapi.protos.lightning_pb2",
+    "lndapi.messages.invoices": ("lndapi.protos.lightning_pb2", "lndapi.protos.invoices_pb2"),
+    "lndapi.messages.node": (
+        "lndapi.protos.lightning_pb2",
+        "lndapi.protos.walletkit_pb2",
+        "lndapi.protos.version_pb2",
+        "lndapi.protos.chainnotifier_pb2",
+    ),
+    "lndapi.messages.payments": ("lndapi.protos.router_pb2", "lndapi.protos.lightning_pb2"),
     "lnsim.api_client": "lnsim.process.api_client",
     "lnsim.background_graph": "lnsim.scenario.background_graph",
     "lnsim.bench": "lnsim.commands.bench",

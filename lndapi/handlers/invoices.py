@@ -12,6 +12,7 @@ from lndapi.features import feature_map
 from lndapi.handlers import spending, terms
 from lndapi.handlers.invoice_views import fallback, invoice_state, shown_invoice
 from lndapi.handlers.paging import MAX_INDEX, MAX_LISTED, Span, listed
+from lndapi.handlers.terms import decoded
 from lndapi.news import Listener
 from lndapi.node import SAT, Node, View, now_s
 from lndapi.protos import invoices_pb2
@@ -44,7 +45,7 @@ async def add_invoice(node: Node, request: ln.Invoice) -> ln.AddInvoiceResponse:
         r_hash=bytes.fromhex(made["payment_hash"]),
         payment_request=made["bolt11"],
         add_index=made["number"],
-        payment_addr=terms.decoded(made["bolt11"]).payment_secret,
+        payment_addr=decoded(made["bolt11"]).payment_secret,
     )
 
 
@@ -56,7 +57,7 @@ async def add_hold_invoice(
     return invoices_pb2.AddHoldInvoiceResp(
         payment_request=made["bolt11"],
         add_index=made["number"],
-        payment_addr=terms.decoded(made["bolt11"]).payment_secret,
+        payment_addr=decoded(made["bolt11"]).payment_secret,
     )
 
 
@@ -298,7 +299,7 @@ async def _next_event(events: Listener, seen: View) -> View | None:
 
 @serve("lnrpc.Lightning.DecodePayReq", reads="pay_req")
 async def decode_pay_req(node: Node, request: ln.PayReqString) -> ln.PayReq:
-    invoice = terms.decoded(request.pay_req)
+    invoice = decoded(request.pay_req)
     network = (await node.ask("getinfo"))["network"]
     if invoice.network != ("bitcoin" if network == "mainnet" else network):
         raise wrong(f"invoice not for current active network '{network}'")

@@ -1,0 +1,21 @@
+"""Messages as protobuf's bytes, which gRPC carries."""
+
+from typing import TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from lndapi.errors import invalid
+
+M = TypeVar("M", bound=Message)
+
+
+def encode(message: Message) -> bytes:
+    return message.SerializeToString()
+
+
+def decode(cls: type[M], data: bytes) -> M:
+    """Raises Failed."""
+    try:
+        return cls.FromString(data)
+    except DecodeError as error:
+        raise invalid(f"the request is not a valid {cls.DESCRIPTOR.full_name}") from error
