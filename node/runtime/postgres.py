@@ -10,7 +10,7 @@ import re
 import threading
 from collections.abc import Callable, Generator, Iterator
 from concurrent import futures
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 import psycopg
@@ -73,6 +73,10 @@ class Connection(psycopg.Connection[TupleRow]):
         except Stalled as error:
             self.failure = error
             self.close()
+            with suppress(
+                psycopg.Error
+            ):  # its `finally` uses the connection: fail here, not in the collector
+                gen.close()
             raise
 
     def _timed(self, gen: Generator[Any, Any, T]) -> Generator[Any, Any, T]:

@@ -1,6 +1,7 @@
 """One PostgreSQL server that hangs, loses a connection, lacks its replica or turns a backend away."""
 
 import asyncio
+import gc
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -185,6 +186,20 @@ def test_close_ends_a_commit_under_way_and_waits_for_no_server(server, url, thre
         wait_until(commit.running)
         threads.submit(store.close).result(PATIENCE_S)
         assert isinstance(commit.exception(PATIENCE_S), StoreAway)
+
+
+def test_a_pipeline_that_is_abandoned_at_its_end_leaves_no_error_to_the_collector(url):
+    """pytest fails a test in which a finalizer raises."""
+    with closing(leases.connect(url, "test")) as db:
+
+        def abandon():
+            with db.pipeline():
+                db.execute("SELECT 1")
+                db.is_abandoned = lambda: True
+
+        with pytest.raises(connections.Stalled, match="being closed"):
+            abandon()
+    gc.collect()
 
 
 async def test_a_standby_can_be_stopped_while_the_server_hangs(server, url, tmp_path, monkeypatch):
