@@ -24,7 +24,7 @@ Wait = Annotated[str, typer.Option(help="How long to wait for every member: 60s,
 
 
 def register(app: typer.Typer) -> None:
-    for command in (token, members, remove, balancers):
+    for command in (token, revoke_token, members, remove, balancers):
         app.command(rich_help_panel="Cluster")(asks(command))
     for upkeep in (renew, rotate):
         certs.app.command()(asks(upkeep))
@@ -65,6 +65,14 @@ def token(
         f"Valid once, until {_time(made['expires_s'])}. On the new host, run `{command}` with:", err=True
     )
     typer.echo(made["token"])
+
+
+def revoke_token(
+    node: Node, token_id: Annotated[str, typer.Argument(help="Its id, as in `lnnode members`.")]
+) -> None:
+    """Revoke a join token that was not used yet."""
+    revoked = node("revoketoken", token_id=token_id)
+    typer.echo(f"the {revoked['role']} token {revoked['id']} is revoked")
 
 
 def members(node: Node, as_json: AsJson = False) -> None:

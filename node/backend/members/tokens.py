@@ -6,7 +6,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import TOKENS, TokenRow
 from node.crypto.hashes import sha256
-from node.errors import ErrorCode, Invalid, Refused
+from node.errors import ErrorCode, Invalid, Missing, Refused
 from node.runtime.bucket import Bucket
 from node.runtime.runtime import Runtime
 
@@ -53,6 +53,20 @@ class Tokens:
         self._keep(row)
         return secret, row
 
+    def revoke(self, token_id: str) -> TokenRow:
+        """Forget an unused one. Raises Refused."""
+        rows = [row for row in self.rows.values() if id_of(row) == token_id.lower()]
+        if not rows:
+            raise Missing(f"token_id: no token has the id {token_id!r:.16}; `members` lists the unused ones")
+        if rows[0].used_s:
+            raise Refused(
+                f'token_id: it was used already; remove the member "{rows[0].used_by}" instead',
+                error_code=ErrorCode.TOKEN_USED,
+            )
+        del self.rows[rows[0].secret_hash]
+        self._journal.write(TOKENS.delete, rows[0].secret_hash)
+        return rows[0]
+
     def is_open(self, row: TokenRow) -> bool:
         return not row.used_s and self._runtime.now() < row.expires_s
 
@@ -80,7 +94,10 @@ class Tokens:
         found = [row for row in self.rows.values() if hmac.compare_digest(row.secret_hash, given)]
         remedy = f"make a new one with `lnnode token --role {role}`"
         if not found:
-            raise Refused(f"token: this node did not issue it; {remedy}", error_code=ErrorCode.TOKEN_INVALID)
+            raise Refused(
+                f"token: this node did not issue it, or has revoked it; {remedy}",
+                error_code=ErrorCode.TOKEN_INVALID,
+            )
         (row,) = found
         is_expired = self._runtime.now() >= row.expires_s
         if row.role != role:

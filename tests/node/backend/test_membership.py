@@ -17,6 +17,7 @@ from lndapi import backend as lndapi
 from node.backend import metrics
 from node.backend.api.api import Api
 from node.backend.members import tokens
+from node.backend.store.tables import TOKENS
 from node.errors import ErrorCode, Refused
 from node.frontend.health import complaints
 from node.runtime.addresses import split_address
@@ -108,6 +109,17 @@ async def test_wrong_used_and_expired_tokens_are_told_apart(cluster):
     cluster.runtime.shift_s = 61
     assert (await refusal(cluster.join(late, "f3"))).error_code is ErrorCode.TOKEN_EXPIRED
     assert set(cluster.serials()) == {"main", "f1"}
+
+
+async def test_a_revoked_token_admits_nobody_and_a_used_one_cannot_be_revoked(cluster):
+    made = [await cluster.api.token(role="frontend") for _ in range(2)]
+    revoked, kept = (joining.parse_token(each["token"]) for each in made)
+    await cluster.api.revoketoken(token_id=made[0]["id"])
+    assert [row.secret_hash[:4].hex() for row in TOKENS.all.read(cluster.leader.store)] == [made[1]["id"]]
+    assert (await refusal(cluster.join(revoked, "f1"))).error_code is ErrorCode.TOKEN_INVALID
+    await cluster.join(kept, "f1")
+    for each, code in zip(made, (ErrorCode.NOT_FOUND, ErrorCode.TOKEN_USED), strict=True):
+        assert (await refusal(cluster.api.revoketoken(token_id=each["id"]))).error_code is code
 
 
 async def test_of_hosts_that_race_with_one_token_one_joins(cluster):

@@ -40,6 +40,13 @@ class MemberCalls(Calls):
             "warnings": list(standby_warnings(node.config)) if role == "standby" else [],
         }
 
+    async def revoketoken(self, *, token_id: str) -> View:
+        """Revoke an unused join token. `token` and `members` give its id."""
+        row = self._node.membership.tokens.revoke(token_id)
+        log.info("token_revoked", role=row.role, token=id_of(row))
+        await self._node.journal.stored()
+        return {"id": id_of(row), "role": row.role}
+
     async def remove(self, *, name: str) -> View:
         """Remove a member: revoke its certificates and end its link, at once and for every later leader."""
         row = self._node.membership.remove(name)
