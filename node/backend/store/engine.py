@@ -26,14 +26,22 @@ def engine_of(config: BackendConfig) -> str:
 
 def check_migration(config: BackendConfig, store: Store) -> None:
     """Raises Refused for the copy that a migration has retired or not yet finished."""
+    handover = store.meta(HANDOVER)
+    check_marks(config, store.meta(MOVED), handover)
+    if handover is not None:
+        store.commit([(META.delete, [(HANDOVER,)])])  # from now on a standby may lead too
+
+
+def check_marks(config: BackendConfig, moved: bytes | None, handover: bytes | None) -> None:
+    """As `check_migration`, given the configured database's marks. Changes nothing."""
     path = config.directory / DATABASE
-    if store.meta(MOVED) is not None:
+    if moved is not None:
         raise Refused(
             f"database: is not set, but `lnnode db migrate` left this node in PostgreSQL, and {path} is obsolete; set "
             f"`database`. Only if that is lost for good, move this file and {config.directory / FILE} away, and "
             "recover from the static channel backup (docs/operate/backup-recovery.md)"
         )
-    if (handover := store.meta(HANDOVER)) is None:
+    if handover is None:
         return
     try:
         is_ours = _meta(path, MOVED) == handover
@@ -44,7 +52,6 @@ def check_migration(config: BackendConfig, store: Store) -> None:
             "database: `lnnode db migrate` has retired this PostgreSQL database, or has not finished; on the host "
             "that ran it, remove `database` to start on SQLite, or run it again"
         )
-    store.commit([(META.delete, [(HANDOVER,)])])  # from now on a standby may lead too
 
 
 def check_engine(config: BackendConfig, last_engine: str, *, is_empty: bool) -> None:

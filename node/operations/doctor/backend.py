@@ -25,10 +25,11 @@ def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
     if config.database:
         yield from _postgres(config, now_s)
         return
-    from node.backend.store.sqlite_store import DATABASE  # noqa: PLC0415 - only here
+    from node.backend.store.engine import MOVED  # noqa: PLC0415 - only here
+    from node.backend.store.sqlite_store import DATABASE  # noqa: PLC0415 - as above
     from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - as above
 
-    yield from doctor_state.engine(config, is_empty=False)
+    yield from (problems := list(doctor_state.engine(config, is_empty=False)))
     path = config.directory / DATABASE
     if not path.exists():
         yield warn(
@@ -40,6 +41,7 @@ def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
         try:
             (answer,) = db.execute("PRAGMA quick_check").fetchone()
             epoch = db.execute("SELECT value FROM meta WHERE key = 'epoch'").fetchone()
+            moved = db.execute("SELECT value FROM meta WHERE key = ?", (MOVED,)).fetchone()
         finally:
             db.close()
     except sqlite3.Error as error:
@@ -48,7 +50,9 @@ def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
         else:
             yield bad(f"database: {path}: {error}", "restore your backup (docs/operate/backup-recovery.md)")
         return
-    if answer == "ok":
+    if moved and not problems:
+        yield from doctor_state.engine(config, is_empty=False, moved=moved[0])
+    elif answer == "ok":
         yield good(f"database: {path} is sound, epoch {int.from_bytes(epoch[0], 'big') if epoch else 0}")
     else:
         yield bad(

@@ -6,6 +6,7 @@ from contextlib import closing
 
 import psycopg
 
+from node.backend.store.engine import HANDOVER
 from node.backend.store.lease import READ, connect, refusal
 from node.backend.store.postgres_store import VERSION_KEY
 from node.backend.store.store import COPY, SCHEMA, Position
@@ -87,13 +88,21 @@ def contents(url: str) -> Contents:
                 raise Refused(
                     f"database: this role may not write to the table {closed[0]}; use the role that owns it"
                 )
-            facts = {key: bytes(value) for key, value in db.execute(FACTS, (["node_id", VERSION_KEY, COPY],))}
+            facts = {
+                key: bytes(value)
+                for key, value in db.execute(FACTS, (["node_id", VERSION_KEY, COPY, HANDOVER],))
+            }
             ((epoch, commits, holder, left_s),) = db.execute(READ).fetchall()
     except psycopg.Error as error:
         raise refusal(error) from error
     schema = int.from_bytes(facts.get(VERSION_KEY, b""), "big")
     return Contents(
-        facts.get("node_id"), Position(epoch, commits), schema, COPY in facts, holder if left_s > 0 else ""
+        facts.get("node_id"),
+        Position(epoch, commits),
+        schema,
+        COPY in facts,
+        holder if left_s > 0 else "",
+        facts.get(HANDOVER),
     )
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from msgspec import Struct
 
 from node.backend.store import identity, migrations
-from node.backend.store.engine import check_engine, engine_of
+from node.backend.store.engine import check_engine, check_marks, engine_of
 from node.backend.store.store import Position
 from node.backend.store.watermark import Watermark
 from node.crypto.derivation import node_secret
@@ -26,6 +26,7 @@ class Contents(Struct, frozen=True):
     schema: int = 0
     is_copy: bool = False
     leader: str = ""  # HOSTNAME:PID of the backend whose lease is running
+    handover: bytes | None = None  # the mark of `lnnode db migrate`
 
 
 def node_id_of(config: BackendConfig) -> NodeId:
@@ -33,8 +34,11 @@ def node_id_of(config: BackendConfig) -> NodeId:
     return NodeId(public_key(node_secret(identity.load_seed(config.directory, b"", first=False))))
 
 
-def engine(config: BackendConfig, *, is_empty: bool) -> Iterator[Finding]:
+def engine(
+    config: BackendConfig, *, is_empty: bool, moved: bytes | None = None, handover: bytes | None = None
+) -> Iterator[Finding]:
     try:
+        check_marks(config, moved, handover)
         check_engine(config, Watermark(config.directory).last_engine(), is_empty=is_empty)
     except (Refused, OSError) as error:
         yield bad(str(error), "the backend refuses to start like this; see docs/operate/database.md")
@@ -42,7 +46,7 @@ def engine(config: BackendConfig, *, is_empty: bool) -> Iterator[Finding]:
 
 def postgres(config: BackendConfig, read: Callable[[], Contents]) -> Iterator[Finding]:
     found = read()
-    if problems := list(engine(config, is_empty=found.node_id is None)):
+    if problems := list(engine(config, is_empty=found.node_id is None, handover=found.handover)):
         yield from problems
         return
     watermark = Watermark(config.directory, engine_of(config))

@@ -7,7 +7,7 @@ import pytest
 from databases import PostgresPlace
 from msgspec.structs import replace
 
-from node.backend.store import identity
+from node.backend.store import identity, transfer
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Position
 from node.backend.store.watermark import Watermark
@@ -48,6 +48,25 @@ def test_an_empty_postgresql_beside_a_used_sqlite_file(config):
 def test_sqlite_after_postgresql(config):
     Watermark(config.directory, "postgres").note(node_id_of(config), Position(1, 1))
     assert "last ran on PostgreSQL" in failures(replace(config, database=""))
+
+
+@pytest.mark.parametrize(
+    ("last_step", "is_on_sqlite"), [("PostgreSQL is reserved", True), ("SQLite is retired", False)]
+)
+def test_after_an_interrupted_migration_only_the_database_that_can_start_passes(
+    config, last_step, is_on_sqlite
+):
+    def progress(step):
+        if step == last_step:
+            raise KeyboardInterrupt
+
+    on_sqlite = replace(config, database="")
+    use(SqliteStore(config.directory / DATABASE), config)
+    with pytest.raises(KeyboardInterrupt):
+        transfer.to_postgres(on_sqlite, config.database, progress, bytes)
+    live, retired = (on_sqlite, config) if is_on_sqlite else (config, on_sqlite)
+    assert failures(live) == ""
+    assert ("has not finished" if is_on_sqlite else "left this node in PostgreSQL") in failures(retired)
 
 
 def test_a_database_behind_the_watermark(config):
