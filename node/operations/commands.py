@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from node.errors import Refused
-from node.operations import daily, database, history, maintenance, members, routing, wallet
+from node.operations import daily, database, history, maintenance, members, psbt, routing, wallet
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
 from node.operations.doctor.command import doctor
@@ -26,6 +26,7 @@ def register(app: typer.Typer) -> None:
     daily.register(app)
     history.register(app)
     wallet.register(app)
+    app.add_typer(psbt.app, name="psbt", rich_help_panel="On-chain wallet")
     routing.register(app)
     maintenance.register(app)
     members.register(app)

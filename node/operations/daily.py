@@ -42,6 +42,15 @@ Coins = Annotated[
 MaxFee = Annotated[
     str | None, typer.Option(metavar="AMOUNT", help="Fee limit. Default: 1% or 10 sat, whichever is more.")
 ]
+ChannelPairs = Annotated[
+    list[str],
+    typer.Argument(
+        metavar="PEER SAT ...",
+        help="PEER is NODE_ID@HOST:PORT or the id of a known node; SAT is the capacity, such as 1,000,000 or 1M. "
+        "Several pairs share one funding transaction.",
+    ),
+]
+Private = Annotated[bool, typer.Option("--private", help="Do not announce the channel.")]
 ChannelName = Annotated[
     str, typer.Argument(help="Its name in `lnnode channels`, or a unique prefix of the channel id.")
 ]
@@ -151,38 +160,39 @@ def channels(node: Node, as_json: AsJson = False) -> None:
 
 def open_channel(
     node: Node,
-    channels: Annotated[
-        list[str],
-        typer.Argument(
-            metavar="PEER SAT ...",
-            help="PEER is NODE_ID@HOST:PORT or the id of a known node; SAT is the capacity, such as 1,000,000 or 1M. "
-            "Several pairs share one funding transaction.",
-        ),
-    ],
-    private: Annotated[bool, typer.Option("--private", help="Do not announce the channel.")] = False,
+    channels: ChannelPairs,
+    private: Private = False,
     sat_per_vbyte: SatPerVbyte = None,
     coin: Coins = None,
     yes: Yes = False,
 ) -> None:
     """Open one or more channels, connecting to the peers if needed."""
-    wanted = _pairs(channels)
+    wanted = peers_and_amounts(channels)
     many = "a channel" if len(wanted) == 1 else f"{len(wanted)} channels"
     names = " and ".join(f"{sat:,} sat with {peer.partition('@')[0]}" for peer, sat in wanted)
     ask_first(f"Open {many} of {names}?", yes=yes)
+    asked = connected(node, wanted, private=private)
+    print_opened(node("openmany", answer_s=OPEN_ANSWER_S, channels=asked, **spending(sat_per_vbyte, coin)))
+
+
+def connected(node: Node, wanted: list[tuple[str, int]], *, private: bool) -> list[dict[str, Any]]:
+    """Connects to the peers; returns the channels as the API takes them."""
     here = {each["node_id"] for each in node("peers") if each["connected"]}
     for peer, _ in wanted:
         if peer.partition("@")[0] not in here:
             node("connect", node_id=peer)
-    asked = [
+    return [
         {"node_id": peer.partition("@")[0], "funding_sat": sat, "announce": not private}
         for peer, sat in wanted
     ]
-    made = node("openmany", answer_s=OPEN_ANSWER_S, channels=asked, **spending(sat_per_vbyte, coin))
+
+
+def print_opened(made: dict[str, Any]) -> None:
     typer.echo("\n".join(f"channel {channel_id}" for channel_id in made["channel_ids"]))
     typer.echo(f"funded by {made['funding_txid']}; usable once it has enough confirmations")
 
 
-def _pairs(words: list[str]) -> list[tuple[str, int]]:
+def peers_and_amounts(words: list[str]) -> list[tuple[str, int]]:
     """Raises Refused."""
     peers, amounts = words[::2], words[1::2]
     if len(peers) != len(amounts):

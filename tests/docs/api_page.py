@@ -22,6 +22,7 @@ from lnsim.chain.embedded import EmbeddedNode
 from node.backend.api.calls.route_calls import GivenHop
 from node.backend.api.commands import CALLS, READS, TELLS, Commands
 from node.backend.api.spending import SPENDS
+from node.backend.api.wanted import Wanted
 from node.backend.backend import Backend
 from node.backend.books import idempotency
 from node.backend.recovery import recovery
@@ -62,13 +63,19 @@ TITLES = {
     "AttemptCalls": "Payment attempts", "PairCalls": "Mission control",
     "RouteCalls": "Routes", "FeeCalls": "Routing policy", "BookCalls": "History and events",
     "WalletCalls": "Wallet and message signing", "CoinCalls": "UTXOs and transactions", "LookupCalls": "Lookups",
-    "SigningCalls": "Signed messages",
+    "PsbtCalls": "PSBT funding", "SigningCalls": "Signed messages",
     "DetailCalls": "Details for dashboards", "BackupCalls": "Channel backups", "MessageCalls": "Custom messages",
     "ForwardCalls": "HTLC interceptor", "LedgerCalls": "Accounts",
 }  # fmt: skip
 PASSWORDS = {"api_read_password": READS, "allowance.password": SPENDS, "api_onion_password": TELLS}
 # These return the result of the same function as another call does.
-LIKE = {"pay": "keysend", "rebalance": "keysend", "sendtoroute": "keysend", "openmany": "open"}
+LIKE = {
+    "pay": "keysend",
+    "rebalance": "keysend",
+    "sendtoroute": "keysend",
+    "openmany": "open",
+    "fundpsbt": "open",
+}
 
 
 @asynccontextmanager
@@ -105,6 +112,7 @@ async def member_responses(road: Road) -> dict[str, object]:
     node = backend.commands
     found = {"token": await node.token(role="frontend")}
     await asyncio.to_thread(join, parse_token(found["token"]["token"]), directory / "f1", "f1")
+    found["revoketoken"] = await node.revoketoken(token_id=(await node.token(role="tor"))["id"])
     found["remove"] = await node.remove(name="f1")
     found |= {name: await getattr(node, name)() for name in ("balancers", "renew", "rotate_ca", "members")}
     await backend.stop()
@@ -189,6 +197,9 @@ async def _wallet_and_peers(road: Road, ask) -> object:
     await ask("lease", coin=coin, holder="me")
     await ask("release", coin=coin, holder="me")
     await ask("cpfp", coin=coin, feerate_per_kw=5_000)
+    waiting = await ask("openpsbt", channels=[Wanted(road.bob.node_id.hex(), 500_000)])
+    await ask("psbtopens")
+    await ask("cancelpsbt", open_id=waiting["open_id"])
     await ask("peerdetails")
     backup = (await ask("exportbackup"))["backup"]
     await ask("verifybackup", backup=backup)

@@ -15,6 +15,7 @@ from node.backend.api.calls.member_calls import MemberCalls
 from node.backend.api.calls.message_calls import MessageCalls
 from node.backend.api.calls.pair_calls import PairCalls
 from node.backend.api.calls.payment_calls import PaymentCalls
+from node.backend.api.calls.psbt_calls import PsbtCalls
 from node.backend.api.calls.route_calls import RouteCalls
 from node.backend.api.calls.signing_calls import SigningCalls
 from node.backend.api.calls.wallet_calls import WalletCalls
@@ -23,6 +24,7 @@ from node.backend.api.calls.wallet_calls import WalletCalls
 class Commands(
     ClusterCalls,
     MemberCalls,
+    PsbtCalls,
     ChannelCalls,
     PaymentCalls,
     AttemptCalls,
@@ -62,6 +64,7 @@ READS = frozenset(
         "transactiondetails",
         "addresses",
         "channels",
+        "psbtopens",
         "closes",
         "htlcs",
         "invoices",

@@ -28,8 +28,11 @@ class Purse(Struct, frozen=True):
 
 
 class Batch:
-    def __init__(self, channels: Channels, count: int, fund: Callable[[Wants], None]) -> None:
-        """`fund` is called once, with what all `count` channels want of the wallet."""
+    def __init__(
+        self, channels: Channels, count: int, fund: Callable[[Wants], None], *, is_timed: bool = True
+    ) -> None:
+        """`fund` is called once, with what all `count` channels want of the wallet. Unless `is_timed`, its maker gives up."""
+        self.is_timed = is_timed
         self._channels = channels
         self._count = count
         self._fund = fund

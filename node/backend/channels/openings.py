@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from node.backend.channels.batch import Batch, Purse
 from node.backend.channels.channels import Channels, Record
+from node.backend.channels.external_funding import ExternalFundings
 from node.backend.channels.places import Chain, Places
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
@@ -94,6 +95,7 @@ class Openings:
         # temporary_channel_id -> until when its funding_created may come
         self._waiting: dict[ChannelId, float] = {}
         self._places = Places(runtime, channels, config, chain)
+        self.external = ExternalFundings(runtime, channels, OPEN_TIMEOUT_S)
         self._chain_hash = chain_hash
         self._minimum_depth = minimum_depth
 
@@ -121,6 +123,7 @@ class Openings:
     def sweep(self) -> None:
         """Places for pending channels are few: who asks for one and then says nothing gives it up."""
         self._places.sweep()
+        self.external.sweep()
         now_s = self._runtime.monotonic()
         late = [channel_id for channel_id, until_s in self._waiting.items() if until_s < now_s]
         for temporary_channel_id in late:
@@ -176,7 +179,7 @@ class Openings:
             self._fees[record] = choices.fees
         batch.add(record)
         self._batches[record] = batch
-        await asyncio.wait({reply}, timeout=OPEN_TIMEOUT_S)
+        await asyncio.wait({reply}, timeout=OPEN_TIMEOUT_S if batch.is_timed else None)
         self._batches.pop(record, None)
         if not reply.done():
             # Nothing happens where the peer has signed: the funding is on its way, and who is refused funds twice.

@@ -156,6 +156,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "intercept", "answerforward",
         "startpayment", "startpart", "cancelpayment", "deletepayments", "preimages", "importpairs", "resetpairs",
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",
+        "openpsbt", "fundpsbt", "cancelpsbt", "revoketoken",
         "sendmessage", "messages", "token", "remove", "balancers", "renew", "rotate_ca",
     }  # fmt: skip
     assert set(CALLS) >= READS

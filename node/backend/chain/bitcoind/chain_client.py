@@ -168,6 +168,10 @@ class ChainClient(Protocol):
         """
         ...
 
+    async def rejection(self, tx: bytes) -> str | None:
+        """Why the mempool would not take it now; None if it would. Nothing is broadcast."""
+        ...
+
     async def submit_package(self, txs: Sequence[bytes]) -> None:
         """Parents and last their child, which pays for all. Raises RpcError with the first reason."""
         ...

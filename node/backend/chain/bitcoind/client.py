@@ -147,6 +147,10 @@ class Bitcoind:
                 return parse_transaction(tx).txid
             raise
 
+    async def rejection(self, tx: bytes) -> str | None:
+        (verdict,) = await self.rpc.call("testmempoolaccept", [tx.hex()])
+        return None if verdict.get("allowed") else str(verdict.get("reject-reason") or "no reason given")
+
     async def submit_package(self, txs: Sequence[bytes]) -> None:
         answer = await self.rpc.call("submitpackage", [tx.hex() for tx in txs], NO_FEERATE_CAP)
         if answer["package_msg"] == "success":

@@ -1,0 +1,161 @@
+"""Channels that another wallet funds (PSBT funding), from the peers' accept_channel to the signed transaction.
+
+Nothing is stored before the peers' signatures, as with any open: a restart forgets it, and nothing was broadcast.
+"""
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Any
+
+from node.backend.channels.batch import Batch, Wants
+from node.backend.channels.channels import Channels
+from node.bitcoin.psbt import is_segwit
+from node.bitcoin.transaction import Output, parse, txid
+from node.channel import events as ev
+from node.channel.model import Phase
+from node.errors import ErrorCode, Invalid, Missing, Refused
+from node.runtime.runtime import Runtime
+
+MAX_WAITING = 16
+MAX_ENDED = 64  # kept so that a caller who comes late hears why
+ID_SIZE = 4
+NEVER_BROADCAST = "never broadcast a transaction that pays its addresses: nobody could spend those outputs"
+
+
+class ExternalFunding:
+    """One transaction for one or more channels."""
+
+    def __init__(
+        self, runtime: Runtime, channels: Channels, count: int, wallet_timeout_s: int, peer_timeout_s: float
+    ) -> None:
+        self._runtime = runtime
+        self._channels = channels
+        self._wallet_timeout_s = wallet_timeout_s
+        self._peer_timeout_s = peer_timeout_s
+        self._until_s = runtime.monotonic() + peer_timeout_s
+        self._accepted = asyncio.Event()  # by every peer, or it has ended
+        self._ended = asyncio.Event()
+        self._outcome: dict[str, Any] | Refused | None = None
+        self.id = runtime.entropy(ID_SIZE).hex()
+        self.batch = Batch(channels, count, self._accept, is_timed=False)
+        self.wants: Wants = []
+        self.tx = b""
+
+    @property
+    def is_over(self) -> bool:
+        return self._ended.is_set()
+
+    @property
+    def awaits_wallet(self) -> bool:
+        return bool(self.wants) and all(record.channel.phase is Phase.FUNDING_TX for record, _ in self.wants)
+
+    @property
+    def left_s(self) -> float:
+        return max(0.0, self._until_s - self._runtime.monotonic())
+
+    @property
+    def outputs(self) -> list[Output]:
+        return [Output(effect.amount_sat, effect.script) for _, effect in self.wants]
+
+    async def run(self, opening: Awaitable[dict[str, Any]]) -> None:
+        """`opening` opens the channels of `batch`. It outlives the call that began it."""
+        try:
+            self._outcome = await opening
+        except Refused as error:
+            self._outcome = error
+        finally:
+            self._ended.set()
+            self._accepted.set()
+
+    async def accepted(self) -> None:
+        """Until `outputs` are known. Raises Refused."""
+        await self._accepted.wait()
+        if self.is_over:
+            await self.outcome()
+
+    async def outcome(self) -> dict[str, Any]:
+        """What was opened. Raises Refused."""
+        await self._ended.wait()
+        assert self._outcome is not None
+        if isinstance(error := self._outcome, Refused):
+            raise Refused(f"{error}; {NEVER_BROADCAST}" if self.wants else error, error_code=error.error_code)
+        return self._outcome
+
+    def _accept(self, wants: Wants) -> None:
+        self.wants, self._until_s = wants, self._runtime.monotonic() + self._wallet_timeout_s
+        self._accepted.set()
+
+    def indexes(self, tx: bytes) -> list[int]:
+        """Where it pays each channel. Raises Invalid unless it can fund them all; the wallet may then try again."""
+        parsed = parse(tx)
+        for index, spend in enumerate(parsed.inputs):
+            if not is_segwit(spend):
+                raise Invalid(
+                    f"psbt: input {index} is unsigned or not segwit, so the txid could change and strand the "
+                    "channel's funds; sign a transaction that spends only segwit UTXOs"
+                )
+        found = []
+        for record, effect in self.wants:
+            paid = [(n, each.sat) for n, each in enumerate(parsed.outputs) if each.script == effect.script]
+            if [sat for _, sat in paid] != [effect.amount_sat]:
+                amounts = " and ".join(f"{sat} sat" for _, sat in paid[:2]) or "nothing"
+                raise Invalid(
+                    f"psbt: pays {amounts} to the channel with {record.node_id.hex()}; it must pay its address "
+                    f"exactly {effect.amount_sat} sat, in one output, with the fee on top"
+                )
+            found.append(paid[0][0])
+        return found
+
+    def fund(self, tx: bytes) -> None:
+        """Ask the peers to sign; the channels store and publish it once all have. Raises Refused."""
+        if self.tx and txid(self.tx) != txid(tx):
+            raise Refused(f"psbt: this open has the transaction {txid(self.tx)[::-1].hex()} already")
+        if not self.awaits_wallet:
+            return
+        indexes = self.indexes(tx)
+        self.tx, self._until_s = tx, self._runtime.monotonic() + self._peer_timeout_s
+        for (record, _), index in zip(self.wants, indexes, strict=True):
+            self._channels.apply(record, ev.Funded(tx, index))
+
+    def sweep(self) -> None:
+        if not self.is_over and not self.left_s:
+            late = "no signed PSBT came" if self.awaits_wallet else "the peer did not answer"
+            self.batch.give_up(f"{late} in time")
+
+
+class ExternalFundings:
+    def __init__(self, runtime: Runtime, channels: Channels, peer_timeout_s: float) -> None:
+        self._runtime = runtime
+        self._channels = channels
+        self._peer_timeout_s = peer_timeout_s
+        self._known: dict[str, ExternalFunding] = {}
+
+    @property
+    def waiting(self) -> list[ExternalFunding]:
+        return [each for each in self._known.values() if not each.is_over]
+
+    def begin(self, count: int, timeout_s: int) -> ExternalFunding:
+        """For so many channels, whose wallet has `timeout_s` to sign. Raises Refused."""
+        if len(self.waiting) >= MAX_WAITING:
+            raise Refused(
+                f"{MAX_WAITING} opens wait for a PSBT already; finish or cancel one",
+                error_code=ErrorCode.LIMIT_REACHED,
+            )
+        for name in [name for name, each in self._known.items() if each.is_over][:-MAX_ENDED]:
+            del self._known[name]
+        funding = ExternalFunding(self._runtime, self._channels, count, timeout_s, self._peer_timeout_s)
+        self._known[funding.id] = funding
+        return funding
+
+    def named(self, open_id: str) -> ExternalFunding:
+        """Raises Missing."""
+        if open_id not in self._known:
+            raise Missing(
+                f"open_id: no open is called {open_id!r:.40}; `psbtopens` lists those that wait. If a restart has "
+                f"ended it, {NEVER_BROADCAST}"
+            )
+        return self._known[open_id]
+
+    def sweep(self) -> None:
+        for each in self._known.values():
+            each.sweep()

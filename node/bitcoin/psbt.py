@@ -1,0 +1,70 @@
+"""PSBTs (BIP 174 and 370) as far as an external wallet needs them: outputs to fund, and the signed result."""
+
+import base64
+from collections.abc import Sequence
+from contextlib import suppress
+
+import wallycore
+
+from node.bitcoin.scripts import is_witness_program
+from node.bitcoin.transaction import Input, Output, parse
+from node.errors import Invalid, MalformedMessage
+
+MAGIC = b"psbt\xff"
+TX_VERSION = 2
+
+
+def template(outputs: Sequence[Output]) -> str:
+    """A PSBT in base64 with these outputs and no input."""
+    tx = wallycore.tx_init(TX_VERSION, 0, 0, len(outputs))
+    for output in outputs:
+        wallycore.tx_add_raw_output(tx, output.sat, output.script, 0)
+    return str(wallycore.psbt_to_base64(wallycore.psbt_from_tx(tx, 0, 0), 0))
+
+
+def signed_transaction(text: str) -> bytes:
+    """From a signed PSBT, finalized or not, or a raw transaction; in base64 or hex. Raises Invalid."""
+    data = _decoded("".join(text.split()))
+    if not data.startswith(MAGIC):
+        try:
+            parse(data)
+        except MalformedMessage as error:
+            raise Invalid("psbt: is neither a PSBT nor a transaction; give one in base64 or hex") from error
+        return data
+    try:
+        psbt = wallycore.psbt_from_bytes(data, 0)
+    except ValueError as error:
+        raise Invalid("psbt: is damaged or cut short; export it again") from error
+    if not (count := wallycore.psbt_get_num_inputs(psbt)):
+        raise Invalid("psbt: has no inputs; fund and sign it in the wallet")
+    for index in range(count):
+        with suppress(ValueError):
+            wallycore.psbt_finalize_input(psbt, index, 0)
+        if not wallycore.psbt_is_input_finalized(psbt, index):
+            raise Invalid(f"psbt: input {index} is not fully signed; sign and finalize it in the wallet")
+    try:
+        return bytes(
+            wallycore.tx_to_bytes(wallycore.psbt_extract(psbt, 0), wallycore.WALLY_TX_FLAG_USE_WITNESS)
+        )
+    except ValueError as error:
+        raise Invalid(
+            "psbt: yields no transaction; finalize it in the wallet, and give that in hex"
+        ) from error
+
+
+def is_segwit(spend: Input) -> bool:
+    """Whether the input's signature is outside the txid: native or nested segwit. Consensus refuses a witness elsewhere."""
+    script_sig = spend.script_sig
+    is_nested = (
+        bool(script_sig) and script_sig[0] == len(script_sig) - 1 and is_witness_program(script_sig[1:])
+    )
+    return bool(spend.witness) and (not script_sig or is_nested)
+
+
+def _decoded(text: str) -> bytes:
+    with suppress(ValueError):
+        return bytes.fromhex(text)
+    try:
+        return base64.b64decode(text, validate=True)
+    except ValueError as error:
+        raise Invalid("psbt: is neither base64 nor hex") from error
