@@ -36,6 +36,10 @@ def chain(
     mine_every: Annotated[
         float | None, typer.Option(min=0.01, help="Mine a block at this interval, in seconds.")
     ] = None,
+    disablewallet: Annotated[bool, typer.Option("--disablewallet", help="Serve no wallet RPCs.")] = False,
+    blockfilterindex: Annotated[
+        bool, typer.Option("--blockfilterindex", help="Serve BIP 158 block filters.")
+    ] = False,
 ) -> None:
     """Run an in-memory regtest chain with bitcoind's JSON-RPC and ZMQ."""
     options = ServerOptions(
@@ -47,6 +51,8 @@ def chain(
         user=rpcuser,
         password=rpcpassword,
         blocks=blocks,
+        disablewallet=disablewallet,
+        blockfilterindex=blockfilterindex,
     )
     try:
         asyncio.run(_serve(options, mine_every))

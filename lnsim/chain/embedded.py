@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -35,6 +36,7 @@ class EmbeddedNode:
         self.wallets.load_on_startup.add(wallet)
         self.chain.bootstrap(self.miner_script, blocks)
         self.txindex = True  # Core's -txindex: other implementations need it, our node must not
+        self.blockfilterindex = False
         self._started_s = now()
 
     def close(self) -> None:
@@ -56,16 +58,25 @@ class EmbeddedNode:
     def mine(self, count: int = 1) -> list[bytes]:
         return self.chain.mine(self.miner_script, count)
 
-    def session(self, wallet_name: str | None = None, zmq_addresses: tuple[str, ...] = ()) -> Session:
-        return Session(self.chain, self.wallets, self._started_s, zmq_addresses, wallet_name, self.txindex)
+    def session(
+        self,
+        wallet_name: str | None = None,
+        zmq_addresses: tuple[str, ...] = (),
+        *,
+        disablewallet: bool = False,
+    ) -> Session:
+        """`disablewallet` holds for this caller alone: the miner keeps its wallet."""
+        options = self.txindex, self.blockfilterindex, disablewallet
+        return Session(self.chain, self.wallets, self._started_s, zmq_addresses, wallet_name, *options)
 
-    def exchange(self, wallet: str | None, body: bytes) -> tuple[int, bytes]:
+    def exchange(self, wallet: str | None, body: bytes, *, disablewallet: bool = False) -> tuple[int, bytes]:
         """The HTTP status and body that answer a JSON-RPC request."""
-        return answer(body, self.session(wallet))
+        return answer(body, self.session(wallet, disablewallet=disablewallet))
 
-    def client(self, wallet: str | None = None) -> Bitcoind:
+    def client(self, wallet: str | None = None, *, disablewallet: bool = False) -> Bitcoind:
         """The production client without a network in between."""
-        return Bitcoind(BitcoindRpc(_LocalTransport(self), lambda: ("", ""), wallet=wallet))
+        transport = _LocalTransport(self, disablewallet=disablewallet)
+        return Bitcoind(BitcoindRpc(transport, lambda: ("", ""), wallet=wallet))
 
     def hints(self) -> "LocalHints":
         return LocalHints(self.chain)
@@ -97,11 +108,11 @@ class LocalHints:
 
 
 class _LocalTransport:
-    def __init__(self, node: EmbeddedNode) -> None:
-        self._node = node
+    def __init__(self, node: EmbeddedNode, *, disablewallet: bool) -> None:
+        self._exchange = partial(node.exchange, disablewallet=disablewallet)
 
     async def post(
         self, path: str, body: bytes, headers: dict[str, str], timeout_s: float
     ) -> tuple[int, bytes]:
         _, _, name = path.partition("/wallet/")
-        return self._node.exchange(unquote(name) if path != "/" else None, body)
+        return self._exchange(unquote(name) if path != "/" else None, body)

@@ -7,7 +7,9 @@ from pathlib import Path
 
 from lnsim.chain.engine import Engine
 from lnsim.chain.model import Coin, Outpoint, Rejected, StoredBlock
+from node.bitcoin import block_filter
 from node.bitcoin.block import HEADER_SIZE, Block, ChainTransaction, parse_block
+from node.crypto.hashes import hash256
 
 MEDIAN_SPAN = 11
 MAX_SCRIPT_SIZE = 10_000  # consensus: a longer output script can never be spent
@@ -23,6 +25,8 @@ class Ledger:
         self.invalid: set[bytes] = set()
         self._undo: dict[bytes, list[tuple[Outpoint, Coin]]] = {}
         genesis = self._store(self.engine.genesis())
+        self._undo[genesis.hash] = []
+        self._filters: dict[bytes, tuple[bytes, bytes]] = {}
         self.active.append(genesis.hash)  # its output is not spendable, hence no coins from it
 
     @property
@@ -41,6 +45,24 @@ class Ledger:
 
     def transactions(self, block: StoredBlock) -> tuple[ChainTransaction, ...]:
         return parse_block(block.raw).transactions
+
+    def block_filter(self, block: StoredBlock) -> tuple[bytes, bytes] | None:
+        """Its BIP 158 filter and BIP 157 filter header; None if it was never connected."""
+        if block.hash in self._undo and block.hash not in self._filters:
+            header = bytes(32)
+            for each in self._branch(block):
+                if each.hash not in self._filters:
+                    paid = {
+                        o.script
+                        for tx in self.transactions(each)
+                        for o in tx.outputs
+                        if o.script[:1] != b"\x6a"
+                    }
+                    spent = {coin.script for _, coin in self._undo[each.hash]}
+                    coded = block_filter.build(each.hash, (paid | spent) - {b""})
+                    self._filters[each.hash] = coded, hash256(hash256(coded) + header)
+                header = self._filters[each.hash][1]
+        return self._filters.get(block.hash)
 
     def add(self, raw: bytes) -> StoredBlock:
         """Hand a block to the engine and keep it; the active chain follows in `follow_engine`."""
@@ -127,7 +149,7 @@ class Ledger:
             del self.index[tx.txid]
         # An output made and spent inside this block comes back here only to be removed again.
         created = set(block.txids)
-        for outpoint, coin in self._undo.pop(block.hash):
+        for outpoint, coin in self._undo[block.hash]:
             if outpoint[0] not in created:
                 self.coins[outpoint] = coin
         self.active.pop()

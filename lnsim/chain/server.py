@@ -46,6 +46,8 @@ class ServerOptions(Struct, frozen=True, kw_only=True):
     blocks: int = DEFAULT_BLOCKS
     wallet: str = ""
     wallet_seed: bytes = DEFAULT_SEED
+    disablewallet: bool = False
+    blockfilterindex: bool = False
 
 
 class Endpoint(Struct, frozen=True):
@@ -80,6 +82,7 @@ class ChainServer:
             wallet=self.options.wallet,
             wallet_seed=self.options.wallet_seed,
         )
+        self.node.blockfilterindex = self.options.blockfilterindex
         self._publisher: ZmqPublisher | None = None
         self._task: asyncio.Task[None] | None = None
         self._user = self.options.user or COOKIE_USER
@@ -157,7 +160,9 @@ class ChainServer:
         if int(request.headers.get("content-length", "0")) > MAX_BODY:
             return Response(status_code=413)
         zmq_addresses = self._publisher.addresses if self._publisher else ()
-        session = self.node.session(request.path_params.get("name"), zmq_addresses)
+        session = self.node.session(
+            request.path_params.get("name"), zmq_addresses, disablewallet=self.options.disablewallet
+        )
         status, body = answer(await request.body(), session)
         return Response(body, status, media_type="application/json")
 

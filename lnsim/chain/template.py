@@ -7,6 +7,7 @@ from lnsim.chain.consensus import MAX_BLOCK_WEIGHT, NULL_OUTPOINT, SEQUENCE_FINA
 from lnsim.chain.mempool import Mempool
 from lnsim.chain.model import COIN
 from node.bitcoin.block import ChainTransaction, compact_size, serialize_transaction
+from node.bitcoin.block_contents import COMMITMENT_TAG, merkle_root
 from node.bitcoin.transaction import Input, Output
 from node.crypto.hashes import hash256
 
@@ -18,7 +19,6 @@ MIN_FEE_SAT_PER_KVB = 1_000
 VERSION = 0x20000000
 REGTEST_BITS = 0x207FFFFF
 REGTEST_TARGET = 0x7FFFFF << (8 * (0x20 - 3))
-COMMITMENT_TAG = bytes.fromhex("6a24aa21a9ed")
 
 
 def select(mempool: Mempool, min_sat_per_kvb: int = MIN_FEE_SAT_PER_KVB) -> list[bytes]:
@@ -79,15 +79,6 @@ def assemble(previous: bytes, time_s: int, first: ChainTransaction, txs: Sequenc
     prefix += REGTEST_BITS.to_bytes(4, "little")
     body = compact_size(1 + len(txs)) + first.raw + b"".join(tx.raw for tx in txs)
     return _grind(prefix) + body
-
-
-def merkle_root(hashes: Sequence[bytes]) -> bytes:
-    level = list(hashes)
-    while len(level) > 1:
-        if len(level) % 2:
-            level.append(level[-1])
-        level = [hash256(level[i] + level[i + 1]) for i in range(0, len(level), 2)]
-    return level[0]
 
 
 def _grind(prefix: bytes) -> bytes:

@@ -144,8 +144,9 @@ def getnetworkinfo(session: Session) -> Any:
 
 @method
 def getindexinfo(session: Session, index_name: str = "") -> Any:
-    info = {"txindex": {"synced": True, "best_block_height": session.chain.height}}
-    return info if session.txindex and index_name in ("", "txindex") else {}
+    indexes = {"txindex": session.txindex, "basic block filter index": session.blockfilterindex}
+    info = {"synced": True, "best_block_height": session.chain.height}
+    return {name: info for name, is_on in indexes.items() if is_on and index_name in ("", name)}
 
 
 @method

@@ -82,7 +82,7 @@ def call(session: Session, name: Json, params: Json) -> Json:
     if not isinstance(name, str):
         raise RpcError(INVALID_REQUEST, "Method must be a string")
     function = METHODS.get(name)
-    if function is None:
+    if function is None or (session.disablewallet and ".wallet_" in function.__module__):
         raise RpcError(METHOD_NOT_FOUND, "Method not found")
     try:
         return function(session, **_bind(name, function, params))

@@ -17,6 +17,8 @@ class Session(Struct, frozen=True):
     zmq_addresses: tuple[str, ...] = ()
     wallet_name: str | None = None
     txindex: bool = True
+    blockfilterindex: bool = False
+    disablewallet: bool = False
 
     @property
     def wallet(self) -> Wallet:

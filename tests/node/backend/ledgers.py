@@ -117,6 +117,7 @@ class Ledger:
 
 class EmbeddedLedger(Ledger):
     version = None
+    disablewallet = False
 
     def __init__(self):
         super().__init__()
@@ -128,7 +129,10 @@ class EmbeddedLedger(Ledger):
 
     def restart(self, *options):
         """With those of bitcoind's options that the embedded chain has."""
-        assert set(options) <= {"-persistmempool=0", "-walletbroadcast=0"}, options
+        known = {"-persistmempool=0", "-walletbroadcast=0", "-disablewallet", "-blockfilterindex"}
+        assert set(options) <= known, options
+        self.disablewallet = "-disablewallet" in options
+        self.node.blockfilterindex = "-blockfilterindex" in options
         self.node.restart(
             keep_mempool="-persistmempool=0" not in options,
             wallet_broadcast="-walletbroadcast=0" not in options,
@@ -145,7 +149,7 @@ class EmbeddedLedger(Ledger):
         self.node.chain.mempool.min_sat_per_kvb = 1_000 * sat_per_vbyte
 
     def exchange(self, wallet, body):
-        return self.node.exchange(wallet, body)
+        return self.node.exchange(wallet, body, disablewallet=self.disablewallet)
 
 
 class CoreLedger(Ledger):

@@ -9,12 +9,16 @@ import json
 from pathlib import Path
 
 import pytest
-from contract_kit import ELSEWHERE, NO_SUCH_HASH, Wallet, confirmed, mempool, refused, send, spend
+from contract_kit import ELSEWHERE, NO_SUCH_HASH, Wallet, confirmed, mempool, pay, refused, send, spend
 from ledgers import sat
 
 import node
+from lnsim.chain.keys import Keys, address_of
 from lnsim.chain.rpc.protocol import METHODS
+from node.bitcoin import block_filter
 from node.bitcoin.block import parse_block
+from node.bitcoin.transaction import Output
+from node.crypto.hashes import hash256
 
 
 @pytest.fixture
@@ -198,3 +202,67 @@ def test_the_protocol(ledger):
     assert failure("getbalances", wallet="nonsense") == (500, -18)
     status, replies = posted([{"id": h, "method": "getblockhash", "params": [h]} for h in (-1, 0)])
     assert (status, [(r["id"], r["error"] is None) for r in replies]) == (200, [(-1, False), (0, True)])
+
+
+def test_scantxoutset_finds_confirmed_outputs_by_descriptor(ledger):
+    keys = Keys(b"scanned")
+    paid = {
+        kind: [keys.new_script(change=False, kind=kind) for _ in range(4)][-1]
+        for kind in ("bech32", "bech32m")
+    }
+    (segwit,) = confirmed(ledger, 30_000, script=paid["bech32"])
+    confirmed(ledger, 40_000, script=paid["bech32m"])
+    pay(ledger, paid["bech32"], 5_000)
+    origin = keys.fingerprint.hex()
+    wpkh = f"wpkh([{origin}/84h/1h/0h]{keys.xpub('bech32')}/0/*)"
+    tr = f"tr([{origin}/86h/1h/0h]{keys.xpub('bech32m')}/<0;1>/*)"
+
+    def total(*objects):
+        return sat(ledger.rpc("scantxoutset", "start", objects)["total_amount"])
+
+    assert total(wpkh, {"desc": tr, "range": 3}) == 70_000
+    assert total({"desc": wpkh, "range": 2}, {"desc": tr, "range": [4, 9]}) == 0
+    assert total(f"raw({paid['bech32m'].hex()})") == 40_000
+    found = ledger.rpc("scantxoutset", "start", [f"addr({address_of(paid['bech32'])})"])
+    assert (found["success"], found["height"]) == (True, ledger.height)
+    (coin,) = found["unspents"]
+    assert coin.items() >= (segwit.place | {"height": ledger.height - 1, "coinbase": False}).items()
+    assert (sat(coin["amount"]), coin["scriptPubKey"]) == (30_000, segwit.script.hex())
+    assert ledger.rpc("scantxoutset", "status") is None
+    for wrong in ("wpkh(nonsense)", f"{wpkh}#qqqqqqqq"):
+        with refused(-5):
+            total(wrong)
+    with refused(-8):
+        total({"desc": wpkh, "range": [3, 1]})
+
+
+def test_block_filters_are_optional_and_hold_paid_and_spent_scripts(ledger):
+    (coin,) = confirmed(ledger, 50_000)
+    send(ledger, spend(coin, to=ELSEWHERE, first=[Output(0, b"\x6a\x01a")]))
+    ledger.mine()
+    tip, before = (ledger.rpc("getblockhash", ledger.height - n) for n in (0, 1))
+    with refused(-1, "not enabled"):
+        ledger.rpc("getblockfilter", tip)
+    ledger.restart("-blockfilterindex")
+    while not ledger.rpc("getindexinfo")["basic block filter index"]["synced"]:
+        pass
+    block = parse_block(bytes.fromhex(ledger.rpc("getblock", tip, 0)))
+    found = ledger.rpc("getblockfilter", tip)
+    scripts = {coin.script, ELSEWHERE, block.transactions[0].outputs[0].script}
+    assert found["filter"] == block_filter.build(block.hash, scripts).hex()
+    previous = bytes.fromhex(ledger.rpc("getblockfilter", before)["header"])[::-1]
+    assert found["header"] == hash256(hash256(bytes.fromhex(found["filter"])) + previous)[::-1].hex()
+    with refused(-5):
+        ledger.rpc("getblockfilter", NO_SUCH_HASH)
+    ledger.restart()
+
+
+def test_disablewallet_leaves_the_chain_and_broadcasts(ledger):
+    (coin,) = confirmed(ledger, 50_000)
+    ledger.restart("-disablewallet")
+    for method in ("getnewaddress", "listwallets", "getbalances", "listunspent"):
+        with refused(-32601):
+            ledger.rpc(method)
+    assert ledger.rpc("validateaddress", address_of(ELSEWHERE))["isvalid"]
+    assert send(ledger, spend(coin)).txid in mempool(ledger)
+    ledger.restart()
