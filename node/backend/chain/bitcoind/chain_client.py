@@ -1,13 +1,14 @@
 """What the backend asks of a chain: bitcoind answers it in production, the embedded chain in tests and simulations."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Literal, Protocol
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Literal, Protocol
 
 from msgspec import Struct
 
-from node.bitcoin.transaction import Output
-from node.bitcoin.wallet_transaction import WalletTransaction
 from node.errors import Refused
+
+if TYPE_CHECKING:
+    from node.backend.chain.bitcoind.bitcoind_wallet import BitcoindWallet
 
 Outpoint = tuple[bytes, int]
 AddressType = Literal["bech32", "bech32m", "p2sh-segwit"]  # bitcoind's names: P2WPKH, P2TR, nested P2WPKH
@@ -90,6 +91,14 @@ class WalletAccount(Struct, frozen=True, kw_only=True):
     change_keys: int = 0
 
 
+class WalletDescriptor(Struct, frozen=True):
+    """A public output descriptor (BIP 380)."""
+
+    text: str
+    is_change: bool
+    next_index: int  # addresses below it are handed out
+
+
 class WalletStatus(Struct, frozen=True):
     is_locked: bool  # it signs nothing before it is given its passphrase
     has_private_keys: bool
@@ -121,6 +130,11 @@ class FundedTransaction(Struct, frozen=True):
 class ChainClient(Protocol):
     """Hashes are in internal order, feerates in sat per 1000 weight. Every method raises ChainUnavailable."""
 
+    @property
+    def bitcoind_wallet(self) -> "BitcoindWallet":
+        """Its calls fail where bitcoind runs with -disablewallet."""
+        ...
+
     async def best_block(self) -> BlockId: ...
 
     async def state(self) -> ChainState: ...
@@ -151,6 +165,20 @@ class ChainClient(Protocol):
 
     async def raw_transaction(self, txid: bytes, block_hash: bytes | None = None) -> bytes | None:
         """From the mempool, the given block, or an index of all transactions; None if not found there."""
+        ...
+
+    async def raw_transactions(self, txids: Sequence[bytes]) -> list[bytes | None]:
+        """From the mempool or an index of all transactions; None for those not found there."""
+        ...
+
+    async def mempool_txids(self, most: int) -> list[bytes] | None:
+        """None where it holds more than `most`."""
+        ...
+
+    async def blocks_matching(
+        self, scripts: Sequence[bytes], first_height: int, last_height: int
+    ) -> list[int] | None:
+        """Ascending heights of the blocks that may pay or spend any of the scripts (BIP 158); None without filters."""
         ...
 
     async def mempool_spenders(self, outpoints: Sequence[Outpoint]) -> list[bytes | None]:
@@ -190,140 +218,4 @@ class ChainClient(Protocol):
 
     async def fee_estimate(self, target: int) -> int | None:
         """Sat per 1000 weight to confirm within `target` blocks; None where nothing tells."""
-        ...
-
-    async def fund(
-        self,
-        script: bytes,
-        amount_sat: int,
-        feerate_per_kw: int,
-        more: Sequence[Output] = (),
-        coins: Sequence[Outpoint] = (),
-        min_confirmations: int = 0,
-    ) -> FundedTransaction:
-        """A signed transaction paying `script` and `more`, its coins locked, all segwit. Raises RpcError (no funds).
-
-        `coins`: these and no others, instead of those that the wallet chooses.
-        """
-        ...
-
-    async def draft_payment(
-        self,
-        output: Output,
-        feerate_per_kw: int,
-        coins: Sequence[Outpoint],
-        *,
-        less_fee: bool,
-        locktime: int,
-        more: Sequence[Output] = (),
-        min_confirmations: int = 0,
-    ) -> FundedTransaction:
-        """Signed, neither locked nor sent. `coins`: as for `fund`. `less_fee`: the fee comes out of the amount."""
-        ...
-
-    async def quote_payment(
-        self,
-        outputs: Sequence[Output],
-        feerate_per_kw: int,
-        coins: Sequence[Outpoint],
-        *,
-        less_fee: bool,
-        min_confirmations: int,
-        change_address: str,
-    ) -> FundedTransaction:
-        """As `draft_payment`, but unsigned, and without using up a change key."""
-        ...
-
-    async def sign(self, tx: bytes, previous: Mapping[Outpoint, UnspentOutput]) -> bytes:
-        """Sign the wallet's inputs; `previous` are outputs that the chain may not know."""
-        ...
-
-    async def unlock(self, tx: bytes) -> None:
-        """Give back the coins that `fund` locked for a transaction that will not be sent."""
-        ...
-
-    async def locked(self) -> frozenset[Outpoint]:
-        """The wallet's coins that are kept from being spent, by whomever."""
-        ...
-
-    async def lock_coins(self, outpoints: Iterable[Outpoint]) -> None:
-        """Keep the wallet from choosing them, until bitcoind restarts. Raises RpcError, and then locks none."""
-        ...
-
-    async def unlock_coins(self, outpoints: Iterable[Outpoint]) -> list[Outpoint]:
-        """Give back those of them that are locked. Returns those that bitcoind will not: spent, or not the wallet's."""
-        ...
-
-    async def unconfirmed_txids(self) -> list[bytes]:
-        """The wallet's transactions that are neither confirmed, nor conflicted by a block, nor abandoned."""
-        ...
-
-    async def wallet_transaction(self, txid: bytes) -> bytes: ...
-
-    async def wallet_transactions(self) -> list[WalletTransaction]:
-        """All that count towards its balance, confirmed or not."""
-        ...
-
-    async def abandon(self, txid: bytes) -> None:
-        """Have the wallet count its inputs as unspent. Raises RpcError where it is in the mempool or a block."""
-        ...
-
-    async def has_wallets(self) -> bool:
-        """Whether bitcoind has any on its disk, loaded or not."""
-        ...
-
-    async def is_mine(self, address: str) -> bool: ...
-
-    async def wallet_status(self) -> WalletStatus: ...
-
-    async def new_address(self, address_type: AddressType = "bech32", *, change: bool = False) -> str: ...
-
-    async def receive_addresses(self) -> dict[str, bool]:
-        """Those that the wallet has handed out, and whether a transaction has paid each."""
-        ...
-
-    async def wallet_accounts(self) -> list[WalletAccount]: ...
-
-    async def raw_wallet_transactions(self, txids: Iterable[bytes]) -> dict[bytes, bytes]:
-        """Those of them that the wallet knows."""
-        ...
-
-    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[WalletDetails]:
-        """Of any transactions, the wallet's or not."""
-        ...
-
-    async def wallets(self) -> list[str]:
-        """Names of those that are loaded."""
-        ...
-
-    async def new_script(self) -> bytes: ...
-
-    async def script_of(self, address: str) -> bytes:
-        """Raises Refused where it is none of this network."""
-        ...
-
-    async def send_to_address(
-        self, address: str, amount_sat: int, feerate_per_kw: int, *, less_fee: bool = False
-    ) -> bytes:
-        """The txid; `less_fee`: the fee comes out of the amount."""
-        ...
-
-    async def is_wallet_locked(self) -> bool:
-        """Whether it signs nothing before it is given its passphrase."""
-        ...
-
-    async def unconfirmed_balance(self) -> int:
-        """Satoshi on their way to us, from others."""
-        ...
-
-    async def wallet_balance(self) -> int:
-        """Satoshi that can be spent now."""
-        ...
-
-    async def wallet_history(self, outputs: int) -> list[WalletEntry]:
-        """The last transactions with so many outputs in all, the newest first."""
-        ...
-
-    async def wallet_coins(self) -> list[WalletCoin]:
-        """Those that can be spent, unconfirmed ones too."""
         ...

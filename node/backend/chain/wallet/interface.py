@@ -1,0 +1,158 @@
+"""What the backend asks of its on-chain wallet, the built-in one or bitcoind's."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Protocol
+
+from node.backend.chain.bitcoind.chain_client import (
+    AddressType,
+    FundedTransaction,
+    Outpoint,
+    UnspentOutput,
+    WalletAccount,
+    WalletCoin,
+    WalletDescriptor,
+    WalletDetails,
+    WalletEntry,
+    WalletStatus,
+)
+from node.bitcoin.transaction import Output
+from node.bitcoin.wallet_transaction import WalletTransaction
+
+
+class Wallet(Protocol):
+    """Hashes are in internal order, feerates in sat per 1000 weight. Every method may raise ChainUnavailable."""
+
+    async def fund(
+        self,
+        script: bytes,
+        amount_sat: int,
+        feerate_per_kw: int,
+        more: Sequence[Output] = (),
+        coins: Sequence[Outpoint] = (),
+        min_confirmations: int = 0,
+    ) -> FundedTransaction:
+        """A signed transaction paying `script` and `more`, its coins locked, all segwit. Raises Refused (no funds).
+
+        `coins`: these and no others, instead of those that the wallet chooses.
+        """
+        ...
+
+    async def draft_payment(
+        self,
+        output: Output,
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        locktime: int,
+        more: Sequence[Output] = (),
+        min_confirmations: int = 0,
+    ) -> FundedTransaction:
+        """Signed, neither locked nor sent. `coins`: as for `fund`. `less_fee`: the fee comes out of the amount."""
+        ...
+
+    async def quote_payment(
+        self,
+        outputs: Sequence[Output],
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        min_confirmations: int,
+        change_address: str,
+    ) -> FundedTransaction:
+        """As `draft_payment`, but unsigned, and without using up a change key."""
+        ...
+
+    async def sign(self, tx: bytes, previous: Mapping[Outpoint, UnspentOutput]) -> bytes:
+        """Sign the wallet's inputs; `previous` are outputs that the chain may not know."""
+        ...
+
+    async def locked(self) -> frozenset[Outpoint]:
+        """The wallet's coins that are kept from being spent, by whomever."""
+        ...
+
+    async def lock_coins(self, outpoints: Iterable[Outpoint]) -> None:
+        """Keep the wallet from choosing them, until it restarts. Raises Refused, and then locks none."""
+        ...
+
+    async def unlock_coins(self, outpoints: Iterable[Outpoint]) -> list[Outpoint]:
+        """Give back those of them that are locked. Returns those that it will not: spent, or not the wallet's."""
+        ...
+
+    async def unconfirmed_txids(self) -> list[bytes]:
+        """The wallet's transactions that are neither confirmed, nor conflicted by a block, nor abandoned."""
+        ...
+
+    async def wallet_transaction(self, txid: bytes) -> bytes: ...
+
+    async def wallet_transactions(self) -> list[WalletTransaction]:
+        """All that count towards its balance, confirmed or not."""
+        ...
+
+    async def abandon(self, txid: bytes) -> None:
+        """Have the wallet count its inputs as unspent. Raises Refused where it is in the mempool or a block."""
+        ...
+
+    async def is_mine(self, address: str) -> bool: ...
+
+    async def wallet_status(self) -> WalletStatus: ...
+
+    async def new_address(self, address_type: AddressType = "bech32", *, change: bool = False) -> str: ...
+
+    async def receive_addresses(self) -> dict[str, bool]:
+        """Those that the wallet has handed out, and whether a transaction has paid each."""
+        ...
+
+    async def wallet_accounts(self) -> list[WalletAccount]: ...
+
+    async def raw_wallet_transactions(self, txids: Iterable[bytes]) -> dict[bytes, bytes]:
+        """Those of them that the wallet knows."""
+        ...
+
+    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[WalletDetails]:
+        """Of any transactions, the wallet's or not."""
+        ...
+
+    async def new_script(self) -> bytes: ...
+
+    async def script_of(self, address: str) -> bytes:
+        """Raises Refused where it is none of this network."""
+        ...
+
+    async def unconfirmed_balance(self) -> int:
+        """Satoshi on their way to us, from others."""
+        ...
+
+    async def wallet_balance(self) -> int:
+        """Satoshi that can be spent now."""
+        ...
+
+    async def wallet_history(self, outputs: int) -> list[WalletEntry]:
+        """The last transactions with so many outputs in all, the newest first."""
+        ...
+
+    async def wallet_coins(self) -> list[WalletCoin]:
+        """Those that can be spent, unconfirmed ones too."""
+        ...
+
+    async def send(self, tx: bytes, *, is_child: bool = False) -> bytes:
+        """Broadcast it, and again until it confirms if it spends from the wallet. The txid.
+
+        Raises Refused; ChainUnavailable alone means that it may have been sent. `is_child`: it pays for a parent too.
+        """
+        ...
+
+    async def sweep_address(self) -> str:
+        """For closes and sweeps, which may never pay it."""
+        ...
+
+    async def immature_balance(self) -> int:
+        """Satoshi in coinbase outputs that cannot be spent yet."""
+        ...
+
+    async def dust_sat(self, feerate_per_kw: int) -> int:
+        """The part of the balance that coin selection leaves alone at this feerate."""
+        ...
+
+    async def descriptors(self) -> list[WalletDescriptor]: ...
