@@ -27,6 +27,7 @@ from node.runtime.config.environment import override
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.config.section import Section, about
 from node.runtime.config.tor import TorConfig, check_announced, check_socks, check_tor
+from node.runtime.config.wallet import WalletConfig
 from node.runtime.config.web import WebConfig, check_web
 
 ENVIRONMENT_PREFIX = "LNNODE_"
@@ -254,6 +255,7 @@ class BackendConfig(Section, frozen=True):
     tls: TlsConfig = TlsConfig()
     log: LogConfig = LogConfig()
     cluster: ClusterConfig = ClusterConfig()
+    wallet: WalletConfig = WalletConfig()
 
     def __post_init__(self) -> None:
         _fill_tls(self)

@@ -1,0 +1,23 @@
+"""Which on-chain wallet a node has."""
+
+from typing import Annotated
+
+from node.runtime.config.section import Section, about
+
+
+class WalletConfig(Section, frozen=True):
+    kind: Annotated[
+        str,
+        about(
+            "The on-chain wallet: builtin (keys from the seed) or bitcoind. A node keeps the one that its database "
+            "names. If empty, a new node gets the built-in wallet, unless `bitcoind.wallet` is set.",
+            pattern="^(|builtin|bitcoind)$",
+        ),
+    ] = ""
+    birthday_height: Annotated[
+        int | None,
+        about(
+            "Block height from which the built-in wallet scans for coins when the database is new. If null: the "
+            "tip for a seed that the backend creates, else the earliest height at which the seed can have coins."
+        ),
+    ] = None

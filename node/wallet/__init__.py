@@ -1,0 +1,1 @@
+"""The on-chain wallet's rules: keys, addresses, UTXO tracking, coin selection and signing. No IO."""
