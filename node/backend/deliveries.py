@@ -46,7 +46,7 @@ class ChannelNews:
         self._chain().release_funding(tx)
 
     def watch_funding(self, record: Record, effect: fx.WatchFunding) -> None:
-        self._chain().watch_funding(record, effect)
+        self._chain().watches.watch_funding(record, effect)
 
     def publish(self, tx: bytes, why: str) -> None:
         self._chain().publish(tx, why)

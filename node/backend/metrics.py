@@ -162,7 +162,7 @@ def _closes(node: Backend) -> Iterator[Metric]:
         "lnnode_claims_blocks_left", "blocks until a peer can claim the first unswept output", (), left
     )
     yield counter("lnnode_cheated", "breaches: revoked commitments that peers broadcast", sweeper.cheated)
-    losses: Rows = [(("forward",), node.books.totals.sum.lost_sat), (("close",), node.chain.lost_sat)]
+    losses: Rows = [(("forward",), node.books.totals.sum.lost_sat), (("close",), node.chain.watches.lost_sat)]
     yield counters("lnnode_lost_sat", "our funds that others claimed on-chain", ("where",), losses)
     yield gauge(
         "lnnode_wallet_reserve_sat",

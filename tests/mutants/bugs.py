@@ -148,7 +148,7 @@ BUGS = (
     Bug(
         "the tie of a forward is not stored",
         "backend/relay/circuits.py",
-        "        self.write(downstream, tie)\n",
+        "        self.write(downstream, circuit)\n",
         "",
     ),
     Bug(
@@ -165,8 +165,8 @@ BUGS = (
     ),
     Bug(
         "the tie of a forward that was undone is found under the next one's number",
-        "backend/relay/htlcs.py",
-        "                self._ties.end(tie.upstream)\n",
+        "backend/relay/forwards.py",
+        "                self.circuits.end(circuit.upstream)\n",
         "",
     ),
     Bug(
@@ -321,9 +321,9 @@ BUGS = (
     # the books
     Bug(
         "a forward is written down as earned twice when its preimage comes twice",
-        "backend/relay/htlcs.py",
-        "        elif tie.preimage is None:\n            self._books.forwarded",
-        "        else:\n            self._books.forwarded",
+        "backend/relay/forwards.py",
+        "        elif circuit.preimage is None:\n            self._history.settled",
+        "        else:\n            self._history.settled",
         "tests/node/backend/test_history.py::test_a_preimage_that_is_told_twice_is_earned_once",
     ),
     # two backends
@@ -355,8 +355,8 @@ BUGS = (
     Bug(
         "a tie that is loaded is not found by its received HTLC",
         "backend/relay/circuits.py",
-        "            self._enter(tie.downstream, tie)\n",
-        "            self.replace(tie.downstream, tie)\n",
+        "            self._enter(circuit.downstream, circuit)\n",
+        "            self.replace(circuit.downstream, circuit)\n",
     ),
     Bug(
         "channel_ready is not repeated once the peer's has come",

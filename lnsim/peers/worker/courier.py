@@ -17,7 +17,7 @@ from lnsim.peers.worker.offer import Offer
 from node.backend.api import given
 from node.backend.backend import Backend
 from node.backend.channels.channels import Record
-from node.backend.relay.htlcs import INTERNAL
+from node.backend.relay.channel_htlcs import INTERNAL
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto.failures import unwrap_failure

@@ -147,7 +147,7 @@ def _closes(node: Node) -> Iterator[View]:
             f"breach: peers broadcast {cheated} revoked commitments, which the node is penalizing",
             "check in `lnnode closes` that the penalty transactions confirm",
         )
-    if lost_sat := node.books.totals.today.lost_sat + node.chain.lost_sat:
+    if lost_sat := node.books.totals.today.lost_sat + node.chain.watches.lost_sat:
         yield _alarm(
             f"{lost_sat:,} sat of ours was recently claimed on-chain by others",
             "`money_lost` in the backend's log names the channels",

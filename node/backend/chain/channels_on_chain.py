@@ -1,8 +1,8 @@
-"""Between the channels and the chain: funding, watching, publishing, blocks."""
+"""The backend's chain side, wired together: each block goes to the channels, the wallet, the publisher and the sweeper."""
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
-from typing import Protocol, assert_never
+from typing import Protocol
 
 from node.backend.chain.bitcoind.chain_client import AddressType, BlockId, ChainClient, FundedTransaction
 from node.backend.chain.chain_start import check_blocks_only
@@ -18,22 +18,20 @@ from node.backend.chain.wallet.manual_spends import ManualSpends
 from node.backend.chain.wallet.reserve import Reserve
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher
+from node.backend.chain.watch.channel_watches import ChannelWatches
 from node.backend.chain.watch.look_back import Unread
 from node.backend.chain.watch.recall import undone
 from node.backend.chain.watch.trail import NOWHERE, Trail
-from node.backend.chain.watch.watches import Confirmed, News, NewTip, Spent, Unconfirmed, Unspent
+from node.backend.chain.watch.watches import News, NewTip, Spent, Unspent
 from node.backend.channels.batch import Purse, Wants
 from node.backend.channels.channels import Channels, Record
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
-from node.bitcoin.transaction import Output, parse, txid
-from node.channel import effects as fx
+from node.bitcoin.transaction import Output
 from node.channel import events as ev
 from node.channel.feerates import for_opening
-from node.channel.model import ENDED, Channel, Funding, Phase
-from node.channel.onchain.losses import lost_sat
-from node.channel.onchain.spends import watched_outputs
+from node.channel.model import ENDED, Channel
 from node.channel.opening import output_script
 from node.errors import Refused
 from node.gossip.validation import FundingOutput
@@ -44,11 +42,8 @@ from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
 
 RETRY_S = 1.0
-# A channel may be stored a moment before its watch looks at the chain: so many blocks are looked at twice.
-WATCH_DELAY_BLOCKS = 6
 CHANNELS_A_TURN = 50  # some 5 ms
 
-FUNDING, SPENDING, OUTPUT = b"funding", b"spending", b"output"
 
 log = logs.get("chain")
 
@@ -104,7 +99,7 @@ class ChannelsOnChain:
         self.unused_addresses: dict[
             AddressType, str
         ] = {}  # the last of each type that was asked for as unused
-        self.lost_sat = 0  # in this life: what others took from closed channels that was ours
+        self.watches = ChannelWatches(journal, channels, watcher, self.sweeper.look)
         self._looking = False
         self._lookup = ChannelLookup(client)
         self._trail = NOWHERE  # at the start
@@ -148,7 +143,7 @@ class ChannelsOnChain:
 
     def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None:
         """Why no new HTLC is to be taken or offered in this channel now, if so."""
-        if self._watcher.is_spent_unseen((SPENDING, channel_id)):
+        if self.watches.is_spent_unseen(channel_id):
             return "the channel's funding output is spent"
         trouble = self.outlook.blindness
         # a long gap between blocks may be chance: a payment to us then only needs a later expiry
@@ -180,15 +175,7 @@ class ChannelsOnChain:
         """After a restart: every channel's outputs are watched again, from where all was told."""
         self._watcher.resume(self._trail)
         self.public.drop_unused()
-        seen = self._trail.read_height
-        since = None if seen is None else seen + 1 - WATCH_DELAY_BLOCKS
-        for record in list(self._channels.by_id.values()):
-            funding = record.channel.funding
-            if funding is not None:
-                # release 0.2.0 may have ended the rescan of a recovered channel above its close
-                is_new = since is None or (record.channel.is_recovered and funding.height)
-                self._watch_funding(record, funding, funding.earliest_height if is_new else since or 0)
-            self.watch_outputs(record, since or 0)
+        self.watches.resume(self._trail.read_height)
 
     async def run(self) -> None:
         """Follow the chain for ever."""
@@ -240,33 +227,13 @@ class ChannelsOnChain:
                     self._handler.caught_up({key[1] for key in keys if isinstance(key, tuple)})
             case NewTip(height, _, time_s):
                 await self._tip(height, time_s)
-            case Confirmed((kind, channel_id), height, tx_index, tx) if kind == FUNDING:
-                self._funding_confirmed(channel_id, height, tx_index, tx)
-            case Unconfirmed((kind, channel_id)) if kind == FUNDING:
-                self._apply(channel_id, ev.FundingUnconfirmed())
-            case Spent((kind, channel_id), tx, _, height) if kind == SPENDING:
-                self._funding_spent(channel_id, tx, height or 0)
-            case Spent((kind, channel_id, int(index)), tx, _, height) if kind == OUTPUT:
-                self._output_spent(channel_id, ev.OutputSpent(index, tx, height or 0))
-            case Spent((kind, channel_id, int(index), _), tx, _, height) if kind == OUTPUT:
-                self._output_spent(channel_id, ev.OutputSpent(index, tx, height or 0, is_second=True))
-            case Unspent((kind, channel_id, int(index), _)) if kind == OUTPUT:
-                self._apply(channel_id, ev.OutputUnspent(index, is_second=True))
-                self.sweeper.look()
-            case Unspent((kind, channel_id, int(index))) if kind == OUTPUT:
-                self._apply(channel_id, ev.OutputUnspent(index))
-                self.sweeper.look()  # whoever has our claim replaced, and then his own, hopes that we sleep
             case Spent((kind, scid), _, _, height) if kind == PUBLIC and isinstance(scid, int):
                 if height is not None:
                     self._handler.public_spent(scid, height)
-            case Unspent((kind, channel_id)) if kind == SPENDING:
-                self._apply(channel_id, ev.FundingUnspent())
             case Unspent((kind, scid)) if kind == PUBLIC and isinstance(scid, int):
                 self._handler.public_spent(scid, None)
-            case Confirmed() | Unconfirmed() | Spent() | Unspent():
-                pass  # of a channel that is gone
             case _:
-                assert_never(news)
+                self.watches.tell(news)
 
     async def _tip(self, height: int, time_s: int | None) -> None:
         self.height = height
@@ -290,45 +257,6 @@ class ChannelsOnChain:
         async for part in in_turns(records, CHANNELS_A_TURN):
             there = [each for each in part if self._channels.by_id.get(each.channel.channel_id) is each]
             self._channels.apply_all(there, ev.Block(height))
-
-    def _funding_confirmed(self, channel_id: object, height: int, tx_index: int, tx: bytes) -> None:
-        record = self._channels.by_id.get(ChannelId(channel_id)) if isinstance(channel_id, bytes) else None
-        if record is None or record.channel.funding is None:
-            return
-        outputs = parse(tx).outputs
-        index = record.channel.funding.output_index
-        script, sat = (outputs[index].script, outputs[index].sat) if index < len(outputs) else (b"", 0)
-        self._channels.apply(record, ev.FundingConfirmed(height, tx_index, script, sat))
-
-    def _funding_spent(self, channel_id: object, tx: bytes, height: int) -> None:
-        record = self._channels.by_id.get(ChannelId(channel_id)) if isinstance(channel_id, bytes) else None
-        if record is None:
-            return
-        known = record.channel.spent
-        self._channels.apply(record, ev.FundingSpent(tx, height))
-        # one that we knew as unconfirmed may have been mined while we were away, and its outputs spent
-        if known is None or known.tx != tx or not known.height:
-            self.watch_outputs(record)
-        self.sweeper.look()
-
-    def _output_spent(self, channel_id: object, event: ev.OutputSpent) -> None:
-        """An HTLC transaction makes an output that is to be claimed in its turn."""
-        record = self._channels.by_id.get(ChannelId(channel_id)) if isinstance(channel_id, bytes) else None
-        if record is None or record.channel.spent is None:
-            return
-        known = record.channel.spent.second
-        if sat := lost_sat(record.channel, event):
-            self.lost_sat += sat
-            log.error("money_lost", channel=record.channel.channel_id.hex(), sat=sat)
-        self._channels.apply(record, event)
-        if record.channel.spent.second != known:
-            self._watch_second(record)
-        self.sweeper.look()
-
-    def _apply(self, channel_id: object, event: ev.Event) -> None:
-        record = self._channels.by_id.get(ChannelId(channel_id)) if isinstance(channel_id, bytes) else None
-        if record is not None:
-            self._channels.apply(record, event)
 
     # fees
 
@@ -368,76 +296,10 @@ class ChannelsOnChain:
     def release_funding(self, tx: bytes) -> None:
         self.fundings.release(tx)
 
-    def watch_funding(self, record: Record, effect: fx.WatchFunding) -> None:
-        funding = record.channel.funding
-        is_wanted = record.channel.phase is not Phase.FORGOTTEN  # before this was durable
-        if is_wanted and funding is not None and funding.txid == effect.txid:
-            self._watch_funding(record, funding, funding.first_height)
-
-    def search(self, record: Record) -> None:
-        """Of a channel that was lost: who spent its funding output meanwhile. After a restart once more from there."""
-        assert record.channel.funding is not None, "only a funded channel can be lost"
-        self._journal.write(META.delete, trail.KEY)
-        self._watch_funding(record, record.channel.funding, record.channel.funding.first_height)
-
-    def _watch_funding(self, record: Record, funding: Funding, since_height: int) -> None:
-        """Beginning with what the channel knows already."""
-        channel_id, spent = record.channel.channel_id, record.channel.spent
-        spender, spent_height = (b"", 0) if spent is None else (spent.tx, spent.height)
-        self._watcher.watch_confirmed(
-            (FUNDING, channel_id),
-            min_depth=1,
-            since_height=since_height,
-            txid=funding.txid,
-            told_height=funding.height or None,
-        )
-        self._watcher.watch_spent(
-            (SPENDING, channel_id),  # bolt5.general.watch
-            funding.txid,
-            funding.output_index,
-            since_height=since_height,
-            patient=True,  # a commitment that is to stay unseen goes to a miner anyway
-            spender=spender,
-            told_height=spent_height or None,
-        )
-
-    def watch_outputs(self, record: Record, since_height: int = 0) -> None:
-        """Of a commitment that spent the funding: to take what is ours, and preimages that others show."""
-        channel = record.channel
-        if channel.spent is None:
-            return
-        name = txid(channel.spent.tx)
-        for index, since in watched_outputs(channel).items():
-            self._watcher.watch_spent(
-                (OUTPUT, channel.channel_id, index),
-                name,
-                index,
-                since_height=max(since, since_height),
-                told_height=channel.spent.outputs.get(index),
-            )
-        self._watch_second(record, since_height)
-
-    def _watch_second(self, record: Record, since_height: int = 0) -> None:
-        """What HTLC transactions made of a commitment's outputs."""
-        for each in () if record.channel.spent is None else record.channel.spent.second:
-            self._watcher.watch_spent(
-                (OUTPUT, record.channel.channel_id, each.from_output, each.txid),
-                each.txid,
-                each.output_index,
-                since_height=max(each.height, since_height),
-                told_height=each.spent_height or None,
-            )
-
     def forget(self, record: Record) -> None:
-        self._watcher.forget((FUNDING, record.channel.channel_id))
-        self._watcher.forget((SPENDING, record.channel.channel_id))
+        self.watches.forget(record)
         if (funding := record.channel.funding) is not None:
             self.publisher.forget((funding.txid, funding.output_index))
-        if (spent := record.channel.spent) is not None:
-            for index in range(len(parse(spent.tx).outputs)):
-                self._watcher.forget((OUTPUT, record.channel.channel_id, index))
-            for each in spent.second:
-                self._watcher.forget((OUTPUT, record.channel.channel_id, each.from_output, each.txid))
 
     async def has_funding(self, channel: Channel) -> bool:
         """Whether the funding output is there, if only in the mempool; while the chain is away nobody is doubted."""

@@ -7,9 +7,9 @@ from typing import assert_never, cast
 
 from node.backend.link.greeting import Identity, name_of, objection, protocol_of, welcome
 from node.backend.link.handler import LinkHandler
+from node.backend.link.link_handshakes import LinkHandshakes
 from node.backend.link.session import Session, SessionState
 from node.backend.link.turns import Turns, Work
-from node.crypto.keys import is_valid_point
 from node.errors import MalformedMessage
 from node.link import frames
 from node.link.beats import stalled_s
@@ -23,10 +23,8 @@ from node.link.messages import (
     Beat,
     CloseSession,
     DialFailed,
-    Established,
     GraphWanted,
     HandshakeDone,
-    HandshakeRefused,
     HandshakeStarted,
     HeldSession,
     Hello,
@@ -39,7 +37,7 @@ from node.link.messages import (
     Status,
     ToBackend,
 )
-from node.peer.handshake import HandshakeFailed, Initiator
+from node.peer.handshake import Initiator
 from node.runtime import logs
 from node.runtime.handshakes import Handshakes
 from node.runtime.processes import process_of, when_ended
@@ -65,6 +63,7 @@ class FrontendLink(asyncio.Protocol):
         self._handler = handler
         self._identity = identity
         self._handshakes = handshakes
+        self._handshaking = LinkHandshakes(runtime, self, handler, handshakes)
         self._reader = frames.FrameReader()
         self._transport: asyncio.Transport | None = None
         self._out: list[bytes] = []  # frames that go with the next write
@@ -141,7 +140,7 @@ class FrontendLink(asyncio.Protocol):
             if self.protocol >= PRESENTING and session.state is SessionState.READY and not self._has_died:
                 self.freeze(session)
             else:
-                self._end(session, "link lost")
+                self.ended(session, "link lost")
 
     def freeze(self, session: Session) -> None:
         """Take nothing more from it and give nothing more to it, and leave it with its frontend."""
@@ -192,7 +191,7 @@ class FrontendLink(asyncio.Protocol):
     def end_session(self, session: Session, cause: str, message: bytes = b"") -> None:
         """Have the frontend close it, after `message`; for us it is over now."""
         self.write(frames.control(CloseSession(session.number, cause, message)))
-        self._end(session, cause)
+        self.ended(session, cause)
 
     def know(self, session: Session) -> None:
         self._turns.know(session.number)
@@ -275,11 +274,11 @@ class FrontendLink(asyncio.Protocol):
             case Acks(acks):
                 self._acked(acks)
             case HandshakeStarted(number, address, act):
-                self._handshake_started(number, address, act)
+                self._handshaking.started(number, address, act)
             case Act(number, act, dial):
-                self._act(number, act, dial)
+                self._handshaking.act(number, act, dial)
             case HandshakeDone(number, address, node_id):
-                self._handshake_done(number, address, NodeId(node_id))
+                self._handshaking.done(number, address, NodeId(node_id))
             case DialFailed(dial, cause):
                 self.dials.pop(dial, None)
                 self._handler.dial_failed(self, dial, cause[:MAX_ADDRESS])
@@ -290,7 +289,7 @@ class FrontendLink(asyncio.Protocol):
                     self._handler.ready(session, init)
             case SessionEnded(number, cause):
                 if ended := self.sessions.get(number):
-                    self._turns.take(number, partial(self._end, ended, cause[:MAX_ADDRESS]))
+                    self._turns.take(number, partial(self.ended, ended, cause[:MAX_ADDRESS]))
             case GraphWanted(after):
                 self._handler.graph_wanted(self, after)
             case Present():
@@ -364,9 +363,9 @@ class FrontendLink(asyncio.Protocol):
         session.incoming = held.incoming
         return session
 
-    # handshakes
+    # sessions
 
-    def _new_session(self, number: int, address: str) -> Session:
+    def new_session(self, number: int, address: str) -> Session:
         if number in self.sessions:
             raise MalformedMessage(f"session {number} is taken")
         window = self._identity.limits.session_window_bytes
@@ -374,71 +373,7 @@ class FrontendLink(asyncio.Protocol):
         self.sessions[number] = session
         return session
 
-    def _handshake_started(self, number: int, address: str, act: bytes) -> None:
-        session = self._new_session(number, address)
-        try:
-            session.handshake = self._handshakes.responder(self.frontend_id)
-        except HandshakeFailed as error:
-            self._refuse(session, error.cause)
-            return
-        self._runtime.spawn(self._advance(session, act), "handshake")
-
-    def _handshake_done(self, number: int, address: str, node_id: NodeId) -> None:
-        """A frontend with the node key says who a peer is; believed where this backend is configured to."""
-        if not self._handshakes.elsewhere:
-            log.error("handshake_not_ours", frontend=self.frontend_id)
-            self.write(frames.control(HandshakeRefused(number, "handshakes are the backend's")))
-            return
-        if self._handshakes.resting:
-            self.write(frames.control(HandshakeRefused(number, "busy")))
-            return
-        if not is_valid_point(node_id):
-            raise MalformedMessage("a peer's node id is no point")
-        session = self._new_session(number, address)
-        session.node_id = node_id
-        session.state = SessionState.INIT
-        self._handler.established(session)
-
-    def _act(self, number: int, act: bytes, dial: int | None) -> None:
-        session = self.sessions.get(number)
-        if dial is not None and session is None:
-            initiator = self.dials.pop(dial, None)
-            if initiator is None:
-                self.write(frames.control(HandshakeRefused(number, "unknown dial")))
-                return
-            session = self._new_session(number, "")
-            session.handshake = initiator
-            session.incoming = False
-        if session is not None:
-            self._runtime.spawn(self._advance(session, act), "handshake")
-
-    async def _advance(self, session: Session, act: bytes) -> None:
-        handshake, session.handshake = session.handshake, None
-        if handshake is None:  # an act out of turn: only a frontend gone wrong sends one
-            self._refuse(session, "out of turn")
-            return
-        try:
-            reply, result = await self._handshakes.act(handshake, act)
-        except HandshakeFailed as error:
-            self._refuse(session, error.cause)
-            return
-        if session.state is SessionState.ENDED:
-            return
-        if result is None:
-            session.handshake = handshake
-            self.write(frames.control(Act(session.number, reply)))
-            return
-        session.node_id = NodeId(result.remote_static)
-        session.state = SessionState.INIT
-        keys = (result.send_key, result.receive_key, result.chaining_key)
-        self.write(frames.control(Established(session.number, session.node_id, *keys, act=reply)))
-        self._handler.established(session)
-
-    def _refuse(self, session: Session, cause: str) -> None:
-        self.write(frames.control(HandshakeRefused(session.number, cause)))
-        self._end(session, cause)
-
-    def _end(self, session: Session, cause: str) -> None:
+    def ended(self, session: Session, cause: str) -> None:
         was = session.state
         session.state = SessionState.ENDED
         self._forget(session)

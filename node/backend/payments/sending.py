@@ -11,7 +11,8 @@ import msgspec
 from node.backend.books.books import Books
 from node.backend.books.htlc_events import Change, HtlcEvent
 from node.backend.channels.channels import Channels
-from node.backend.relay.htlcs import INTERNAL, Htlcs
+from node.backend.relay.channel_htlcs import INTERNAL
+from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
 from node.backend.store.tables import (

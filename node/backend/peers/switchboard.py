@@ -1,13 +1,8 @@
-"""Who is connected, and what of their messages goes where.
-
-One session counts for each peer, the newest; what a message is for is decided by its type and channel id. Whatever
-a peer sends, it can end its own session or fail its own channel, and nothing else notices.
-"""
+"""Who is connected, and through which frontend. One session counts for each peer, the newest."""
 
 import asyncio
 from collections import Counter
 from collections.abc import Callable
-from functools import partial
 
 from node.backend.books.events import Events
 from node.backend.channels.channels import Channels, Record
@@ -15,36 +10,29 @@ from node.backend.link.greeting import MAX_FRONTENDS
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
 from node.backend.peers.checkpoints import Checkpoints, refusal
-from node.backend.peers.custom_messages import CustomMessages
 from node.backend.peers.dials import Dials
+from node.backend.peers.dispatch import Dispatcher
 from node.backend.peers.handlers import Depot, GossipHandler, Opener
-from node.backend.peers.link_resets import LinkResets
-from node.backend.peers.offers import ONE_OFFER, Offers
 from node.backend.peers.peer import Peer
 from node.backend.peers.placing import place
 from node.backend.store.journal import Journal
 from node.channel import events as ev
-from node.channel.failing import TRANSIENT_ERRORS, error_naming, is_transient
 from node.channel.model import Link
 from node.channel.parameters import negotiated
-from node.errors import MalformedMessage, PeerFault
+from node.errors import MalformedMessage
 from node.link import frames
 from node.link.messages import Dialling, HeldSession, StartSync
 from node.peer.handshake import Initiator
-from node.peer.notice import notice
 from node.runtime import logs
 from node.runtime.runtime import Runtime
-from node.wire import bolt1, bolt2
-from node.wire.bolt4 import OnionMessage
-from node.wire.bolt7 import AnnouncementSignatures, ChannelUpdate
-from node.wire.codec import Message, Unknown, decode, decode_as, encode
+from node.wire import bolt1
+from node.wire.codec import decode_as
 from node.wire.features import Features
-from node.wire.ids import ChannelId, NodeId
+from node.wire.ids import NodeId
 
 # For a frontend to come back: it tries twice a second, and 3 s at one that does not answer.
 HELD_TIMEOUT_S = 6.0
 CLOSED_TIMEOUT_S = 1.5  # ... whose end of the link was closed: its process is gone, or back in less than one
-MAX_SENSELESS = 100  # in one session: an honest peer may still know as many channels that we have forgotten
 REST_TIMEOUT_S = 2.0  # for exchanges of commitments to end before a stop: one takes a few round trips
 REST_INTERVAL_S = 0.01
 
@@ -78,17 +66,17 @@ class Switchboard:
         self._max_strangers = max_strangers
         self.peers: dict[NodeId, Peer] = {}
         self.links: dict[str, FrontendLink] = {}
-        self.custom_messages = CustomMessages()
+        self._dispatcher = Dispatcher(runtime, journal, channels, checkpoints, self, opener, gossip, depot)
+        self.custom_messages = self._dispatcher.custom_messages
         self._started_s = runtime.monotonic()
         self._dials = Dials()
-        self._offers = Offers(runtime)
-        self.link_resets = LinkResets()
+        self._offers = self._dispatcher.offers
+        self.link_resets = self._dispatcher.link_resets
         self._strangers: dict[NodeId, None] = {}  # connected peers without channels, oldest first
         self.dialling = dialling
         # peers whose session a frontend may hold, and for how long we believe it
         self._held_until_s: dict[NodeId, float] = {}
         self._is_resting = False  # before a stop: whoever leads next waits for them
-        self._opener = opener
         self._gossip = gossip
         self._depot = depot
         journal.before_commit(self._seal_acks)
@@ -119,6 +107,9 @@ class Switchboard:
     def session_of(self, node_id: NodeId) -> Session | None:
         peer = self.peers.get(node_id)
         return None if peer is None else peer.session
+
+    def is_stranger(self, node_id: NodeId) -> bool:
+        return node_id in self._strangers
 
     def established(self, session: Session) -> None:
         """The peer proved who it is; the frontend goes on with init."""
@@ -309,7 +300,7 @@ class Switchboard:
     def sweep(self) -> None:
         """Now and then: who is not back by now will not be."""
         self._checkpoints.sweep()
-        self._reset_links()
+        self._dispatcher.reset_links()
         now_s = self._runtime.monotonic()
         for node_id, until_s in list(self._held_until_s.items()):
             if now_s >= until_s and not self._is_resting:
@@ -323,104 +314,7 @@ class Switchboard:
             return
         self._checkpoints.moved(session)
         self._journal.wake()  # at least the acknowledgement goes out
-        self._guard(session, raw, partial(self._dispatch, session, raw))
-
-    def _guard(self, session: Session, raw: bytes, deal: Callable[[], None]) -> None:
-        """Whatever this message does, it does to its peer alone."""
-        try:
-            deal()
-        except MalformedMessage as error:
-            self._expel(session, f"undecodable: {error}")  # bolt1.messages.extension
-        except PeerFault as fault:
-            self._expel(session, str(fault))
-        except Exception:
-            # A fault of ours that this peer's bytes brought to light: `step` is pure, so nothing has changed.
-            log.exception("internal_error", peer=session.node_id.hex(), message_type=raw[:2].hex())
-            self._expel(session, "internal error")
-
-    def _expel(self, session: Session, reason: str) -> None:
-        log.warning("peer_fault", peer=session.node_id.hex(), reason=reason)
-        warning = encode(bolt1.Warning(bolt1.ALL_CHANNELS, reason.encode()[:200]))
-        session.link.end_session(session, reason, warning)
-
-    def _dispatch(self, session: Session, raw: bytes) -> None:
-        message = decode(raw)
-        match message:
-            case Unknown():
-                self.custom_messages.receive(session.node_id, message)
-            case OnionMessage():
-                pass  # odd: may be ignored (BOLT 1)
-            case bolt1.Error():
-                self._error(session, message, raw)
-            case bolt1.Warning():
-                # bolt1.error.warning
-                log.warning("peer_warning", peer=session.node_id.hex(), text=notice(raw))
-            case bolt1.PeerStorage() | bolt1.PeerStorageRetrieval():
-                self._depot().receive(session, message)
-            case bolt2.OpenChannel():
-                self._offer(session, message, raw)
-            case bolt2.AcceptChannel() | bolt2.FundingCreated():
-                self._to_channel(session, message.temporary_channel_id, message)
-            case ChannelUpdate():
-                self._private_update(session, message, raw)
-            case bolt2.ChannelMessage():
-                self._to_channel(session, message.channel_id, message)
-            case _:
-                raise PeerFault(f"{type(message).__name__} is not for a backend")
-
-    def _offer(self, session: Session, offer: bolt2.OpenChannel, raw: bytes) -> None:
-        def answer() -> None:
-            self._checkpoints.begin(session)
-            self._opener().open_channel(session, offer)
-
-        if session.node_id not in self._strangers or self._offers.has_turn():
-            answer()
-        elif session in self._offers:
-            session.post(self._journal, error_naming(offer.temporary_channel_id, ONE_OFFER))
-        else:
-            self._checkpoints.forget(session.node_id)  # a backend after us would know nothing of the offer
-            self._offers.wait(session, partial(self._guard, session, raw, answer))
-
-    def _to_channel(self, session: Session, channel_id: ChannelId, message: Message) -> None:
-        record = self._channels.find(session.node_id, channel_id)
-        if record is not None:
-            if not (isinstance(message, bolt2.FundingSigned) and self._opener().keeps(record, message)):
-                self._channels.apply(record, ev.Received(message))
-        elif not isinstance(message, bolt2.Shutdown | AnnouncementSignatures | bolt2.ClosingSigned):
-            session.senseless += 1
-            if session.senseless > MAX_SENSELESS:
-                raise PeerFault("too many messages for channels that are not there")
-            # BOLT 1, error: naming a channel that we don't know fails that channel and no other
-            # bolt1.error.our_unknown
-            session.post(self._journal, error_naming(channel_id, "unknown channel"))
-
-    def _error(self, session: Session, message: bolt1.Error, raw: bytes) -> None:
-        log.warning(
-            "peer_error", peer=session.node_id.hex(), channel=message.channel_id.hex(), text=notice(raw)
-        )
-        self.peer(session.node_id).erred(self._runtime.monotonic(), notice(raw))
-        if message.channel_id == bolt1.ALL_CHANNELS:
-            records = self._channels.of_peer(session.node_id)  # bolt1.error.all
-        else:
-            records = self._channels.blamed(session.node_id, message.channel_id)
-        self._channels.apply_all(records, ev.Received(message))
-        if message.data not in TRANSIENT_ERRORS:
-            return
-        if waiting := [record for record in records if is_transient(record.channel, message)]:
-            self._channels.apply_all(waiting, ev.Disconnected())  # the peer no longer listens for them
-            self.link_resets.plan(session, self._runtime.monotonic())
-            self._reset_links()
-
-    def _reset_links(self) -> None:
-        for session in self.link_resets.take_due(self._runtime.monotonic()):
-            if self.session_of(session.node_id) is session:
-                session.link.end_session(session, "reconnecting after the peer's transient error")
-
-    def _private_update(self, session: Session, message: ChannelUpdate, raw: bytes) -> None:
-        for record in self._channels.of_peer(session.node_id):
-            channel = record.channel
-            if message.short_channel_id in (channel.short_channel_id, channel.alias, channel.remote_alias):
-                self._gossip().private_update(record, message, raw)
+        self._dispatcher.receive(session, raw)
 
     def _seal_acks(self) -> None:
         for link in self.links.values():

@@ -184,7 +184,7 @@ class Recovery:
         channel = lost_channel(kept, height, keys, self._node_id, self._chain_hash)
         log.warning("channel_recovered", channel=channel.channel_id.hex(), peer=kept.node_id.hex())
         record = self._channels.add(channel, keys, kept.key_index, (fx.Store(),))
-        self._chain().search(record)
+        self._chain().watches.search(record)
         if kept.address:
             self._dialler.know(kept.node_id, kept.address)
 

@@ -11,8 +11,8 @@ from node.payment.forward import Forward
 from node.payment.htlc import HtlcKey
 
 
-class Ties:
-    """Mutable; `HtlcKey`s of offered HTLCs name the ties."""
+class Circuits:
+    """Mutable; `HtlcKey`s of offered HTLCs name the circuits."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
@@ -28,9 +28,9 @@ class Ties:
 
     def load(self, store: Store) -> None:
         for row in FORWARDS.all.read(store):
-            tie = msgspec.msgpack.decode(row.data, type=Forward)
-            assert tie.downstream is not None, "a tie is stored with both of its ends"
-            self._enter(tie.downstream, tie)
+            circuit = msgspec.msgpack.decode(row.data, type=Forward)
+            assert circuit.downstream is not None, "a circuit is stored with both of its ends"
+            self._enter(circuit.downstream, circuit)
 
     def get(self, downstream: HtlcKey) -> Forward | None:
         return self._forwards.get(downstream)
@@ -38,28 +38,28 @@ class Ties:
     def downstream(self, upstream: HtlcKey) -> HtlcKey | None:
         return self._by_upstream.get(upstream)
 
-    def tie(self, downstream: HtlcKey, tie: Forward) -> None:
-        self._enter(downstream, tie)
-        self.write(downstream, tie)
+    def add(self, downstream: HtlcKey, circuit: Forward) -> None:
+        self._enter(downstream, circuit)
+        self.write(downstream, circuit)
 
-    def replace(self, downstream: HtlcKey, tie: Forward) -> None:
+    def replace(self, downstream: HtlcKey, circuit: Forward) -> None:
         """In memory: what it says is stored with its HTLCs, or by `write`."""
-        self._forwards[downstream] = tie
+        self._forwards[downstream] = circuit
 
-    def write(self, downstream: HtlcKey, tie: Forward) -> None:
-        upstream, data = tie.upstream, msgspec.msgpack.encode(tie)
+    def write(self, downstream: HtlcKey, circuit: Forward) -> None:
+        upstream, data = circuit.upstream, msgspec.msgpack.encode(circuit)
         row = ForwardRow(
             downstream.channel_id, downstream.htlc_id, upstream.channel_id, upstream.htlc_id, data
         )
         self._journal.write(FORWARDS.put, *row)
 
     def end(self, upstream: HtlcKey) -> None:
-        """The received HTLC is gone for good, and the tie has served."""
+        """The received HTLC is gone for good, and the circuit has served."""
         downstream = self._by_upstream.pop(upstream, None)
         if downstream is not None:
             self._forwards.pop(downstream, None)
             self._journal.write(FORWARDS.delete, downstream.channel_id, downstream.htlc_id)
 
-    def _enter(self, downstream: HtlcKey, tie: Forward) -> None:
-        self._forwards[downstream] = tie
-        self._by_upstream[tie.upstream] = downstream
+    def _enter(self, downstream: HtlcKey, circuit: Forward) -> None:
+        self._forwards[downstream] = circuit
+        self._by_upstream[circuit.upstream] = downstream

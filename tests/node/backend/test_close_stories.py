@@ -286,7 +286,7 @@ async def test_a_cheater_was_faster_while_we_were_down_and_the_loss_is_told(road
     kept = seen(bob.half, revoked, chain.height - delay)["to_local"]
     chain.mine(script, 1, [spending(bob.half, kept)])
     await bench.start()
-    await bench.until(lambda: bench.backend.chain.lost_sat == kept.sat)
+    await bench.until(lambda: bench.backend.chain.watches.lost_sat == kept.sat)
     await mine(bench, 3)
     record = bench.record(bob)
     assert record.channel.spent.kind == "revoked"

@@ -9,7 +9,8 @@ from node.backend.books.events import Events
 from node.backend.books.numbers import Numbers
 from node.backend.link.session import Session, SessionState
 from node.backend.peers.checkpoints import Checkpoints
-from node.backend.peers.switchboard import MAX_SENSELESS, Switchboard
+from node.backend.peers.dispatch import MAX_SENSELESS
+from node.backend.peers.switchboard import Switchboard
 from node.channel import events as ev
 from node.crypto.keys import public_key
 from node.errors import PeerFault, Refused

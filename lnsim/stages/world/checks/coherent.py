@@ -13,7 +13,7 @@ from node.payment.htlc import HtlcKey
 
 def contradictions(backend: Backend) -> Iterator[str]:
     """In words."""
-    ties, parts = place(backend, "htlcs._ties._forwards"), place(backend, "sending._parts")
+    ties, parts = place(backend, "htlcs.circuits._forwards"), place(backend, "sending._parts")
     channels = [record.channel for record in backend.channels.by_id.values()]
     for channel in channels:
         if (
@@ -85,7 +85,7 @@ def _unsaid(channel: Channel) -> Iterator[str]:
 
 def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
     """Each HTLC is of interest to somebody until it is decided."""
-    ties, parts = place(backend, "htlcs._ties._forwards"), place(backend, "sending._parts")
+    ties, parts = place(backend, "htlcs.circuits._forwards"), place(backend, "sending._parts")
     letters = getattr(
         backend.htlcs.payer, "_sent", {}
     )  # of a courier (lnsim.peers.worker.courier) in front of the node
@@ -97,7 +97,7 @@ def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
     kept = (
         place(backend, name)
         for name in (
-            "htlcs._ties._by_upstream",
+            "htlcs.circuits._by_upstream",
             "htlcs._waiting",
             "intercepting._held",
             "receiving._unchecked",

@@ -16,7 +16,7 @@ Key = TypeVar("Key", int, bytes)
 
 MAX_REFUSALS = 1_000  # the newest: a wrong rule shows in any thousand
 OF_HTLCS = (
-    *("Ties._forwards", "Ties._by_upstream", "Htlcs._waiting", "Sending._parts"),
+    *("Circuits._forwards", "Circuits._by_upstream", "Htlcs._waiting", "Sending._parts"),
     *("table forwards", "table payment_parts"),
 )
 

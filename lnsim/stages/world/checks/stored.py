@@ -111,7 +111,7 @@ def _one(total: Any) -> Mapping[Any, Any]:
 # Where a backend has it, and what of it is the same after a kill.
 LASTING: dict[str, tuple[str, Callable[[Any], Mapping[Any, Any]]]] = {
     "channel": ("channels.by_id", _channels),
-    "forward": ("htlcs._ties._forwards", _forwards),
+    "forward": ("htlcs.circuits._forwards", _forwards),
     "invoice": ("receiving._open", _invoices),
     "payment": ("sending._running", _payments),
     "part of a payment": ("sending._parts", _parts),

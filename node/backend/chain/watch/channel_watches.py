@@ -1,0 +1,188 @@
+"""Watches each channel's funding and commitment outputs, and turns what happens to them into channel events."""
+
+from collections.abc import Callable
+from typing import assert_never
+
+from node.backend.chain.watch import trail
+from node.backend.chain.watch.chain_watcher import ChainWatcher
+from node.backend.chain.watch.watches import Confirmed, Spent, Unconfirmed, Unspent
+from node.backend.channels.channels import Channels, Record
+from node.backend.store.journal import Journal
+from node.backend.store.tables import META
+from node.bitcoin.transaction import parse, txid
+from node.channel import effects as fx
+from node.channel import events as ev
+from node.channel.model import Funding, Phase
+from node.channel.onchain.losses import lost_sat
+from node.channel.onchain.spends import watched_outputs
+from node.runtime import logs
+from node.wire.ids import ChannelId
+
+# A channel may be stored a moment before its watch looks at the chain: so many blocks are looked at twice.
+WATCH_DELAY_BLOCKS = 6
+
+FUNDING, SPENDING, OUTPUT = b"funding", b"spending", b"output"
+
+log = logs.get("chain")
+
+
+class ChannelWatches:
+    def __init__(
+        self, journal: Journal, channels: Channels, watcher: ChainWatcher, sweep: Callable[[], None]
+    ) -> None:
+        """`sweep` is called whenever what can be claimed may have changed."""
+        self._journal = journal
+        self._channels = channels
+        self._watcher = watcher
+        self._sweep = sweep
+        self.lost_sat = 0  # in this life: what others took from closed channels that was ours
+
+    def is_spent_unseen(self, channel_id: ChannelId) -> bool:
+        return self._watcher.is_spent_unseen((SPENDING, channel_id))
+
+    def resume(self, seen: int | None) -> None:
+        """After a restart. `seen`: the height up to which the channels were told everything."""
+        since = None if seen is None else seen + 1 - WATCH_DELAY_BLOCKS
+        for record in list(self._channels.by_id.values()):
+            funding = record.channel.funding
+            if funding is not None:
+                # release 0.2.0 may have ended the rescan of a recovered channel above its close
+                is_new = since is None or (record.channel.is_recovered and funding.height)
+                self._watch_funding(record, funding, funding.earliest_height if is_new else since or 0)
+            self._watch_outputs(record, since or 0)
+
+    def watch_funding(self, record: Record, effect: fx.WatchFunding) -> None:
+        funding = record.channel.funding
+        is_wanted = record.channel.phase is not Phase.FORGOTTEN  # before this was durable
+        if is_wanted and funding is not None and funding.txid == effect.txid:
+            self._watch_funding(record, funding, funding.first_height)
+
+    def search(self, record: Record) -> None:
+        """Of a channel that was lost: who spent its funding output meanwhile. After a restart once more from there."""
+        assert record.channel.funding is not None, "only a funded channel can be lost"
+        self._journal.write(META.delete, trail.KEY)
+        self._watch_funding(record, record.channel.funding, record.channel.funding.first_height)
+
+    def _watch_funding(self, record: Record, funding: Funding, since_height: int) -> None:
+        """Beginning with what the channel knows already."""
+        channel_id, spent = record.channel.channel_id, record.channel.spent
+        spender, spent_height = (b"", 0) if spent is None else (spent.tx, spent.height)
+        self._watcher.watch_confirmed(
+            (FUNDING, channel_id),
+            min_depth=1,
+            since_height=since_height,
+            txid=funding.txid,
+            told_height=funding.height or None,
+        )
+        self._watcher.watch_spent(
+            (SPENDING, channel_id),  # bolt5.general.watch
+            funding.txid,
+            funding.output_index,
+            since_height=since_height,
+            patient=True,  # a commitment that is to stay unseen goes to a miner anyway
+            spender=spender,
+            told_height=spent_height or None,
+        )
+
+    def _watch_outputs(self, record: Record, since_height: int = 0) -> None:
+        """Of a commitment that spent the funding: to take what is ours, and preimages that others show."""
+        channel = record.channel
+        if channel.spent is None:
+            return
+        name = txid(channel.spent.tx)
+        for index, since in watched_outputs(channel).items():
+            self._watcher.watch_spent(
+                (OUTPUT, channel.channel_id, index),
+                name,
+                index,
+                since_height=max(since, since_height),
+                told_height=channel.spent.outputs.get(index),
+            )
+        self._watch_second(record, since_height)
+
+    def _watch_second(self, record: Record, since_height: int = 0) -> None:
+        """What HTLC transactions made of a commitment's outputs."""
+        for each in () if record.channel.spent is None else record.channel.spent.second:
+            self._watcher.watch_spent(
+                (OUTPUT, record.channel.channel_id, each.from_output, each.txid),
+                each.txid,
+                each.output_index,
+                since_height=max(each.height, since_height),
+                told_height=each.spent_height or None,
+            )
+
+    def forget(self, record: Record) -> None:
+        self._watcher.forget((FUNDING, record.channel.channel_id))
+        self._watcher.forget((SPENDING, record.channel.channel_id))
+        if (spent := record.channel.spent) is not None:
+            for index in range(len(parse(spent.tx).outputs)):
+                self._watcher.forget((OUTPUT, record.channel.channel_id, index))
+            for each in spent.second:
+                self._watcher.forget((OUTPUT, record.channel.channel_id, each.from_output, each.txid))
+
+    def tell(self, news: Confirmed | Unconfirmed | Spent | Unspent) -> None:
+        match news:
+            case Confirmed((kind, channel_id), height, tx_index, tx) if kind == FUNDING:
+                self._funding_confirmed(channel_id, height, tx_index, tx)
+            case Unconfirmed((kind, channel_id)) if kind == FUNDING:
+                self._apply(channel_id, ev.FundingUnconfirmed())
+            case Spent((kind, channel_id), tx, _, height) if kind == SPENDING:
+                self._funding_spent(channel_id, tx, height or 0)
+            case Spent((kind, channel_id, int(index)), tx, _, height) if kind == OUTPUT:
+                self._output_spent(channel_id, ev.OutputSpent(index, tx, height or 0))
+            case Spent((kind, channel_id, int(index), _), tx, _, height) if kind == OUTPUT:
+                self._output_spent(channel_id, ev.OutputSpent(index, tx, height or 0, is_second=True))
+            case Unspent((kind, channel_id, int(index), _)) if kind == OUTPUT:
+                self._apply(channel_id, ev.OutputUnspent(index, is_second=True))
+                self._sweep()
+            case Unspent((kind, channel_id, int(index))) if kind == OUTPUT:
+                self._apply(channel_id, ev.OutputUnspent(index))
+                self._sweep()  # whoever has our claim replaced, and then his own, hopes that we sleep
+            case Unspent((kind, channel_id)) if kind == SPENDING:
+                self._apply(channel_id, ev.FundingUnspent())
+            case Confirmed() | Unconfirmed() | Spent() | Unspent():
+                pass  # of a channel that is gone
+            case _:
+                assert_never(news)
+
+    def _funding_confirmed(self, channel_id: object, height: int, tx_index: int, tx: bytes) -> None:
+        record = self._record(channel_id)
+        if record is None or record.channel.funding is None:
+            return
+        outputs = parse(tx).outputs
+        index = record.channel.funding.output_index
+        script, sat = (outputs[index].script, outputs[index].sat) if index < len(outputs) else (b"", 0)
+        self._channels.apply(record, ev.FundingConfirmed(height, tx_index, script, sat))
+
+    def _funding_spent(self, channel_id: object, tx: bytes, height: int) -> None:
+        record = self._record(channel_id)
+        if record is None:
+            return
+        known = record.channel.spent
+        self._channels.apply(record, ev.FundingSpent(tx, height))
+        # one that we knew as unconfirmed may have been mined while we were away, and its outputs spent
+        if known is None or known.tx != tx or not known.height:
+            self._watch_outputs(record)
+        self._sweep()
+
+    def _output_spent(self, channel_id: object, event: ev.OutputSpent) -> None:
+        """An HTLC transaction makes an output that is to be claimed in its turn."""
+        record = self._record(channel_id)
+        if record is None or record.channel.spent is None:
+            return
+        known = record.channel.spent.second
+        if sat := lost_sat(record.channel, event):
+            self.lost_sat += sat
+            log.error("money_lost", channel=record.channel.channel_id.hex(), sat=sat)
+        self._channels.apply(record, event)
+        if record.channel.spent.second != known:
+            self._watch_second(record)
+        self._sweep()
+
+    def _apply(self, channel_id: object, event: ev.Event) -> None:
+        record = self._record(channel_id)
+        if record is not None:
+            self._channels.apply(record, event)
+
+    def _record(self, channel_id: object) -> Record | None:
+        return self._channels.by_id.get(ChannelId(channel_id)) if isinstance(channel_id, bytes) else None

@@ -1,0 +1,164 @@
+"""Hands each message of a peer to its channel or handler, by type and channel id.
+
+Whatever a peer sends, it can end its own session or fail its own channel, and nothing else notices.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+from node.backend.channels.channels import Channels
+from node.backend.link.session import Session
+from node.backend.peers.checkpoints import Checkpoints
+from node.backend.peers.custom_messages import CustomMessages
+from node.backend.peers.handlers import Depot, GossipHandler, Opener
+from node.backend.peers.link_resets import LinkResets
+from node.backend.peers.offers import ONE_OFFER, Offers
+from node.backend.peers.peer import Peer
+from node.backend.store.journal import Journal
+from node.channel import events as ev
+from node.channel.failing import TRANSIENT_ERRORS, error_naming, is_transient
+from node.errors import MalformedMessage, PeerFault
+from node.peer.notice import notice
+from node.runtime import logs
+from node.runtime.runtime import Runtime
+from node.wire import bolt1, bolt2
+from node.wire.bolt4 import OnionMessage
+from node.wire.bolt7 import AnnouncementSignatures, ChannelUpdate
+from node.wire.codec import Message, Unknown, decode, encode
+from node.wire.ids import ChannelId, NodeId
+
+MAX_SENSELESS = 100  # in one session: an honest peer may still know as many channels that we have forgotten
+
+log = logs.get("switchboard")
+
+
+class Peers(Protocol):
+    def peer(self, node_id: NodeId) -> Peer: ...
+    def session_of(self, node_id: NodeId) -> Session | None: ...
+    def is_stranger(self, node_id: NodeId) -> bool: ...
+
+
+class Dispatcher:
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        channels: Channels,
+        checkpoints: Checkpoints,
+        peers: Peers,
+        opener: Callable[[], Opener],
+        gossip: Callable[[], GossipHandler],
+        depot: Callable[[], Depot],
+    ) -> None:
+        self._runtime = runtime
+        self._journal = journal
+        self._channels = channels
+        self._checkpoints = checkpoints
+        self._peers = peers
+        self._opener = opener
+        self._gossip = gossip
+        self._depot = depot
+        self.custom_messages = CustomMessages()
+        self.offers = Offers(runtime)
+        self.link_resets = LinkResets()
+
+    def receive(self, session: Session, raw: bytes) -> None:
+        self._guard(session, raw, partial(self._dispatch, session, raw))
+
+    def _guard(self, session: Session, raw: bytes, deal: Callable[[], None]) -> None:
+        """Whatever this message does, it does to its peer alone."""
+        try:
+            deal()
+        except MalformedMessage as error:
+            self._expel(session, f"undecodable: {error}")  # bolt1.messages.extension
+        except PeerFault as fault:
+            self._expel(session, str(fault))
+        except Exception:
+            # A fault of ours that this peer's bytes brought to light: `step` is pure, so nothing has changed.
+            log.exception("internal_error", peer=session.node_id.hex(), message_type=raw[:2].hex())
+            self._expel(session, "internal error")
+
+    def _expel(self, session: Session, reason: str) -> None:
+        log.warning("peer_fault", peer=session.node_id.hex(), reason=reason)
+        warning = encode(bolt1.Warning(bolt1.ALL_CHANNELS, reason.encode()[:200]))
+        session.link.end_session(session, reason, warning)
+
+    def _dispatch(self, session: Session, raw: bytes) -> None:
+        message = decode(raw)
+        match message:
+            case Unknown():
+                self.custom_messages.receive(session.node_id, message)
+            case OnionMessage():
+                pass  # odd: may be ignored (BOLT 1)
+            case bolt1.Error():
+                self._error(session, message, raw)
+            case bolt1.Warning():
+                # bolt1.error.warning
+                log.warning("peer_warning", peer=session.node_id.hex(), text=notice(raw))
+            case bolt1.PeerStorage() | bolt1.PeerStorageRetrieval():
+                self._depot().receive(session, message)
+            case bolt2.OpenChannel():
+                self._offer(session, message, raw)
+            case bolt2.AcceptChannel() | bolt2.FundingCreated():
+                self._to_channel(session, message.temporary_channel_id, message)
+            case ChannelUpdate():
+                self._private_update(session, message, raw)
+            case bolt2.ChannelMessage():
+                self._to_channel(session, message.channel_id, message)
+            case _:
+                raise PeerFault(f"{type(message).__name__} is not for a backend")
+
+    def _offer(self, session: Session, offer: bolt2.OpenChannel, raw: bytes) -> None:
+        def answer() -> None:
+            self._checkpoints.begin(session)
+            self._opener().open_channel(session, offer)
+
+        if not self._peers.is_stranger(session.node_id) or self.offers.has_turn():
+            answer()
+        elif session in self.offers:
+            session.post(self._journal, error_naming(offer.temporary_channel_id, ONE_OFFER))
+        else:
+            self._checkpoints.forget(session.node_id)  # a backend after us would know nothing of the offer
+            self.offers.wait(session, partial(self._guard, session, raw, answer))
+
+    def _to_channel(self, session: Session, channel_id: ChannelId, message: Message) -> None:
+        record = self._channels.find(session.node_id, channel_id)
+        if record is not None:
+            if not (isinstance(message, bolt2.FundingSigned) and self._opener().keeps(record, message)):
+                self._channels.apply(record, ev.Received(message))
+        elif not isinstance(message, bolt2.Shutdown | AnnouncementSignatures | bolt2.ClosingSigned):
+            session.senseless += 1
+            if session.senseless > MAX_SENSELESS:
+                raise PeerFault("too many messages for channels that are not there")
+            # BOLT 1, error: naming a channel that we don't know fails that channel and no other
+            # bolt1.error.our_unknown
+            session.post(self._journal, error_naming(channel_id, "unknown channel"))
+
+    def _error(self, session: Session, message: bolt1.Error, raw: bytes) -> None:
+        log.warning(
+            "peer_error", peer=session.node_id.hex(), channel=message.channel_id.hex(), text=notice(raw)
+        )
+        self._peers.peer(session.node_id).erred(self._runtime.monotonic(), notice(raw))
+        if message.channel_id == bolt1.ALL_CHANNELS:
+            records = self._channels.of_peer(session.node_id)  # bolt1.error.all
+        else:
+            records = self._channels.blamed(session.node_id, message.channel_id)
+        self._channels.apply_all(records, ev.Received(message))
+        if message.data not in TRANSIENT_ERRORS:
+            return
+        if waiting := [record for record in records if is_transient(record.channel, message)]:
+            self._channels.apply_all(waiting, ev.Disconnected())  # the peer no longer listens for them
+            self.link_resets.plan(session, self._runtime.monotonic())
+            self.reset_links()
+
+    def reset_links(self) -> None:
+        for session in self.link_resets.take_due(self._runtime.monotonic()):
+            if self._peers.session_of(session.node_id) is session:
+                session.link.end_session(session, "reconnecting after the peer's transient error")
+
+    def _private_update(self, session: Session, message: ChannelUpdate, raw: bytes) -> None:
+        for record in self._channels.of_peer(session.node_id):
+            channel = record.channel
+            if message.short_channel_id in (channel.short_channel_id, channel.alias, channel.remote_alias):
+                self._gossip().private_update(record, message, raw)

@@ -1,0 +1,94 @@
+"""Offers, fulfills and fails single HTLCs in whichever channel has them, and looks them up."""
+
+from collections.abc import Callable
+from typing import Protocol
+
+from node.backend.channels.channels import Channels
+from node.channel import effects as fx
+from node.channel import events as ev
+from node.channel.model import (
+    ENDED,
+    UPDATING,
+    Channel,
+    Htlc,
+)
+from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc
+from node.wire.ids import ChannelId
+
+INTERNAL = 0  # the command id of what nobody waits for
+
+
+class ChainView(Protocol):
+    """How far our knowledge of the chain can be trusted."""
+
+    @property
+    def missed_blocks(self) -> int:
+        """By how much the real height may be above ours."""
+        ...
+
+    def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None: ...
+
+
+class ChannelHtlcs:
+    def __init__(self, channels: Channels, chain: Callable[[], ChainView]) -> None:
+        self._channels = channels
+        self._chain = chain
+
+    def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
+        """Add an HTLC; its key, or why the channel does not take it."""
+        record = self._channels.by_id.get(channel_id)
+        if record is None:
+            return "no such channel"
+        if (refusal := self._chain().htlc_refusal(channel_id)) is not None:
+            return refusal
+        for effect in self._channels.apply(record, event):
+            if isinstance(effect, fx.Reply) and effect.command_id == event.command_id:
+                if effect.error is not None:
+                    return effect.error
+                assert isinstance(effect.value, int)
+                return HtlcKey(channel_id, True, effect.value)
+        raise AssertionError("a channel answers every Add")
+
+    def settle(self, effect: SettleHtlc) -> None:
+        """Claim a received HTLC, connected or not."""
+        self.answer(effect.key, ev.Fulfill(effect.key.htlc_id, effect.preimage, effect.is_short_keysend))
+
+    def fail(self, effect: FailHtlc) -> None:
+        self.answer(effect.key, ev.Fail(effect.key.htlc_id, effect.reason))
+
+    def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed) -> None:
+        record = self._channels.by_id.get(key.channel_id)
+        if record is None:  # the channel is history, and with it the HTLC
+            return
+        self._channels.apply(record, event)
+        if isinstance(event, ev.Fulfill) and record.channel.phase in ENDED:
+            self._channels.delivery.claimable()
+
+    def channel_of(self, key: HtlcKey) -> Channel | None:
+        """None once it is history."""
+        record = self._channels.by_id.get(key.channel_id)
+        return None if record is None else record.channel
+
+    def received(self, key: HtlcKey) -> Htlc | None:
+        record = self._channels.by_id.get(key.channel_id)
+        return None if record is None else record.channel.received.get(key.htlc_id)
+
+    def is_open(self, channel_id: ChannelId) -> bool:
+        """Whether a channel goes on; of one that ended, the chain decides."""
+        record = self._channels.by_id.get(channel_id)
+        return record is not None and record.channel.phase in UPDATING and not record.channel.is_doubted
+
+    def has_ended(self, channel_id: ChannelId) -> bool:
+        record = self._channels.by_id.get(channel_id)
+        return record is None or record.channel.phase in ENDED or record.channel.unproven
+
+    def is_claimable(self, key: HtlcKey) -> bool:
+        """Whether a received HTLC is still there, in a channel whose peer can be asked for it."""
+        record = self._channels.by_id.get(key.channel_id)
+        return (
+            record is not None
+            and record.channel.phase not in ENDED
+            and record.channel.spent is None
+            and not record.channel.unproven
+            and key.htlc_id in record.channel.received
+        )

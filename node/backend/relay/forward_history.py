@@ -1,0 +1,86 @@
+"""Records what became of each forward: in the books, in the event stream, and in what its upstream peer has earned us."""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from node.backend.books import htlc_events
+from node.backend.books.books import Books
+from node.backend.channels.channels import Channels
+from node.backend.store.store import Store
+from node.backend.store.tables import FORWARDED_IN_ORDER, LAST, Page
+from node.payment import forward, relay
+from node.wire.bolt4 import Failure, HopPayload
+from node.wire.ids import ChannelId
+
+FAILED_BEYOND = "beyond"  # for the books: at the next node or after it; only the payer can read why
+# What a peer has to have brought us, for each HTLC that it has with us, to be given what is kept from strangers: two
+# ordinary forwards. After a start the newest ones count, which are read in a few ms.
+EARNED_MSAT, MAX_REMEMBERED = 2_000, 10_000
+
+
+class ForwardHistory:
+    def __init__(self, channels: Channels, books: Books, lookup: relay.Lookup) -> None:
+        self._channels = channels
+        self._books = books
+        self._events = books.events
+        self._lookup = lookup
+
+    def load(self, store: Store) -> None:
+        named = {record.channel.short_channel_id: record for record in self._channels.by_id.values()}
+        for ended in FORWARDED_IN_ORDER.read(store, Page(None, LAST, MAX_REMEMBERED)):
+            if (upstream := named.get(ended.in_channel)) is not None:
+                upstream.earned_msat += ended.in_msat - ended.out_msat
+
+    def offered(self, circuit: forward.Forward) -> None:
+        if self._events.has_htlc_readers:
+            self._events.tell("htlc", htlc_events.of_forward("offered", circuit))
+
+    def settled(self, circuit: forward.Forward, preimage: bytes) -> None:
+        self._books.forwarded(
+            *self._ends(circuit),
+            circuit.amount_in_msat,
+            circuit.amount_out_msat,
+            circuit.begun_s,
+            _ids(circuit),
+        )
+        upstream = self._channels.by_id.get(circuit.upstream.channel_id)
+        if upstream is not None:
+            upstream.earned_msat += circuit.fee_msat
+        if self._events.has_htlc_readers:
+            settled = msgspec.structs.replace(circuit, preimage=preimage)
+            self._events.tell("htlc", htlc_events.of_forward("settled", settled))
+
+    def refused(self, htlc: relay.IncomingHtlc, payload: HopPayload, failure: Failure) -> None:
+        """What the payer asked for and did not get."""
+        named: Sequence[relay.OutgoingChannel] = ()
+        if payload.short_channel_id is not None:
+            named = self._lookup(payload.short_channel_id, htlc.key.channel_id)
+        out_channel = self._named(named[0].channel_id) if named else 0
+        ends = self._named(htlc.key.channel_id), out_channel
+        amounts = htlc.amount_msat, min(payload.amt_to_forward or 0, htlc.amount_msat)
+        self._books.not_forwarded(*ends, *amounts, self._books.now(), failure.name, (htlc.key.htlc_id, -1))
+        if self._events.has_htlc_readers:
+            self._events.tell("htlc", htlc_events.of_refused_forward(htlc, payload, failure, named))
+
+    def failed(self, circuit: forward.Forward, failure: str, channel_id: ChannelId | None = None) -> None:
+        ends = self._ends(circuit, channel_id)
+        self._books.not_forwarded(
+            *ends, circuit.amount_in_msat, circuit.amount_out_msat, circuit.begun_s, failure, _ids(circuit)
+        )
+        if self._events.has_htlc_readers:
+            change: htlc_events.Change = "failed" if failure == FAILED_BEYOND else "refused"
+            self._events.tell("htlc", htlc_events.of_forward(change, circuit, channel_id))
+
+    def _ends(self, circuit: forward.Forward, channel_id: ChannelId | None = None) -> tuple[int, int]:
+        if circuit.downstream is not None:
+            channel_id = circuit.downstream.channel_id
+        return self._named(circuit.upstream.channel_id), self._named(channel_id)
+
+    def _named(self, channel_id: ChannelId | None) -> int:
+        record = None if channel_id is None else self._channels.by_id.get(channel_id)
+        return 0 if record is None else record.channel.short_channel_id or 0
+
+
+def _ids(circuit: forward.Forward) -> tuple[int, int]:
+    return circuit.upstream.htlc_id, -1 if circuit.downstream is None else circuit.downstream.htlc_id

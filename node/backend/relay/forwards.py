@@ -1,0 +1,204 @@
+"""A forward from the downstream HTLC's offer to the upstream HTLC's resolution.
+
+Everything here happens between two transactions of the journal, so a circuit is stored in the transaction that adds the
+downstream HTLC, and a preimage in the one that settles upstream.
+"""
+
+from collections.abc import Collection
+from typing import assert_never
+
+import msgspec
+
+from node.backend.books.books import Books
+from node.backend.channels.channels import Channels, Record
+from node.backend.relay.channel_htlcs import INTERNAL, ChannelHtlcs
+from node.backend.relay.circuits import Circuits
+from node.backend.relay.forward_history import FAILED_BEYOND, ForwardHistory
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.channel import effects as fx
+from node.channel import events as ev
+from node.channel.deadlines import LAST_FAILURE_BLOCKS, STUCK_FAILURE_BLOCKS
+from node.channel.model import (
+    SAT,
+    Failed,
+    Fulfilled,
+    Malformed,
+    State,
+)
+from node.payment import forward, relay
+from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc
+from node.runtime import logs
+from node.wire.bolt4 import TemporaryChannelFailure
+
+log = logs.get("htlc")
+
+
+class Forwards:
+    def __init__(
+        self, channels: Channels, journal: Journal, books: Books, htlcs: ChannelHtlcs, history: ForwardHistory
+    ) -> None:
+        self._channels = channels
+        self._journal = journal
+        self._books = books
+        self._htlcs = htlcs
+        self._history = history
+        self.circuits = Circuits(journal)
+        self._taken: dict[Record, list[int]] = {}  # forwarded in the transaction that is being filled
+        journal.before_commit(self._forget_onions)
+
+    def load(self, store: Store) -> None:
+        self.circuits.load(store)
+        for key, circuit in self.circuits:
+            self.circuits.replace(key, self._as_decided(circuit))
+
+    def _as_decided(self, circuit: forward.Forward) -> forward.Forward:
+        """What became of it is stored upstream alone, once it is known there."""
+        htlc = self._htlcs.received(circuit.upstream)
+        match None if htlc is None else htlc.resolution:
+            case Fulfilled(preimage):
+                return msgspec.structs.replace(circuit, preimage=preimage)
+            case Failed() | Malformed():
+                return msgspec.structs.replace(circuit, failed=True)
+            case None:
+                return circuit
+            case _ as never:
+                assert_never(never)
+
+    def resume(self) -> None:
+        """A preimage that did not make it upstream does so now."""
+        for _, circuit in self.circuits:
+            record = self._channels.by_id.get(circuit.upstream.channel_id)
+            if circuit.preimage is not None and record is not None:
+                self._channels.apply_all([record], ev.Fulfill(circuit.upstream.htlc_id, circuit.preimage))
+
+    def begin(self, htlc: relay.IncomingHtlc, decision: relay.Forward) -> None:
+        circuit = forward.Forward(
+            upstream=htlc.key,
+            shared_secret=decision.shared_secret,
+            payment_hash=htlc.payment_hash,
+            amount_in_msat=htlc.amount_msat,
+            amount_out_msat=decision.amount_msat,
+            cltv_expiry_in=htlc.cltv_expiry,
+            cltv_expiry_out=decision.cltv_expiry,
+            begun_s=self._books.now(),
+        )
+        add = ev.Add(
+            INTERNAL, decision.amount_msat, htlc.payment_hash, decision.cltv_expiry, decision.next_onion
+        )
+        downstream = self._htlcs.offer(decision.channel_id, add)
+        if isinstance(downstream, str):
+            log.debug("not_offered", payment_hash=htlc.payment_hash, reason=downstream)
+            self._history.failed(circuit, TemporaryChannelFailure.name, decision.channel_id)
+            for effect in forward.step(circuit, forward.NotOffered())[1]:
+                self._do(effect)
+            return
+        circuit, _ = forward.step(circuit, forward.Offered(downstream))
+        self.circuits.add(downstream, circuit)
+        self._history.offered(circuit)
+        log.debug("forwarded", payment_hash=htlc.payment_hash, channel=decision.channel_id)
+        upstream = self._channels.by_id[htlc.key.channel_id]
+        self._journal.store(upstream)  # now: `Checkpoints` looks before its onions go
+        self._taken.setdefault(upstream, []).append(htlc.key.htlc_id)
+
+    def _forget_onions(self) -> None:
+        """Of what has its circuit in the transaction that is about to be closed: one step for a channel's whole batch."""
+        taken, self._taken = self._taken, {}
+        for record, htlc_ids in taken.items():
+            self._channels.apply_all([record], ev.Taken(tuple(htlc_ids)))
+
+    def fulfilled(
+        self, key: HtlcKey, circuit: forward.Forward, record: Record, effect: fx.HtlcFulfilled
+    ) -> None:
+        if circuit.failed:
+            self.end_abuse(record, effect)
+        elif circuit.preimage is None:
+            self._history.settled(circuit, effect.preimage)
+        try:
+            self._advance(key, circuit, forward.Fulfilled(effect.preimage))
+        finally:
+            # The upstream HTLC has the preimage in this very transaction; where it has not, the circuit keeps it.
+            if not self._is_claimed(circuit.upstream):
+                self.circuits.write(key, msgspec.structs.replace(circuit, preimage=effect.preimage))
+        if circuit.failed and not self._is_claimed(circuit.upstream):
+            self.lose(record, effect)
+
+    def failed(
+        self,
+        key: HtlcKey,
+        circuit: forward.Forward,
+        effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped,
+    ) -> None:
+        log.debug("failed", payment_hash=circuit.payment_hash, channel=key.channel_id)
+        match effect:
+            case fx.HtlcFailed(_, reason):
+                self._advance(key, circuit, forward.Failed(reason))
+            case fx.HtlcMalformed(_, digest, code):
+                self._advance(key, circuit, forward.Malformed(digest, code))
+            case fx.HtlcDropped():
+                # The id will be used again: the circuit must not be found under it.
+                self._advance(key, circuit, forward.NotOffered())
+                self.circuits.end(circuit.upstream)
+            case _:
+                assert_never(effect)
+
+    def fail_stuck(self, height: int, unread: Collection[object]) -> None:
+        """What hangs downstream must not have our channel upstream closed as well."""
+        for key, circuit in self.circuits:
+            if (
+                height < circuit.cltv_expiry_in - LAST_FAILURE_BLOCKS
+                or circuit.preimage is not None
+                or circuit.failed
+            ):
+                continue
+            if key.channel_id in unread:  # a block that bitcoind did not serve may hold the preimage
+                continue
+            is_late = height >= circuit.cltv_expiry_in - STUCK_FAILURE_BLOCKS
+            is_left = self._htlcs.is_open(key.channel_id)  # to a silent peer's return
+            is_stuck = self._htlcs.has_ended(key.channel_id) or self._is_unsigned(key)
+            if is_left or (is_late and self._htlcs.is_open(circuit.upstream.channel_id) and is_stuck):
+                self._advance(key, circuit, forward.Abandoned())
+
+    def _is_unsigned(self, key: HtlcKey) -> bool:
+        channel = self._htlcs.channel_of(key)
+        htlc = None if channel is None else channel.offered.get(key.htlc_id)
+        return htlc is not None and htlc.state is State.ADD_SENT
+
+    def _is_claimed(self, upstream: HtlcKey) -> bool:
+        """Whether the failure had not left yet, and the preimage goes instead."""
+        htlc = self._htlcs.received(upstream)
+        return htlc is not None and isinstance(htlc.resolution, Fulfilled)
+
+    def lose(self, record: Record, effect: fx.HtlcFulfilled) -> None:
+        """What was given up upstream is taken all the same."""
+        htlc = record.channel.offered.get(effect.htlc_id)
+        sat = 0 if htlc is None else htlc.amount_msat // SAT
+        self._books.totals.add(lost_sat=sat)
+        log.error("money_lost", channel=record.channel.channel_id.hex(), htlc_id=effect.htlc_id, sat=sat)
+
+    def end_abuse(self, record: Record, effect: fx.HtlcFulfilled) -> None:
+        """The peer took what was given up as too small to close for: that happens once."""
+        if self._htlcs.is_open(record.channel.channel_id):
+            reason = f"HTLC {effect.htlc_id} was fulfilled long after its expiry"
+            self._channels.apply(record, ev.ForceClose(INTERNAL, reason))
+
+    def _advance(self, key: HtlcKey, circuit: forward.Forward, event: forward.Event) -> None:
+        after, effects = forward.step(circuit, event)
+        self.circuits.replace(key, after)
+        if after.failed and not circuit.failed:
+            is_ours = isinstance(event, forward.NotOffered | forward.Abandoned)
+            self._history.failed(circuit, TemporaryChannelFailure.name if is_ours else FAILED_BEYOND)
+        if isinstance(event, forward.Abandoned):
+            # the HTLC is still there: should it be taken, that is no forward any more
+            self.circuits.write(key, after)
+        for effect in effects:
+            self._do(effect)
+
+    def _do(self, effect: forward.Effect) -> None:
+        match effect:
+            case SettleHtlc():
+                self._htlcs.settle(effect)
+            case FailHtlc():
+                self._htlcs.fail(effect)
+            case _:
+                assert_never(effect)
