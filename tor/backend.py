@@ -1,15 +1,15 @@
 """Telling a node's backend the address by its HTTP API; blocking, one call at a time."""
 
-import base64
 import http.client
-import json
-import socket
 import ssl
 from pathlib import Path
 
 from msgspec import Struct
 
-from tor.config import Backend, first_line, split_address
+from node.rpc import blocking
+from node.rpc.errors import ApiError, InvalidArgument, UnexpectedAnswer
+from node.rpc.protocol import Api, Endpoint
+from tor.config import Backend, first_line
 from tor.errors import Refused, Unavailable
 
 TIMEOUT_S = 5.0  # of each step: connecting, TLS, the answer
@@ -48,37 +48,34 @@ def ask(settings: Backend, api: str, address: str = "", *, announce: bool) -> bo
 
     Raises Unavailable where nobody answers, Refused for what a person has to mend.
     """
-    headers = _headers(settings)
-    connection = _connection(settings, api)
+    endpoint, arguments = _endpoint(settings, api), {"address": address, "announce": announce}
     try:
-        connection.connect()
-        connection.request(
-            "POST", f"/{CALL}", json.dumps({"address": address, "announce": announce}), headers
-        )
-        response = connection.getresponse()
-        status, raw = response.status, response.read(MAX_ANSWER)
-    except ssl.SSLCertVerificationError as error:
-        raise Refused(
-            f"{api}: its certificate is not a backend's of this authority ({error.verify_message}); backend.authority "
-            "has to be the authority.pem of that backend's certificate"
-        ) from error
-    except ssl.SSLError as error:
-        why = (error.reason or "hangs up").lower().replace("_", " ")
-        raise Refused(
-            f"{api}: no TLS there ({why}); set api_tls at the backend, or fix backend.api"
-        ) from error
-    except TimeoutError as error:
-        raise Unavailable(f"{api}: nobody answers within {TIMEOUT_S:g} s") from error
-    except (OSError, ValueError, http.client.HTTPException) as error:
-        raise _not_understood(settings, api, error) from error
-    finally:
-        connection.close()
-    return _understood(settings, api, status, raw)
+        answer = blocking.call(endpoint, CALL, arguments, TIMEOUT_S, MAX_ANSWER)
+    except ApiError as error:
+        explain = _refused if error.status else _unanswered
+        raise explain(settings, api, error) from error
+    if not isinstance(answer, dict):
+        raise _no_backend(api)
+    if not isinstance(announced := answer.get("announced"), bool):
+        raise Refused(f"{api}: answers with status 200, but without `announced`; fix backend.api")
+    return announced
 
 
-def _headers(settings: Backend) -> dict[str, str]:
+def _endpoint(settings: Backend, api: str) -> Endpoint:
+    try:
+        return Endpoint(Api(api, _password(settings), settings.authority), "backend.api")
+    except InvalidArgument as error:
+        if not isinstance(cause := error.__cause__, OSError):
+            raise Refused(str(error)) from error
+        why = "holds no certificate" if isinstance(cause, ssl.SSLError) else cause.strerror
+        raise Refused(
+            f"backend.authority: {settings.authority}: {why}; copy the authority.pem of `lnnode certs` there"
+        ) from error
+
+
+def _password(settings: Backend) -> str:
     if not settings.password_file:
-        return {}
+        return ""
     path, field = settings.password_file, "backend.password_file"
     secret = first_line(path, field)
     try:
@@ -87,68 +84,42 @@ def _headers(settings: Backend) -> dict[str, str]:
         raise Refused(f"{field}: {path}: {error.strerror}") from error
     if mode & OTHERS_RIGHTS:
         raise Refused(f"{field}: {path}: everybody here can read it; chmod 640 {path}")
-    return {"Authorization": "Basic " + base64.b64encode(f":{secret}".encode()).decode()}
+    return secret
 
 
-class _OverUnixSocket(http.client.HTTPConnection):
-    def __init__(self, path: str) -> None:
-        super().__init__("backend", timeout=TIMEOUT_S)
-        self._path = path
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(self.timeout)
-        self.sock.connect(self._path)
-
-
-def _connection(settings: Backend, api: str) -> http.client.HTTPConnection:
-    if api.startswith("unix:"):
-        return _OverUnixSocket(api.removeprefix("unix:"))
-    host, port = split_address(api, "backend.api")
-    if not settings.authority:
-        return http.client.HTTPConnection(host, port, timeout=TIMEOUT_S)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # certificates name members, not hosts; OpenSSL asks for that of a server
-    try:
-        context.load_verify_locations(settings.authority)
-    except OSError as error:
-        why = "holds no certificate" if isinstance(error, ssl.SSLError) else error.strerror
-        raise Refused(
-            f"backend.authority: {settings.authority}: {why}; copy the authority.pem of `lnnode certs` there"
-        ) from error
-    return http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=context)
-
-
-def _not_understood(settings: Backend, api: str, error: Exception) -> Refused | Unavailable:
-    if (
-        isinstance(error, http.client.HTTPException)
-        and not settings.authority
-        and not api.startswith("unix:")
-    ):
-        return Refused(f"{api}: no HTTP there; if the backend has api_tls, set backend.authority")
-    why = getattr(error, "strerror", None) or str(error) or type(error).__name__
+def _unanswered(settings: Backend, api: str, error: ApiError) -> Refused | Unavailable:
+    match cause := error.__cause__ or error:
+        case ssl.SSLCertVerificationError():
+            return Refused(
+                f"{api}: its certificate is not a backend's of this authority ({cause.verify_message}); "
+                "backend.authority has to be the authority.pem of that backend's certificate"
+            )
+        case ssl.SSLError():
+            why = (cause.reason or "hangs up").lower().replace("_", " ")
+            return Refused(f"{api}: no TLS there ({why}); set api_tls at the backend, or fix backend.api")
+        case TimeoutError():
+            return Unavailable(f"{api}: nobody answers within {TIMEOUT_S:g} s")
+        case http.client.HTTPException() if not settings.authority and not api.startswith("unix:"):
+            return Refused(f"{api}: no HTTP there; if the backend has api_tls, set backend.authority")
+    why = getattr(cause, "strerror", None) or str(cause) or type(cause).__name__
     return Unavailable(f"{api}: nobody answers ({why})")
 
 
-def _understood(settings: Backend, api: str, status: int, raw: bytes) -> bool:
-    try:
-        answer = json.loads(raw)
-    except (ValueError, RecursionError):
-        answer = None
-    if not isinstance(answer, dict):
-        raise Refused(f"{api}: is no backend's API; backend.api is what the backend has in its field `api`")
-    announced = answer.get("announced")
-    if status == http.HTTPStatus.OK and isinstance(announced, bool):
-        return announced
-    if status == http.HTTPStatus.UNAUTHORIZED:
+def _refused(settings: Backend, api: str, error: ApiError) -> Refused | Unavailable:
+    if isinstance(error, UnexpectedAnswer):
+        return _no_backend(api)
+    if error.status == http.HTTPStatus.UNAUTHORIZED:
         wanted = "the backend's api_onion_password"
         if settings.password_file:
-            raise Refused(f"{api}: wrong password; write {wanted} into {settings.password_file}")
-        raise Refused(f"{api}: asks for a password; write {wanted} into a file, for backend.password_file")
-    if status == http.HTTPStatus.NOT_FOUND:
-        raise Refused(
+            return Refused(f"{api}: wrong password; write {wanted} into {settings.password_file}")
+        return Refused(f"{api}: asks for a password; write {wanted} into a file, for backend.password_file")
+    if error.status == http.HTTPStatus.NOT_FOUND:
+        return Refused(
             f"{api}: knows no call {CALL}: it is of an older release; upgrade the backend, or put the address into "
             "its announce_addresses"
         )
-    raise Refused(f"{api}: {str(answer.get('error', f'status {status}'))[:MAX_SAID]}")
+    return Refused(f"{api}: {str(error)[:MAX_SAID]}")
+
+
+def _no_backend(api: str) -> Refused:
+    return Refused(f"{api}: is no backend's API; backend.api is what the backend has in its field `api`")

@@ -1,15 +1,17 @@
 """Small asynchronous clients: the HTTP API of a node of ours, and the RPC of the chain."""
 
-import asyncio
-import base64
 from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
 from itertools import count
 from typing import Any, Protocol
 from urllib.parse import urlsplit
 
 import msgspec
 
-MAX_RESPONSE_BYTES = 64 << 20  # a full graph is the largest thing anyone answers
+from node.rpc.asynchronous import Connection
+from node.rpc.errors import ApiError, InvalidArgument
+from node.rpc.protocol import Api, Endpoint
+
 STOPPING = 503  # the node's answer to who still waits when it ends
 CALL_TIMEOUT_S = 120.0  # above any timeout that a call takes as its argument
 
@@ -36,28 +38,33 @@ class NodeApi:
     """The API of a backend or a standalone node, at "unix:PATH" or "HOST:PORT"."""
 
     def __init__(self, address: str, password: str = "") -> None:
-        self._address = address
-        self._headers = _authorization("", password) if password else {}
+        # Without a limit: a call that waited for a connection would distort the offered load.
+        self._connection = Connection(Endpoint(Api(address, password)), max_connections=0)
+        self._pool = AsyncExitStack()
+
+    async def keep_alive(self) -> None:
+        """Reuse connections until `close`, which halves the cost of a call."""
+        await self._pool.enter_async_context(self._connection)
+
+    async def close(self) -> None:
+        await self._pool.aclose()
 
     async def call(self, name: str, **arguments: Any) -> Any:
         """Raises CallFailed with the node's own words."""
-        status, body = await post(self._address, f"/{name}", msgspec.json.encode(arguments), self._headers)
-        answer = _decoded(body, status)
-        if status == STOPPING:
-            raise Unreachable(_words(answer, status))
-        if status >= 400:
-            code = answer.get("code", "") if isinstance(answer, dict) else ""
-            raise CallFailed(_words(answer, status), error_code=code)
-        return answer
+        try:
+            return await self._connection.call(name, arguments, CALL_TIMEOUT_S)
+        except ApiError as error:
+            if error.status in (0, STOPPING) and not isinstance(error, InvalidArgument):
+                raise Unreachable(str(error)) from error
+            raise CallFailed(str(error), error_code=error.code) from error
 
 
 class ChainRpc:
     """bitcoind's JSON-RPC, which the embedded chain speaks too."""
 
     def __init__(self, url: str, user: str, password: str, wallet: str | None = None) -> None:
-        self._address = urlsplit(url).netloc
+        self._api = Api(urlsplit(url).netloc, password, user=user)
         self._path = "/" if wallet is None else f"/wallet/{wallet}"
-        self._headers = _authorization(user, password)
         self._ids = count(1)
 
     async def call(self, method: str, *params: Any) -> Any:
@@ -67,78 +74,15 @@ class ChainRpc:
     async def request(self, method: str, params: Sequence[Any] | Mapping[str, Any]) -> Any:
         """The same with arguments in a row or by their names."""
         request = {"jsonrpc": "1.0", "id": next(self._ids), "method": method, "params": params}
-        body = msgspec.json.encode(request)
-        status, answer_body = await post(self._address, self._path, body, self._headers)
-        answer = _decoded(answer_body, status)
+        try:
+            connection = Connection(Endpoint(self._api))
+            status, body = await connection.post(self._path, msgspec.json.encode(request), CALL_TIMEOUT_S)
+        except ApiError as error:
+            raise Unreachable(f"{method}: {error}") from error
+        answer = _decoded(body, status)
         if not isinstance(answer, dict) or answer.get("error") is not None or "result" not in answer:
             raise CallFailed(f"{method}: {_words(answer, status)}")
         return answer["result"]
-
-
-async def post(
-    address: str, path: str, body: bytes, headers: Mapping[str, str], timeout_s: float = CALL_TIMEOUT_S
-) -> tuple[int, bytes]:
-    """One HTTP/1.1 request on a connection of its own: (status, body)."""
-    called = address.rpartition("/")[2] + path
-    try:
-        async with asyncio.timeout(timeout_s):
-            return await _post(address, path, body, headers)
-    except TimeoutError as error:
-        raise Unreachable(f"{called}: no answer within {timeout_s:g} s") from error
-    except (OSError, EOFError, ValueError, IndexError) as error:
-        raise Unreachable(f"{called}: {error or type(error).__name__}") from error
-
-
-async def _post(address: str, path: str, body: bytes, headers: Mapping[str, str]) -> tuple[int, bytes]:
-    if address.startswith("unix:"):
-        reader, writer = await asyncio.open_unix_connection(
-            address.removeprefix("unix:"), limit=MAX_RESPONSE_BYTES
-        )
-    else:
-        host, _, port = address.rpartition(":")
-        reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), limit=MAX_RESPONSE_BYTES)
-    try:
-        fields = {
-            "Host": "localhost",
-            "Content-Type": "application/json",
-            "Content-Length": str(len(body)),
-            "Connection": "close",
-            **headers,
-        }
-        head = f"POST {path} HTTP/1.1\r\n" + "".join(f"{key}: {value}\r\n" for key, value in fields.items())
-        writer.write(head.encode() + b"\r\n" + body)
-        return await _response(reader)
-    finally:
-        writer.close()
-
-
-async def _response(reader: asyncio.StreamReader) -> tuple[int, bytes]:
-    head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
-    status = int(head[0].split()[1])
-    fields = dict(line.lower().split(": ", 1) for line in head[1:] if ": " in line)
-    if "content-length" in fields:
-        length = int(fields["content-length"])
-        if length > MAX_RESPONSE_BYTES:
-            raise ValueError(f"an answer of {length} bytes")
-        return status, await reader.readexactly(length)
-    if fields.get("transfer-encoding") == "chunked":
-        return status, await _chunks(reader)
-    return status, await reader.read(MAX_RESPONSE_BYTES)
-
-
-async def _chunks(reader: asyncio.StreamReader) -> bytes:
-    body = bytearray()
-    while size := int(await reader.readline(), 16):
-        if len(body) + size > MAX_RESPONSE_BYTES:
-            raise ValueError("an answer without end")
-        body += await reader.readexactly(size)
-        await reader.readline()
-    return bytes(body)
-
-
-def _authorization(user: str, password: str) -> dict[str, str]:
-    token = base64.b64encode(f"{user}:{password}".encode()).decode()
-    return {"Authorization": f"Basic {token}"}
 
 
 def _decoded(body: bytes, status: int) -> Any:

@@ -4,8 +4,9 @@ import http.client
 from contextlib import closing
 
 from node.errors import Refused
+from node.rpc.blocking import connection_to
+from node.rpc.protocol import Api, Endpoint
 from node.runtime.addresses import join_address, split_address
-from node.runtime.http.api_client import Api, connection_to
 
 TIMEOUT_S = 3.0
 MAX_ANSWER_BYTES = 65_536
@@ -22,7 +23,7 @@ def get(address: str, path: str, timeout_s: float = TIMEOUT_S) -> bytes:
     if not address:
         raise Unanswered("it has no admin listener")
     try:
-        with closing(connection_to(Api(dialable(address)), timeout_s)) as connection:
+        with closing(connection_to(Endpoint(Api(dialable(address))), timeout_s)) as connection:
             connection.request("GET", path)
             answer = connection.getresponse()
             body = answer.read(MAX_ANSWER_BYTES)

@@ -1,48 +1,22 @@
-"""Asking a running node through its HTTP API, one call at a time; for commands, which may block."""
+"""The API as `lnnode`'s commands use it: found by a configuration, and with errors that name their options."""
 
-import base64
-import http.client
-import json
 import os
-import re
-import socket
-import ssl
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from msgspec import Struct
-
-from node.errors import ErrorCode, Invalid, Refused
-from node.inputs.addresses import check_address, parse_address
+from node.errors import Refused
 from node.inputs.yaml_files import read_yaml
+from node.rpc import blocking
+from node.rpc.errors import OutcomeUnknown, UnexpectedAnswer, Unreachable
+from node.rpc.protocol import ANSWER_S, Api, Endpoint
 from node.runtime.config.model import ENVIRONMENT_PREFIX, BackendConfig, load_backend
 
-ANSWER_S = 60.0
-MAX_ANSWER_S = 1e6  # a socket's timeout overflows not far above
-
-
-class Api(Struct, frozen=True):
-    """Where a backend's API is. `authority`: the file of who vouches for its certificate, where it speaks TLS."""
-
-    address: str
-    password: str = ""
-    authority: str = ""
+__all__ = ["Api", "NobodyAnswers", "api_in", "api_of", "call"]
 
 
 class NobodyAnswers(Refused):
     """No backend is there; nothing was asked."""
-
-
-class _OverUnixSocket(http.client.HTTPConnection):
-    def __init__(self, path: str, timeout_s: float) -> None:
-        super().__init__("lnnode", timeout=timeout_s)
-        self._path = path
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(self.timeout)
-        self.sock.connect(self._path)
 
 
 def api_of(config: BackendConfig) -> Api:
@@ -68,54 +42,19 @@ def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> Api:
 
 def call(api: Api, name: str, /, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
     """The answer. Raises NobodyAnswers, and Refused where the node says no."""
-    check_address(api.address.strip(), "--api")
-    for field, value in (arguments | {"password": api.password}).items():
-        if isinstance(value, str) and re.search(r"[\ud800-\udfff]", value):
-            raise Invalid(f"{field}: is not UTF-8; set the terminal's encoding and LANG to UTF-8")
-    connection = connection_to(api, min(answer_s, MAX_ANSWER_S))
-    headers = {}
-    if api.password:
-        headers["Authorization"] = "Basic " + base64.b64encode(f":{api.password}".encode()).decode()
-    is_sent = False
     try:
-        connection.connect()
-        is_sent = True
-        connection.request("POST", f"/{name}", json.dumps(arguments), headers)
-        answer = json.loads(connection.getresponse().read())
-    except (ConnectionRefusedError, FileNotFoundError) as error:
-        raise NobodyAnswers(
-            f"no backend answers at {api.address} ({error}); name its API with --api or --config"
-        ) from error
-    except (OSError, ValueError, http.client.HTTPException) as error:
-        problem = f"{api.address}: {error or type(error).__name__}"
-        if not is_sent:
-            raise Refused(f"{problem}; {_hint(api)}") from error
-        hint = "" if isinstance(error, TimeoutError) else f". If no call works: {_hint(api)}"
-        raise Refused(
-            f"{problem}; `{name}` got no answer and may still take effect, so check before you repeat it{hint}",
-            error_code=ErrorCode.OUTCOME_UNKNOWN,
-        ) from error
-    finally:
-        connection.close()
-    if isinstance(answer, dict) and "error" in answer:
-        raise Refused(str(answer["error"]), error_code=ErrorCode.parse(answer.get("code")))
-    return answer
-
-
-def connection_to(api: Api, answer_s: float) -> http.client.HTTPConnection:
-    kind, host, port = parse_address(api.address.strip(), "--api")
-    if kind == "unix":
-        return _OverUnixSocket(host, answer_s)
-    if not api.authority:
-        return http.client.HTTPConnection(host, port, timeout=answer_s)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # certificates name members, not hosts; OpenSSL asks for that of a server
-    try:
-        context.load_verify_locations(Path(api.authority).expanduser())
-    except OSError as error:
-        raise Refused(f"{api.authority}: {error}; name the file authority.pem of `lnnode certs`") from error
-    return http.client.HTTPSConnection(host, port, timeout=answer_s, context=context)
+        return blocking.call(Endpoint(api, "--api"), name, arguments, answer_s)
+    except Unreachable as error:
+        if isinstance(cause := error.__cause__, ConnectionRefusedError | FileNotFoundError):
+            raise NobodyAnswers(
+                f"no backend answers at {api.address} ({cause}); name its API with --api or --config"
+            ) from error
+        raise Refused(f"{error}; {_hint(api)}") from error
+    except OutcomeUnknown as error:
+        is_the_nodes = error.status and not isinstance(error, UnexpectedAnswer)
+        if is_the_nodes or isinstance(error.__cause__, TimeoutError):
+            raise
+        raise OutcomeUnknown(f"{error}. If no call works: {_hint(api)}") from error
 
 
 def _hint(api: Api) -> str:

@@ -11,6 +11,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 MAX_CALLERS = 64  # connections of one server; operators' tools have a handful
 REQUEST_TIMEOUT_S = 10.0  # from the connection to the end of its first request
+LAST_READ_S = 0.05  # before an idle connection is closed
 MAX_UNREAD_BYTES = 64 << 20  # four times the longest answer, that of `graph`
 
 _COMING = (h11.IDLE, h11.SEND_BODY)  # the request is not here, or not all of it
@@ -44,6 +45,10 @@ class Caller(H11Protocol):
     def on_response_complete(self) -> None:
         self._has_asked |= self.conn.their_state is h11.DONE
         super().on_response_complete()
+
+    def timeout_keep_alive_handler(self) -> None:
+        """After a stall the loop may run its timers first, and would drop a request that came in time."""
+        self.timeout_keep_alive_task = self.loop.call_later(LAST_READ_S, super().timeout_keep_alive_handler)
 
     @property
     def is_served(self) -> bool:

@@ -103,3 +103,14 @@ async def test_answers_that_nobody_reads_are_bounded_over_all(monkeypatch) -> No
 
 def callers(server: HttpServer) -> list[http_callers.Caller]:
     return list(server._server.server_state.connections)
+
+
+async def test_a_request_that_arrived_during_a_stall_outlives_the_keep_alive_timer(server) -> None:
+    reader, writer = await connect(server, WHOLE)
+    async with asyncio.timeout(30):
+        assert await reader.readuntil(b"hi")
+        (caller,) = server._server.server_state.connections
+        writer.write(WHOLE)
+        caller.timeout_keep_alive_handler()  # due before the socket is read
+        assert await reader.readuntil(b"hi")
+    writer.close()
