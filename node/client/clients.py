@@ -1,0 +1,100 @@
+"""The clients of a running node, blocking and asynchronous."""
+
+import os
+from collections.abc import AsyncGenerator, Generator
+from pathlib import Path
+from typing import Any, Self
+
+from node.client.calls import AsyncCalls, BlockingCalls
+from node.client.streams import AsyncEventStream, EventStream, arguments_of
+from node.errors import Refused
+from node.inputs.addresses import expand_home
+from node.rpc import blocking
+from node.rpc.asynchronous import Connection
+from node.rpc.errors import InvalidArgument
+from node.rpc.protocol import Api, Arguments, Endpoint
+
+TIMEOUT_S = 120.0  # twice a payment's default timeout
+
+
+class _Configured:
+    def __init__(
+        self,
+        address: str,
+        password: str = "",
+        *,
+        authority: str | os.PathLike[str] = "",
+        timeout_s: float = TIMEOUT_S,
+    ) -> None:
+        """`address` is `unix:PATH` or `HOST:PORT`; `authority` is the CA certificate's file, if the API uses TLS.
+
+        A call waits `timeout_s` for its answer, plus its own `timeout_s` argument if it has one.
+        """
+        if not timeout_s > 0:
+            raise InvalidArgument(f"timeout_s: {timeout_s} is out of range; use more than 0")
+        self._endpoint = Endpoint(Api(address, password, os.fspath(authority)))
+        self._connection = Connection(self._endpoint)
+        self._timeout_s = timeout_s
+
+    @classmethod
+    def from_config(cls, path: str | os.PathLike[str], *, timeout_s: float = TIMEOUT_S) -> Self:
+        """The client of the node that this backend or standalone configuration file describes."""
+        from node.runtime.http.api_client import api_in  # noqa: PLC0415 - loads the node's configuration model
+
+        try:
+            api = api_in(expand_home(str(Path(path)), "path"))
+        except Refused as error:
+            raise InvalidArgument(str(error)) from error
+        return cls(api.address, api.password, authority=api.authority, timeout_s=timeout_s)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._endpoint.address!r})"
+
+    def _answer_s(self, arguments: Arguments) -> float:
+        own_s = arguments.get("timeout_s")
+        return self._timeout_s + (max(0, own_s) if isinstance(own_s, int | float) else 0)
+
+
+class Client(_Configured, BlockingCalls):
+    """Blocking, and safe to share between threads. Each call has its own connection, so nothing needs closing."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """For symmetry with `AsyncClient`."""
+
+    def call(self, name: str, /, **arguments: Any) -> Any:
+        """Make any call of the HTTP API, and return its answer as plain data."""
+        return blocking.call(self._endpoint, name, arguments, self._answer_s(arguments))
+
+    def stream(self, name: str, /, **arguments: Any) -> Generator[Any]:
+        """Read any stream of the HTTP API, such as `intercept`, as plain data and with its keepalives."""
+        return blocking.lines(self._endpoint, name, arguments)
+
+    def events(self, *kinds: str, timeout_s: float | None = None) -> EventStream:
+        """Subscribe to these kinds of event, or to the default ones. After `timeout_s` without one, raise `TimeoutError`."""
+        return EventStream(self._endpoint, kinds, timeout_s)
+
+
+class AsyncClient(_Configured, AsyncCalls):
+    """The same calls as coroutines. Within `async with`, they reuse up to 32 connections; further calls wait."""
+
+    async def __aenter__(self) -> Self:
+        await self._connection.__aenter__()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._connection.__aexit__()
+
+    async def call(self, name: str, /, **arguments: Any) -> Any:
+        """As `Client.call`."""
+        return await self._connection.call(name, arguments, self._answer_s(arguments))
+
+    def stream(self, name: str, /, **arguments: Any) -> AsyncGenerator[Any]:
+        """As `Client.stream`."""
+        return self._connection.lines(name, arguments)
+
+    def events(self, *kinds: str, timeout_s: float | None = None) -> AsyncEventStream:
+        """As `Client.events`."""
+        return AsyncEventStream(self._connection.lines("events", arguments_of(kinds)), timeout_s)

@@ -1,0 +1,311 @@
+"""What the typed calls return. Fields are named as in the HTTP API; those that a later release adds are ignored.
+
+States are plain strings, so that a new state is no error either.
+"""
+
+from typing import Any
+
+from msgspec import Struct
+
+
+class Frontend(Struct, frozen=True):
+    """A frontend that is connected to the backend."""
+
+    id: str
+    version: str
+    sessions: int
+    messages_in: int
+    messages_out: int
+    bytes_in: int
+    bytes_out: int
+    delay_ms: float
+    graph_sequence: int
+
+
+class GraphSize(Struct, frozen=True):
+    """The size of the public graph."""
+
+    channels: int
+    nodes: int
+    sequence: int
+
+
+class ForwardTotals(Struct, frozen=True):
+    """Counts of forwards, and the fees earned."""
+
+    settled: int
+    failed: int
+    pending: int
+    fee_msat: int
+
+
+class SentTotals(Struct, frozen=True):
+    """Counts of outgoing payments."""
+
+    settled: int
+    failed: int
+    pending: int
+
+
+class ReceivedTotals(Struct, frozen=True):
+    """Incoming payments."""
+
+    count: int
+    msat: int
+
+
+class Info(Struct, frozen=True):
+    """The node's identity, chain state and totals."""
+
+    node_id: str
+    alias: str
+    color: str
+    features: str
+    network: str
+    block_height: int
+    block_hash: str
+    block_age_s: int
+    chain_failure: str | None
+    chain_trouble: str | None
+    epoch: int
+    version: str
+    addresses: list[str]
+    frontends: list[Frontend]
+    graph: GraphSize
+    forwards: ForwardTotals
+    sent: SentTotals
+    received: ReceivedTotals
+    wallet: dict[str, Any]
+    channel_backup: dict[str, Any]
+    store: dict[str, Any]
+    peers: int
+    channels: int
+
+
+class Alarm(Struct, frozen=True):
+    """A condition that needs the operator's attention."""
+
+    text: str
+    remedy: str
+    urgent: bool
+
+
+class Peer(Struct, frozen=True):
+    """A peer that is connected or has channels with the node."""
+
+    node_id: str
+    connected: bool
+    frontend: str | None
+    session: str | None
+    address: str | None
+    channels: int
+
+
+class Connected(Struct, frozen=True):
+    """A peer's connection, and the frontend that holds it."""
+
+    node_id: str
+    frontend: str
+    session: str
+
+
+class Channel(Struct, frozen=True):
+    """A channel. `usable` says whether it can carry a payment now; `offered` and `received` count pending HTLCs."""
+
+    channel_id: str
+    short_channel_id: str | None
+    alias: str | None
+    remote_alias: str | None
+    node_id: str
+    phase: str
+    state: str
+    link: str
+    is_opener: bool
+    announce: bool
+    type: str
+    scid_alias: bool
+    capacity_sat: int
+    local_msat: int
+    remote_msat: int
+    balance_msat: int
+    spendable_msat: int
+    receivable_msat: int
+    offered: int
+    received: int
+    offered_msat: int
+    received_msat: int
+    usable: bool
+    depth: int
+    funding_txid: str | None
+    closing_txid: str | None
+    failure: str | None
+
+
+class Opened(Struct, frozen=True):
+    """A channel whose funding transaction was broadcast."""
+
+    channel_id: str
+    funding_txid: str
+    channel_ids: list[str]
+
+
+class Closing(Struct, frozen=True):
+    """A channel whose close has begun."""
+
+    channel_id: str
+
+
+class NewInvoice(Struct, frozen=True):
+    """`preimage` is set only for a hold invoice whose preimage the node knows."""
+
+    payment_hash: str
+    bolt11: str
+    number: int
+    preimage: str | None = None
+
+
+class InvoiceHtlc(Struct, frozen=True):
+    """One HTLC that pays an invoice. `state` is accepted, settled or failed."""
+
+    short_channel_id: str | None
+    id: int
+    amount_msat: int
+    total_msat: int
+    cltv_expiry: int
+    accepted_height: int
+    accepted_s: float
+    resolved_s: float | None
+    state: str
+    custom_records: dict[str, str]
+
+
+class Invoice(Struct, frozen=True):
+    """An invoice or a received keysend. Deliver once `paid` is true; `state` is `held` while a hold invoice waits."""
+
+    payment_hash: str
+    bolt11: str
+    description: str
+    amount_msat: int | None
+    received_msat: int
+    state: str
+    paid: bool
+    hold: bool
+    held_msat: int
+    stranded_msat: int
+    parts: int
+    release_height: int | None
+    keysend: bool
+    number: int
+    paid_number: int
+    created_s: float
+    received_s: float | None
+    preimage: str | None
+    expires_at_s: float | None
+    expired: bool
+    lost_msat: int
+    custom_records: dict[str, str]
+    htlcs: list[InvoiceHtlc]
+
+
+class DecodedInvoice(Struct, frozen=True):
+    """The fields of a BOLT 11 invoice. `route_hints` is their count."""
+
+    network: str
+    amount_msat: int | None
+    payment_hash: str
+    payment_secret: str
+    node_id: str
+    description: str | None
+    expires_at_s: int
+    min_final_cltv_expiry_delta: int
+    route_hints: int
+
+
+class PaymentResult(Struct, frozen=True):
+    """How a payment ended: `status` is settled or failed. `failure_code` is an `ErrorCode`."""
+
+    status: str
+    payment_hash: str
+    preimage: str | None
+    fee_msat: int
+    parts: int
+    duration_ms: float
+    reason: str
+    # An idempotency key may return a result that an earlier release stored without these.
+    failure_code: str | None = None
+    onion_failure: str | None = None
+    failed_hop: int | None = None
+
+    @property
+    def settled(self) -> bool:
+        """Whether the payee was paid."""
+        return self.status == "settled"
+
+
+class Payment(Struct, frozen=True):
+    """An outgoing payment: `status` is running, settled or failed."""
+
+    number: int
+    begun_s: float
+    payment_hash: str
+    status: str
+    destination: str
+    to_ourselves: bool
+    amount_msat: int
+    fee_msat: int
+    parts: int
+    pending_parts: int
+    preimage: str | None
+    reason: str
+    failure_code: str | None
+    onion_failure: str | None
+    failed_hop: int | None
+    attempt_id: str
+    index: int
+    ended_s: float | None
+    bolt11: str
+    description: str
+    custom_records: dict[str, str]
+
+    @property
+    def settled(self) -> bool:
+        """Whether the payee was paid."""
+        return self.status == "settled"
+
+
+class Forward(Struct, frozen=True):
+    """A forward that has ended: `status` is settled or failed."""
+
+    number: int
+    ended_s: float
+    in_channel: str | None
+    out_channel: str | None
+    in_msat: int
+    out_msat: int
+    fee_msat: int
+    took_ms: float
+    status: str
+    reason: str
+    in_htlc_id: int | None
+    out_htlc_id: int | None
+
+
+class Balance(Struct, frozen=True):
+    """The on-chain balance. `free_sat` excludes the anchor reserve and channels being opened."""
+
+    confirmed_sat: int
+    unconfirmed_sat: int
+    kept_for_closes_sat: int
+    free_sat: int
+
+
+class Address(Struct, frozen=True):
+    """An address of the on-chain wallet."""
+
+    address: str
+
+
+class Withdrawal(Struct, frozen=True):
+    """An on-chain payment that was broadcast."""
+
+    txid: str
