@@ -1,10 +1,12 @@
 """For all tests."""
 
 import signal
+from pathlib import Path
 
 import pytest
 from hypothesis import settings
-from postgres_server import Server
+
+pytest.register_assert_rewrite(*(path.stem for path in Path(__file__).with_name("support").glob("*.py")))
 
 # What runs in the background (nohup, some CI runners) ignores SIGINT, and so does all that it starts: Ctrl-C tests need it.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -16,10 +18,10 @@ settings.load_profile("lnsim")
 # What takes a minute or more goes first: workers take whole files, and the last ones to be taken should be short.
 LONG = (
     "tests/tor/test_onion_service.py",
-    "tests/lnsim/test_demo.py",
+    "tests/lnsim/commands/test_demo.py",
     "tests/interop/test_mixed_network.py",
-    "tests/lnsim/explore/test_injected_bug.py",
-    "tests/lnsim/test_bench.py",
+    "tests/lnsim/commands/explore/test_injected_bug.py",
+    "tests/lnsim/commands/test_bench.py",
     "tests/interop/test_cluster_peers.py",
     "tests/tor/test_same_key.py",
     "tests/tor/test_onion_scenario.py",
@@ -44,6 +46,8 @@ def pytest_terminal_summary(terminalreporter):
 @pytest.fixture(scope="session")
 def postgres():
     """One server for all tests of a run (of a worker, with xdist); each test makes databases of its own."""
+    from postgres_server import Server
+
     server = Server()
     yield server
     server.end()

@@ -82,6 +82,11 @@ BANS = [
         "wait for what is to happen, with a deadline",
         ("tests",),
     ),
+    Ban(
+        r"^\s*(from|import) (tests\.|test_\w+|conftest\b)",
+        "move what is shared to tests/support, or a fixture to conftest.py",
+        ("tests",),
+    ),
     Ban(r"\bmark\.xfail\b", "fix it, or test what it does do", ("tests",)),
     Ban(r"\bmark\.skip\b(?!\(reason=)", "mark.skip(reason=...), or better a test that runs", ("tests",)),
     Ban(r"\bpytest\.skip\(\s*\)", "give the reason", ("tests",)),

@@ -13,10 +13,10 @@ from pathlib import Path
 import msgspec.inspect as mi
 from backend_bench import START_S, Bench
 from field_pages import default, leaves, type_name
+from incoming_payments import AMOUNT_MSAT, PREIMAGE, pay
 from markup import page, table
 from road import Road
-from test_early_announcements import Strangers
-from test_money_in import AMOUNT_MSAT, PREIMAGE, pay
+from strangers import Strangers
 
 from lnsim.chain.embedded import EmbeddedNode
 from node.backend.api.calls.route_calls import GivenHop

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
-sys.path.append(str(Path(__file__).parents[1] / "node" / "backend"))
+sys.path.append(str(Path(__file__).parents[1] / "support"))
 
 import api_page
 import cli_page

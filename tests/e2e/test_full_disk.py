@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 import pytest_asyncio
-from test_kill import paying
+from hub_traffic import paying
 
 from lnsim.commands.demo.network import Network
 from lnsim.peers.hub import HUB
@@ -28,7 +28,7 @@ def small_disk(tmp_path_factory):
     if os.getuid() != 0:
         give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
         give_up(
-            "a small disk: only root can mount one; tests/node/backend/test_sqlite_store.py does with less"
+            "a small disk: only root can mount one; tests/node/backend/store/test_sqlite_store.py does with less"
         )
     mount = ["mount", "-t", "tmpfs", "-o", f"size={SIZE_MB}m", "tmpfs", place]
     made = subprocess.run(mount, check=False, capture_output=True, text=True)

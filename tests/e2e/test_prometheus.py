@@ -32,7 +32,7 @@ SOMETIMES = {
     "lnnode_channels",
     "lnnode_claims_blocks_left",
 }
-# Only with certificates; tests/node/backend/test_membership.py reads them.
+# Only with certificates; tests/node/backend/members/test_membership.py reads them.
 OF_MEMBERS = {
     "lnnode_certificate_expiry_timestamp_seconds",
     "lnnode_member_certificate_expiry_timestamp_seconds",

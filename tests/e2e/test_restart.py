@@ -4,40 +4,19 @@ LNSIM_IDLE_PEERS sets how many idle peers there are: the test takes 300, the fig
 """
 
 import asyncio
-import os
 import time
-from collections import Counter
-from contextlib import asynccontextmanager
 
 import pytest
 import pytest_asyncio
-from test_kill import paying
+from hub_traffic import paying
+from idle_sessions import BACK_S, IDLE, adopted, idle_peers, still_pinged
 
 from lnsim.commands.demo.network import Network, sessions
-from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
 from lnsim.process import process as cluster_process
 from lnsim.process.waiting import wait_until
 from lnsim.stages.cluster.cluster import Cluster
-from node.runtime.runtime import SystemRuntime
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
-
-IDLE = int(os.environ.get("LNSIM_IDLE_PEERS", "300"))
-DIALS_PER_S = 100.0
-REGTEST = "06226e46111a0b59caaf126043eb5bbf28c34f3a5e332a1fc7b2b73cf188910f"
-BACK_S = 30.0
-
-
-class Figures:
-    """What the swarm counts; `swarm.lost` are the sessions that were closed under it."""
-
-    def __init__(self) -> None:
-        self.counts: Counter[str] = Counter()
-
-    def count(self, name: str, by: int = 1) -> None:
-        self.counts[name] += by
-
-    def observe(self, name: str, value: float) -> None: ...
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -54,44 +33,6 @@ async def cluster(tmp_path_factory):
         await made.stop()
     assert not made.supervisor.given_up, said
     assert made.supervisor.left_over() == 0
-
-
-@asynccontextmanager
-async def idle_peers(cluster: Cluster):
-    """Connected over both frontends, and pinged: a session that is dead unnoticed shows."""
-    failures, figures = [], Figures()
-    runtime = SystemRuntime(lambda name, error: failures.append((name, error)))
-    config = SwarmConfig(
-        hub_id=cluster.node_id,
-        addresses=(cluster.address,),
-        count=IDLE,
-        chain_hash=REGTEST,
-        ping_interval_s=2.0,
-    )
-    swarm = Swarm(runtime, "idle", config, figures)
-    await swarm.connect(DIALS_PER_S)
-    assert (await swarm.stats())["ready"] == IDLE
-    await still_pinged(swarm)  # meanwhile what is merely due is written
-    figures.counts.clear()
-    try:
-        yield swarm, figures
-    finally:
-        await swarm.stop()
-    assert failures == []
-
-
-async def adopted(cluster: Cluster) -> int:
-    return len(await sessions(cluster))
-
-
-async def still_pinged(swarm: Swarm) -> None:
-    """Every peer gets an answer to a ping that was sent after now."""
-    before = (await swarm.stats())["pongs"]
-
-    async def answered() -> bool:
-        return (await swarm.stats())["pongs"] >= before + IDLE
-
-    await wait_until(answered, BACK_S, "every idle peer is answered")
 
 
 async def has_gone(cluster: Cluster, restarts: int) -> None:

@@ -8,9 +8,9 @@ import signal
 
 import pytest
 import pytest_asyncio
+from hub_traffic import paying
+from idle_sessions import IDLE, adopted, idle_peers, still_pinged
 from postgres_server import Server
-from test_kill import paying
-from test_restart import IDLE, adopted, idle_peers, still_pinged
 
 from lnsim.commands.demo.network import Network
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB

@@ -11,7 +11,7 @@ from pathlib import Path
 import atheris
 
 ROOT = Path(__file__).parents[2]
-sys.path[:0] = [str(ROOT), *(str(ROOT / "tests" / "node" / each) for each in ("channel", "backend"))]
+sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "support")]
 with atheris.instrument_imports(include=["node"]):
     import fuzz_strangers
     from fuzz_channels import closed_channels, lives, said

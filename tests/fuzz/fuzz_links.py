@@ -3,7 +3,7 @@
 import asyncio
 
 import atheris
-from test_links import HELLO, NODE_ID, Bench
+from link_bench import HELLO, NODE_ID, Bench
 
 from node.link import frames
 from node.link import messages as m

@@ -4,11 +4,11 @@ import json
 from contextlib import asynccontextmanager
 
 from msgspec import Struct
-from processes import HERE, WHERE, Child, require
+from processes import INTEROP, WHERE, Child, require
 
 COMMANDS = {
-    "pyln": (WHERE["pyln"], HERE / "pyln_bolt8.py"),
-    "noise": ("node", HERE / "npm/bolt8.mjs"),
+    "pyln": (WHERE["pyln"], INTEROP / "pyln_bolt8.py"),
+    "noise": ("node", INTEROP / "npm/bolt8.mjs"),
 }
 # @node-dlc/noise keeps one chaining key for both directions, so it loses step at the second key change.
 MAX_PINGS = {"pyln": 600, "noise": 400}

@@ -4,6 +4,7 @@ import pytest
 from bolt8 import dial, listen
 from cluster_node import CallFailed
 from ldk_peer import LdkFailed, hop
+from peer_channels import FEES, knows, opened_by_peer, opened_by_us, pays
 from peers import PaymentFailed
 from processes import until
 
@@ -19,31 +20,6 @@ A_POINT = (
     "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"  # of nobody: secp256k1's generator
 )
 FINAL_DELTA = 42
-FEES = {"base_msat": 1_000, "ppm": 0, "cltv_delta": 80}
-
-
-async def opened_by_peer(chain, node, peer, sat=1_000_000, push_msat=300_000_000, **options):
-    """A channel that the peer opens to us through a frontend; usable at both ends."""
-    await peer.connect(node.node_id, node.host, node.port)
-    await peer.open_channel(node.node_id, sat, push_msat, **options)
-    await chain.mine(6, peer, node)
-    await peer.wait_channel_ready(node.node_id)
-    return await node.channel_with(peer.node_id)
-
-
-async def opened_by_us(chain, node, peer, sat=1_000_000, push_msat=300_000_000, **options):
-    """A channel that we open, over a connection that a frontend makes."""
-    await node.connect_to(peer)
-    await node.open(node_id=peer.node_id, funding_sat=sat, push_msat=push_msat, **options)
-    await chain.mine(6, peer, node)
-    await peer.wait_channel_ready(node.node_id)
-    return await node.channel_with(peer.node_id)
-
-
-async def pays(node, bolt11, **options):
-    paid = await node.pay(bolt11=bolt11, **options)
-    assert paid["status"] == "settled", paid
-    return paid
 
 
 def scid(text: str) -> int:
@@ -305,14 +281,3 @@ async def test_a_call_that_makes_no_sense_is_refused_in_one_line(cluster):
         await node.connect(node_id="02", address="127.0.0.1:1")
     with pytest.raises(CallFailed, match="connection failed"):
         await node.connect(node_id=A_POINT, address="127.0.0.1:1")
-
-
-async def knows(peer, channels):
-    """A peer's graph, once it has this many channels with the terms of both sides."""
-
-    async def complete():
-        graph = await peer.graph()
-        known = [c for c in graph["channels"] if c["one_to_two"] and c["two_to_one"]]
-        return graph if len(known) >= channels else None
-
-    return await until(complete, 30, f"{peer.name}: {channels} channels by gossip")

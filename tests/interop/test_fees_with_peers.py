@@ -1,8 +1,8 @@
 """An operator's fees and balances, with LDK at the other ends."""
 
 import pytest
+from peer_channels import FEES, knows, opened_by_peer, opened_by_us
 from processes import until
-from test_cluster_peers import FEES, knows, opened_by_peer, opened_by_us
 
 pytestmark = pytest.mark.interop
 

@@ -1,8 +1,8 @@
 """LDK with a monitor from an old backup: it publishes what it has revoked, and we take all of the channel."""
 
 import pytest
+from peer_channels import opened_by_peer, pays
 from processes import until
-from test_cluster_peers import opened_by_peer, pays
 
 pytestmark = pytest.mark.interop
 

@@ -1,8 +1,8 @@
 """`lnsim run` with LDK in the middle of a network, or Electrum at its edge: started by it, and commanded like a peer of ours."""
 
 import pytest
+from lnsim_command import lnsim_run
 from processes import WHERE, require
-from test_target_ldk import lnsim_run
 
 pytestmark = pytest.mark.interop
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from processes import HERE, require
+from processes import INTEROP, require
 
 pytestmark = pytest.mark.interop
 
@@ -50,7 +50,7 @@ def ray_address():
 
 def _cluster(directory, log, stderr):
     cluster = subprocess.Popen(
-        [sys.executable, HERE / "ray_cluster.py", directory],
+        [sys.executable, INTEROP / "ray_cluster.py", directory],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=stderr,

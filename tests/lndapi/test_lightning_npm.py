@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from test_lnd_interceptor import AMOUNT_MSAT, FEE_MSAT, Buyer
+from gateway_invoices import AMOUNT_MSAT, FEE_MSAT, Buyer
 
 from lnsim.process.waiting import wait_until
 

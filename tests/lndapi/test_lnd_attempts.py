@@ -5,7 +5,7 @@ import base64
 import json
 
 import pytest
-from test_lnd_rest import b64, lines, url64
+from lnd_rest_encoding import b64, lines, url64
 
 from lnsim.process.waiting import wait_until
 

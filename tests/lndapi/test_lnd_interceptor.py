@@ -1,28 +1,18 @@
 """A client decides about forwards over the real stream, as Fedimint's gateway does: it sells the preimages of its users."""
 
 import asyncio
-import secrets
 
 import grpc
 import pytest
 import pytest_asyncio
+from gateway_invoices import AMOUNT_MSAT, ANSWER_S, FEE_MSAT, GATEWAY, Buyer
 
-from lndapi.node import now_s
 from lndapi.protos.router_pb2 import (
     ForwardHtlcInterceptRequest,
     ForwardHtlcInterceptResponse,
     ResolveHoldForwardAction,
 )
-from node.backend.payments.receiving import INVOICE_FEATURES
-from node.channel.deadlines import MIN_FINAL_BLOCKS
-from node.crypto.hashes import sha256
-from node.crypto.keys import public_key
-from node.payment import invoice as bolt11
-from node.payment.invoice_fields import HintHop
 
-GATEWAY = 7 << 40  # no channel, but what its users' invoices name
-AMOUNT_MSAT, FEE_MSAT = 5_000_000, 1_500
-ANSWER_S = 20.0
 Action = ResolveHoldForwardAction
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
@@ -39,40 +29,6 @@ async def calls(stage):
             response_deserializer=ForwardHtlcInterceptRequest.FromString,
         )
         yield lambda role="admin": call(metadata=(("macaroon", stage.macaroon(role)),))
-
-
-def sold(stage, preimage: bytes) -> str:
-    """An invoice of a user behind the gateway."""
-    secret = secrets.token_bytes(32)
-    hint = HintHop(bytes.fromhex(stage.cluster.node_id), GATEWAY, 1_000, 100, 80)
-    made = bolt11.Invoice(
-        network="regtest",
-        amount_msat=AMOUNT_MSAT,
-        timestamp_s=int(now_s()),
-        node_id=public_key(secret),
-        payment_hash=sha256(preimage),
-        payment_secret=secrets.token_bytes(32),
-        description="for somebody in a federation",
-        min_final_cltv_expiry_delta=MIN_FINAL_BLOCKS,
-        route_hints=((hint,),),
-        features=INVOICE_FEATURES,
-    )
-    return bolt11.encode(made, secret)
-
-
-class Buyer:
-    """Alice, who pays for this preimage."""
-
-    def __init__(self, stage) -> None:
-        self.preimage = secrets.token_bytes(32)
-        text = sold(stage, self.preimage)
-        self.paying = asyncio.create_task(stage.alice.call("pay", bolt11=text, timeout_s=ANSWER_S))
-
-    async def asked_about(self, call) -> ForwardHtlcInterceptRequest:
-        async with asyncio.timeout(ANSWER_S):
-            forward = await call.read()
-        assert forward.payment_hash == sha256(self.preimage)
-        return forward
 
 
 def answer(forward, action, **more) -> ForwardHtlcInterceptResponse:

@@ -1,7 +1,7 @@
 """Lists as LND pages them, over entries that the node pages otherwise."""
 
 import pytest
-from test_lnd_paying import view
+from payment_views import view
 
 from lndapi.handlers import forwarding_history as forwards
 from lndapi.handlers import paging

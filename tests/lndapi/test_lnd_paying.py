@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from payment_views import ANOTHER, HASH, OURS, PREIMAGE, view
 
 from lndapi.errors import Code, Failed
 from lndapi.handlers.payments import send_payment, track_payment
@@ -10,29 +11,8 @@ from lndapi.news import News
 from lndapi.node import Node
 from lndapi.protos.lightning_pb2 import Payment
 from lndapi.protos.router_pb2 import SendPaymentRequest, TrackPaymentRequest
-from node.backend.api.htlc_views import payment_details
-from node.crypto.hashes import sha256
-from node.payment import send
 
-PREIMAGE = b"\7" * 32
-HASH = sha256(PREIMAGE)
 ORDER = {"dest": b"\2" * 33, "amt": 5, "payment_hash": HASH, "dest_custom_records": {5482373484: PREIMAGE}}
-OURS, ANOTHER = 20, 10  # indexes
-
-
-def view(status, index=OURS, number=100, **changes):
-    limits = {"max_fee_msat": 0, "max_parts": 1, "deadline_s": 9.0, "final_expiry_delta": 40}
-    payment = send.Payment(
-        payment_hash=HASH,
-        source=b"\3" * 33,
-        destination=b"\2" * 33,
-        amount_msat=5_000,
-        phase=send.Phase(status),
-        preimage=PREIMAGE if status == "settled" else None,
-        index=index,
-        **limits,
-    )
-    return payment_details(payment, number) | changes
 
 
 class Backend:

@@ -11,8 +11,9 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from test_lnd_codec import messages
-from test_macaroon import narrowed
+from lnd_rest_encoding import b64, lines, url64
+from macaroon_caveats import narrowed
+from protobuf_messages import messages
 
 from lndapi.codec.plain import to_plain
 from lndapi.errors import Code
@@ -26,19 +27,6 @@ pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 PREIMAGE = bytes(range(32))
 PAYMENT_HASH = hashlib.sha256(PREIMAGE).digest()
 URL_SAFE = str.maketrans("+/", "-_")
-
-
-def b64(data: bytes) -> str:
-    return base64.b64encode(data).decode()
-
-
-def url64(text: str) -> str:
-    return base64.urlsafe_b64encode(bytes.fromhex(text)).decode()
-
-
-async def lines(response):
-    """Of a stream, until it ends."""
-    return [json.loads(line) async for line in response.content]
 
 
 async def test_who_we_are(stage):

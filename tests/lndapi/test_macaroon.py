@@ -5,6 +5,7 @@ import hmac
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from macaroon_caveats import narrowed
 
 from lndapi import bakery as bakery_module
 from lndapi.bakery import Bakery
@@ -16,18 +17,6 @@ from lndapi.table import CALLS
 KEY = b"k" * 32
 ADMIN = make(KEY, b"admin")
 NOW = Caller(now_s=1_800_000_000.0, host="10.0.0.1")  # 2027-01-15
-
-
-def narrowed(macaroon: bytes, caveat: bytes) -> bytes:
-    """As a client does it, without the key: the caveat goes before the end, and into the signature."""
-    body, signature = macaroon[:-35], macaroon[-32:]
-    return (
-        body
-        + bytes([2, len(caveat)])
-        + caveat
-        + bytes([0, 0, 6, 32])
-        + hmac.digest(signature, caveat, "sha256")
-    )
 
 
 def opened(key, data, caller):

@@ -236,7 +236,7 @@ BUGS = (
         "backend/peers/checkpoints.py",
         "if held.received != checkpoint.sent:",
         "if held.received < checkpoint.sent:",
-        "tests/node/backend/test_adoption.py::test_a_session_with_a_gap_does_not",
+        "tests/node/backend/peers/test_adoption.py::test_a_session_with_a_gap_does_not",
     ),
     Bug(
         "the row of a held session outlives a change of its channel",
@@ -324,7 +324,7 @@ BUGS = (
         "backend/relay/forwards.py",
         "        elif circuit.preimage is None:\n            self._history.settled",
         "        else:\n            self._history.settled",
-        "tests/node/backend/test_history.py::test_a_preimage_that_is_told_twice_is_earned_once",
+        "tests/node/backend/books/test_history.py::test_a_preimage_that_is_told_twice_is_earned_once",
     ),
     # two backends
     Bug(

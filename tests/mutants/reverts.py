@@ -110,7 +110,7 @@ REVERTS = (
         "channel/static_backup.py",
         "return min(known, default=max(1, backup_height - MAX_UNCONFIRMED_BLOCKS))",
         "return kept.closed_height or backup_height",
-        test="tests/node/backend/test_disk_loss.py::test_a_close_that_confirmed_while_we_were_down_is_found",
+        test="tests/node/backend/recovery/test_disk_loss.py::test_a_close_that_confirmed_while_we_were_down_is_found",
         needs="data_loss:static_backup,force_close",
     ),
     Bug(
@@ -118,7 +118,7 @@ REVERTS = (
         "backend/chain/watch/channel_watches.py",
         "funding.earliest_height if is_new else since or 0",
         "self._watcher.tip.height if record.channel.is_recovered else funding.earliest_height if is_new else since or 0",
-        test="tests/node/backend/test_disk_loss.py::test_an_interrupted_rescan_begins_again",
+        test="tests/node/backend/recovery/test_disk_loss.py::test_an_interrupted_rescan_begins_again",
         needs="data_loss:static_backup,force_close",
     ),
     Bug(
@@ -126,7 +126,7 @@ REVERTS = (
         "backend/recovery/static_backups.py",
         "now = None if record is None else self",
         "now = None if record is None or record.channel.is_recovered else self",
-        test="tests/node/backend/test_disk_loss.py::test_a_backup_of_an_earlier_release_is_enough_across_a_restart",
+        test="tests/node/backend/recovery/test_disk_loss.py::test_a_backup_of_an_earlier_release_is_enough_across_a_restart",
         needs="data_loss:static_backup",
     ),
     Bug(
@@ -134,7 +134,7 @@ REVERTS = (
         "channel/limits.py",
         "0 if not slots or 2 *",
         "0 if 2 *",
-        test="tests/node/backend/test_disk_loss.py::test_a_new_channel_with_the_peer_of_a_recovered_one_forwards",
+        test="tests/node/backend/recovery/test_disk_loss.py::test_a_new_channel_with_the_peer_of_a_recovered_one_forwards",
         also=(Edit("backend/graph/announcer.py", " and not record.channel.is_recovered", ""),),
         needs="data_loss,channel_churn",
     ),
@@ -143,7 +143,7 @@ REVERTS = (
         "backend/relay/htlcs.py",
         "if record.channel.unproven:  # not even",
         "if False:  # not even",
-        test="tests/node/backend/test_stale_database.py::test_a_forward_that_was_failed_back_is_not_paid_out",
+        test="tests/node/backend/recovery/test_stale_database.py::test_a_forward_that_was_failed_back_is_not_paid_out",
         also=(
             Edit(
                 "backend/relay/htlcs.py",
@@ -158,7 +158,7 @@ REVERTS = (
         "backend/payments/receiving.py",
         "is_in_doubt = all(stale) if stale else row.is_in_doubt",
         "is_in_doubt = False",
-        test="tests/node/backend/test_stale_database.py::test_a_hold_invoice_of_a_stale_channel_is_neither_paid_nor_cancelled",
+        test="tests/node/backend/recovery/test_stale_database.py::test_a_hold_invoice_of_a_stale_channel_is_neither_paid_nor_cancelled",
         also=(Edit("backend/relay/channel_htlcs.py", "            and not record.channel.unproven\n", ""),),
         needs="data_loss:database,peer_offline",
     ),
@@ -167,7 +167,7 @@ REVERTS = (
         "backend/relay/htlcs.py",
         "if record.channel.is_stale and (\n",
         "if False and (\n",
-        test="tests/node/backend/test_stale_database.py::test_a_payment_that_settled_after_the_copy_stays_pending",
+        test="tests/node/backend/recovery/test_stale_database.py::test_a_payment_that_settled_after_the_copy_stays_pending",
         needs="data_loss:database,mine",
     ),
     Bug(
@@ -175,7 +175,7 @@ REVERTS = (
         "channel/chain.py",
         "or not _is_of_our_future(ch, kind, number):",
         "or True:",
-        test="tests/node/backend/test_stale_database.py::test_a_newer_commitment_of_one_peer_stops_broadcasts_on_all_channels",
+        test="tests/node/backend/recovery/test_stale_database.py::test_a_newer_commitment_of_one_peer_stops_broadcasts_on_all_channels",
         needs="data_loss:snapshot,force_close,peer_offline",
     ),
     Bug(
@@ -183,7 +183,7 @@ REVERTS = (
         "backend/store/engine.py",
         "if last_engine == engine_of(config):",
         "if True:",
-        test="tests/node/backend/test_changed_engine.py",
+        test="tests/node/backend/store/test_changed_engine.py",
         needs="data_loss:database",
     ),
 )

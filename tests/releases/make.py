@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE.parents[1]), str(HERE.parent)]  # the project, and what its tests share
+sys.path[:0] = [str(HERE.parents[1]), str(HERE.parent / "support")]  # the project, and what its tests share
 
 from databases import PostgresPlace  # noqa: E402 - from there
 from forms import forms  # noqa: E402 - likewise

@@ -1,9 +1,9 @@
 """The accounts of nodes that an earlier release left add up, whatever that release did not record."""
 
 import pytest
+from comeback import Return
 from in_process_cli import channels_sat, exported, total, wallet_sat
 from kept import RELEASES, kept
-from test_going_on import Return
 
 from lnsim.stages.world.loop import run
 

@@ -4,8 +4,8 @@ import pytest
 import typer
 from example_run import example_run
 from msgspec.structs import replace
+from report_pages import data_of, without_plotly
 from rich.console import Console
-from test_page import data_of, without_plotly
 from typer.testing import CliRunner
 
 from lnsim.commands import report as command

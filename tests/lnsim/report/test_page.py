@@ -1,4 +1,3 @@
-import json
 import re
 import sys
 
@@ -6,6 +5,7 @@ import pytest
 from example_run import DURATION_S, example_run
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from report_pages import data_of, without_plotly
 from rich.console import Console
 
 from lnsim.metrics.histogram import Histogram
@@ -16,16 +16,6 @@ from lnsim.report.panels import bars, broken, distributions, line, over_time, ro
 from lnsim.report.result import Check
 
 HOSTILE = """</script><script>alert("1")</script><img src=x onerror='alert(2)'>&amp;"""
-
-
-def data_of(page):
-    return json.loads(
-        re.search(r'<script type="application/json" id="data">(.*?)</script>', page, re.DOTALL)[1]
-    )
-
-
-def without_plotly(page):
-    return re.sub(r"<script>/\*\*.*?</script>", "", page, count=1, flags=re.DOTALL)
 
 
 def terminal(renderable, width=100):

@@ -4,6 +4,7 @@ import gc
 import warnings
 
 import pytest
+from chain_rig import Rig
 from core_node import CoreNode
 from databases import PostgresPlace, SqlitePlace
 from ledgers import CoreLedger, EmbeddedLedger
@@ -80,8 +81,6 @@ def shared_ledger(module_ledger):
 @pytest.fixture
 async def rig(ledger, tmp_path):
     """On both chains. For one of them: `@pytest.mark.parametrize("ledger", ["core"], indirect=True)`."""
-    from chain_rig import Rig  # it imports a test module, which pytest must see first to rewrite its asserts
-
     made = await Rig.start(ledger, tmp_path / "node")
     yield made
     await made.bench.drop()

@@ -3,7 +3,8 @@
 import pytest
 from backend_bench import Bench
 from core_node import ON_BOTH_CHAINS
-from test_chain_gate import PREIMAGE, forward
+from force_closes import close, left, mine, paid, rest, send
+from forwards import PREIMAGE, forward
 
 from node.bitcoin.transaction import parse, txid
 from node.channel import effects as fx
@@ -12,7 +13,6 @@ from node.channel.commitments import published
 from node.channel.model import Phase
 from node.channel.onchain.claims import claims
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, SETTLED_BLOCKS
-from node.crypto.hashes import sha256
 from node.wire.features import ChannelType
 
 pytestmark = ON_BOTH_CHAINS
@@ -28,34 +28,6 @@ async def bench(request, chain, tmp_path):
     yield made
     assert not made.runtime.failures
     await made.drop()
-
-
-async def mine(bench: Bench, count: int = 1) -> None:
-    """Block by block, with time for everybody to see each of them."""
-    for _ in range(count):
-        bench.chain.mine(1)
-        await bench.until(lambda: bench.backend.chain.height == bench.chain.chain.height)
-        await rest(bench)
-
-
-async def rest(bench: Bench) -> None:
-    await bench.settle()
-    await bench.until(lambda: not bench.backend.chain.sweeper._is_running)
-    await bench.settle()
-
-
-async def send(bench: Bench, tx: bytes) -> None:
-    await bench.chain.client("").send_raw_transaction(tx)
-    await rest(bench)
-
-
-async def close(bench: Bench, peer) -> None:
-    bench.backend.channels.apply(bench.record(peer), ev.ForceClose(1, "for the test"))
-    await rest(bench)
-
-
-def left(record) -> list[str]:
-    return sorted(claim.what for claim in claims(record.channel, record.keys))
 
 
 # bolt5.ours.balance, bolt5.ours.delay
@@ -108,14 +80,6 @@ async def test_a_claim_is_kept_until_a_block_has_it(bench) -> None:
     await rest(bench)
     await mine(bench)
     assert stored() == 0
-
-
-async def paid(bench: Bench, payer, payee) -> None:
-    """A payment through us, so that both have a revoked commitment."""
-    payee.answers[sha256(PREIMAGE)] = lambda htlc_id: ev.Fulfill(htlc_id, PREIMAGE)
-    forward(bench, PREIMAGE)
-    await bench.settle()
-    assert payer.told(fx.HtlcFulfilled)
 
 
 async def test_a_cheater_loses_everything(bench) -> None:  # bolt5.revoked.balance

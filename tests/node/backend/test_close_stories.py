@@ -9,8 +9,8 @@ import pytest
 from backend_bench import Bench, FastStore
 from core_double import CoreDouble
 from core_node import ON_BOTH_CHAINS
+from force_closes import close, mine, rest, seen, send, spending
 from road import AMOUNT_MSAT, Road
-from test_claimed_outputs import close, mine, rest, send
 
 from node.backend.chain.bitcoind.chain_client import RpcError
 from node.backend.chain.sweep.anchor_cpfp import CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT
@@ -23,10 +23,8 @@ from node.channel import events as ev
 from node.channel.commitments import published
 from node.channel.model import Phase
 from node.channel.onchain.claim_witness import signed
-from node.channel.onchain.claims import anchor, claims
+from node.channel.onchain.claims import anchor
 from node.channel.onchain.spends import SETTLED_BLOCKS
-from node.channel.parameters import Policy
-from node.channel.step import step
 from node.crypto.hashes import sha256
 from node.runtime.config.model import BitcoindConfig
 
@@ -43,20 +41,6 @@ async def road(chain, tmp_path):
     yield await Road(made).build()
     assert not made.runtime.failures, "no task of the backend died"
     await made.drop()
-
-
-def spending(half, claim) -> bytes:
-    """A peer takes an output, as we would."""
-    paid = claim.pays or Output(claim.sat - 1_000, b"\0\x14" + bytes(20))
-    spent = Input(claim.txid, claim.output_index, claim.sequence)
-    bare = Transaction(2, (spent,), (paid,), claim.locktime).serialize()
-    return signed(half.channel, half.keys, claim, bare, 0)
-
-
-def seen(half, commitment: bytes, height: int) -> dict:
-    """What of a commitment a peer can take, by what it is."""
-    half.channel, _ = step(half.channel, ev.FundingSpent(commitment, height), half.keys, Policy())
-    return {claim.what: claim for claim in claims(half.channel, half.keys)}
 
 
 async def block(road, *txs: bytes) -> None:

@@ -5,12 +5,10 @@ import shutil
 
 import pytest
 from backend_bench import Bench
-from test_crash import Doomed, Story, told
+from crash_story import Doomed, Story, told
 
-psycopg = pytest.importorskip("psycopg")
-
-from node.backend.store.lease import Lease  # noqa: E402 - after the check that it can be
-from node.backend.store.postgres_store import PostgresStore, prepare  # noqa: E402 - likewise
+from node.backend.store.lease import Lease
+from node.backend.store.postgres_store import PostgresStore, prepare
 
 pytestmark = pytest.mark.exploration
 

@@ -1,13 +1,10 @@
 """Somebody else decides about forwards: sells their preimages, sends them elsewhere, or lets them go on."""
 
-import asyncio
-from contextlib import aclosing
-from typing import Self
-
 import pytest
 from backend_bench import Bench
+from crash_story import onion
+from interceptor import Listener
 from road import AMOUNT_MSAT, DELTA, FEE_MSAT, Road
-from test_crash import onion
 
 from node.backend.payments import intercepting
 from node.backend.payments.intercepting import RETURN_S
@@ -19,33 +16,6 @@ from node.errors import Already, Missing, Refused
 from node.wire.bolt4 import HopPayload
 
 SECRET, NOWHERE = b"s" * 32, 5 << 40
-
-
-class Listener:
-    """`async with` it; then `heard` has what it was told."""
-
-    def __init__(self, road: Road) -> None:
-        self.road = road
-        self.heard: list[dict] = []
-
-    async def __aenter__(self) -> Self:
-        self.reading = asyncio.ensure_future(self._read())
-        await self.road.bench.until(lambda: self.road.bench.backend.intercepting.has_listener)
-        return self
-
-    async def __aexit__(self, *_) -> None:
-        self.reading.cancel()
-        await asyncio.wait([self.reading])
-
-    async def _read(self) -> None:
-        async with aclosing(await self.road.bench.backend.commands.intercept()) as told:
-            async for line in told:
-                if line["forward"] is not None:
-                    self.heard.append(line["forward"])
-
-    async def answer(self, told: dict, action: str, **more) -> None:
-        place = {"channel_id": told["channel_id"], "htlc_id": told["htlc_id"]}
-        await self.road.ask("answerforward", action=action, **place, **more)
 
 
 @pytest.fixture

@@ -4,14 +4,13 @@ import asyncio
 import sqlite3
 
 import pytest
-from backend_bench import Bench, FastStore, assert_agree
-from test_held_sessions import lost, present
+from backend_bench import Bench, FastStore
+from channel_updates import update
+from held_sessions import lost, present
 
 from node.backend.store.store import Position
 from node.backend.store.watermark import Watermark
-from node.channel import events as ev
 from node.channel.model import Link, Phase
-from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.link import messages as lm
 from node.wire import bolt1
@@ -65,14 +64,6 @@ class Restored:
         return [why for (why,) in rows] + [
             why for why in self.bench.backend.chain.publisher.waiting.values() if why != "funding"
         ]
-
-
-async def update(bench, alice, number=1):
-    """One HTLC comes and goes: each side revokes two commitments."""
-    add = ev.Add(99, 5_000_000, sha256(b"%d" % number), bench.chain.chain.height + 100, bytes(1366))
-    alice.do(alice.half, add)
-    await bench.settle()
-    assert_agree(bench.record(alice), alice.half)
 
 
 @pytest.fixture

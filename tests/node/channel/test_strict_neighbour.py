@@ -3,11 +3,11 @@
 import os
 
 import pytest
+from channel_machine import Channels
 from channel_pair import ANCHORS, STATIC, End, Pair, codec, fx
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant
-from test_channel_properties import Channels
 
 from lnsim.conformance.forwards import Asked, Forwards
 from lnsim.conformance.listener import Neighbour

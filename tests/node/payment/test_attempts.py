@@ -1,7 +1,7 @@
 """The records of a payment's and an invoice's HTLCs are bounded, and never lose what brought money."""
 
 from msgspec.structs import replace
-from test_send import PAYMENT, PREIMAGE, fails, found, path, run
+from sent_payment import PAYMENT, PREIMAGE, fails, found, path, run
 
 from node.payment import invoice_htlcs, receive
 from node.payment.attempts import MAX_FAILED_ATTEMPTS, MAX_FAILURE_BYTES

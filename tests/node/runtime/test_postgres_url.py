@@ -2,8 +2,6 @@
 
 import pytest
 
-pytest.importorskip("psycopg")
-
 from node.errors import Refused
 from node.runtime.postgres_url import hosts_of, is_verified
 

@@ -1,0 +1,64 @@
+"""A peer publishes a revoked commitment while the database, or we, are away: its HTLCs are ours all the same."""
+
+import pytest
+from backend_bench import Bench, FastStore
+from core_node import ON_BOTH_CHAINS
+from force_closes import left, mine, rest, send
+from forwards import PREIMAGE, forward
+
+from node.backend.store.store import StoreAway
+from node.channel import events as ev
+from node.channel.commitments import published
+from node.wire.features import ChannelType
+
+pytestmark = ON_BOTH_CHAINS
+
+
+class DistantStore(FastStore):
+    is_away = False
+
+    def rows(self, sql, parameters=()):
+        if self.is_away:
+            raise StoreAway("the database does not answer")
+        return super().rows(sql, parameters)
+
+
+@pytest.fixture
+async def cheated(chain, tmp_path):
+    """Alice's HTLC was in the commitment that she publishes; a block is about to hold it."""
+    (tmp_path / "node").mkdir()
+    made = await Bench(tmp_path / "node", chain).start(DistantStore(tmp_path / "node" / "db.sqlite"))
+    await made.between_two(ChannelType(anchors=True))
+    alice, bob = made.peers
+    forward(made, PREIMAGE)
+    await made.settle()
+    revoked = published(alice.channel, alice.half.keys)
+    bob.do(bob.half, ev.Fulfill(bob.receives[-1][0], PREIMAGE))
+    await made.settle()
+    await send(made, revoked)
+    yield made
+    assert not made.runtime.failures
+    await made.drop()
+
+
+async def test_the_database_is_away_for_a_moment(cheated) -> None:
+    record = cheated.record(cheated.peers[0])
+    cheated.backend.store.is_away = True
+    await mine(cheated)
+    cheated.backend.store.is_away = False
+    await mine(cheated)
+    assert left(record).count("penalty") == 1  # that of the HTLC: the balance was taken meanwhile
+    await mine(cheated, 2)
+    assert left(record) == []
+
+
+async def test_we_are_killed_before_we_have_looked_it_up(cheated) -> None:
+    cheated.backend.store.is_away = True
+    await mine(cheated)
+    await cheated.drop()
+    await cheated.start()
+    await rest(cheated)
+    record = cheated.record(cheated.peers[0])
+    assert left(record).count("penalty") == 2
+    await mine(cheated, 2)
+    assert left(record) == []

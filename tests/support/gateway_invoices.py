@@ -1,0 +1,53 @@
+"""Invoices of users behind a gateway that intercepts HTLCs, and their payer."""
+
+import asyncio
+import secrets
+
+from lndapi.node import now_s
+from lndapi.protos.router_pb2 import (
+    ForwardHtlcInterceptRequest,
+)
+from node.backend.payments.receiving import INVOICE_FEATURES
+from node.channel.deadlines import MIN_FINAL_BLOCKS
+from node.crypto.hashes import sha256
+from node.crypto.keys import public_key
+from node.payment import invoice as bolt11
+from node.payment.invoice_fields import HintHop
+
+GATEWAY = 7 << 40  # no channel, but what its users' invoices name
+AMOUNT_MSAT, FEE_MSAT = 5_000_000, 1_500
+ANSWER_S = 20.0
+
+
+def sold(stage, preimage: bytes) -> str:
+    """An invoice of a user behind the gateway."""
+    secret = secrets.token_bytes(32)
+    hint = HintHop(bytes.fromhex(stage.cluster.node_id), GATEWAY, 1_000, 100, 80)
+    made = bolt11.Invoice(
+        network="regtest",
+        amount_msat=AMOUNT_MSAT,
+        timestamp_s=int(now_s()),
+        node_id=public_key(secret),
+        payment_hash=sha256(preimage),
+        payment_secret=secrets.token_bytes(32),
+        description="for somebody in a federation",
+        min_final_cltv_expiry_delta=MIN_FINAL_BLOCKS,
+        route_hints=((hint,),),
+        features=INVOICE_FEATURES,
+    )
+    return bolt11.encode(made, secret)
+
+
+class Buyer:
+    """Alice, who pays for this preimage."""
+
+    def __init__(self, stage) -> None:
+        self.preimage = secrets.token_bytes(32)
+        text = sold(stage, self.preimage)
+        self.paying = asyncio.create_task(stage.alice.call("pay", bolt11=text, timeout_s=ANSWER_S))
+
+    async def asked_about(self, call) -> ForwardHtlcInterceptRequest:
+        async with asyncio.timeout(ANSWER_S):
+            forward = await call.read()
+        assert forward.payment_hash == sha256(self.preimage)
+        return forward
