@@ -10,7 +10,7 @@ from lndapi.node import NS, SAT, View, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import ErrorCode, MalformedMessage
 from node.payment.attempts import UNREADABLE
-from node.wire import bolt4, bolt7
+from node.wire import bolt2, bolt4, bolt7
 from node.wire.codec import decode
 
 NO_PREIMAGE = "0" * 64
@@ -46,6 +46,8 @@ def shown_payment(view: View, *, is_live: bool = True) -> ln.Payment:
     amount_msat, fee_msat, begun_s = view["total_msat"], view["settled_fee_msat"], view["begun_s"]
     has_failures = is_live or view["given_routes"] or status(view) == "running"
     attempts = [each for each in view["attempts"] if has_failures or each["status"] != "failed"]
+    unrecorded = [] if attempts else _unrecorded(view)
+    signal = {bolt2.ACCOUNTABLE_TYPE: bolt2.UNACCOUNTABLE}  # LND omits it where the client gave the routes
     return ln.Payment(
         payment_hash=view["payment_hash"],
         value=amount_msat // SAT,
@@ -60,8 +62,9 @@ def shown_payment(view: View, *, is_live: bool = True) -> ln.Payment:
         payment_request=view["bolt11"],
         status=STATUS[status(view)],
         payment_index=view["index"],
-        htlcs=[shown_attempt(each, view) for each in attempts or _unrecorded(view)],
+        htlcs=[shown_attempt(each, view) for each in attempts or unrecorded],
         failure_reason=REASONS.get(view["failure_code"], ln.FAILURE_REASON_ERROR),
+        first_hop_custom_records=None if unrecorded or view["given_routes"] else signal,
     )
 
 

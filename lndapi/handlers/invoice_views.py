@@ -7,6 +7,7 @@ from lndapi.protos import lightning_pb2 as ln
 from node.payment.custom_records import encode_records
 from node.payment.fallback import fallback_address
 from node.payment.invoice import Invoice
+from node.wire.bolt2 import ACCOUNTABLE_TYPE
 
 HTLC_STATES = {"accepted": ln.ACCEPTED, "settled": ln.SETTLED, "failed": ln.CANCELED}
 KEYSEND_CLTV_EXPIRY = 20  # the least blocks with which the node accepts one
@@ -80,6 +81,8 @@ def fallback(invoice: Invoice) -> str:
 def _htlc(htlc: View, invoice: View) -> ln.InvoiceHTLC:
     """Clients read from `expiry_height` how long they can wait to settle, and this node fails back earlier than LND."""
     records = terms.shown_records(htlc["custom_records"], invoice["keysend"] and invoice["preimage"])
+    if htlc.get("accountable") is not None:  # LND mixes the records of update_add_htlc with the onion's
+        records[ACCOUNTABLE_TYPE] = bytes([htlc["accountable"]])
     is_held = htlc["state"] == "accepted" and invoice["state"] == "held"
     return ln.InvoiceHTLC(
         chan_id=short_channel_id(htlc["short_channel_id"]),

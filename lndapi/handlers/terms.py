@@ -15,7 +15,9 @@ from node.payment.request import parse_invoice
 DEFAULT_FINAL_BLOCKS = 80  # LND's, for its invoices and for a route to a payee whose own is unknown
 MAX_CLTV_LIMIT = FINAL_BLOCKS[-1] + BLOCK_MARGIN  # the node's, and LND's too
 MAX_DECODED = 4_000  # invoices kept decoded: consoles list the same ones again and again
-NO_FIRST_HOP_RECORDS = {"first_hop_custom_records": "the node adds no records to update_add_htlc"}
+NO_FIRST_HOP_RECORDS = {
+    "first_hop_custom_records": "the node adds only its own accountable signal to update_add_htlc"
+}
 
 
 def msat(sat: int, millisat: int) -> int:

@@ -109,6 +109,7 @@ class Htlc(Struct, frozen=True, array_like=True):
     must_fail: bool = False  # received beyond our dust exposure, or after our shutdown
     since_commitment: int = 0  # of the peer's, the first that held it and was not its newest
     is_short_keysend: bool = False  # received and fulfilled: its deadline is CLOSE_FOR_KEYSEND_BLOCKS
+    accountable: int | None = None  # received: the peer's signal (bLIP 4), which is only reported
 
 
 class View(Struct, frozen=True, array_like=True):

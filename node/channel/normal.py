@@ -72,6 +72,8 @@ def add_message(ch: Channel, htlc: Htlc) -> bolt2.UpdateAddHtlc:
         htlc.cltv_expiry,
         htlc.onion,
         path_key=htlc.path_key,
+        # on forwards too: a record that only our own payments had would give the payer away
+        accountable=bolt2.UNACCOUNTABLE,
     )
 
 
@@ -87,6 +89,7 @@ def receive_add(ch: Channel, message: bolt2.UpdateAddHtlc, policy: Policy) -> tu
         State.ADD_SENT,
         message.onion_routing_packet,
         message.path_key,
+        accountable=signal[0] if len(signal := message.accountable or b"") == 1 else None,
     )
     view = views.enter(ch.local_view, htlc, views.dust(ch, local=True), offered=False)
     limits.check_received(ch, htlc, view)

@@ -20,6 +20,7 @@ class InvoiceHtlc(Struct, frozen=True, kw_only=True):
     accepted_s: float
     failed_s: float | None = None
     custom_records: CustomRecords = ()
+    accountable: int | None = None  # bLIP 4
 
 
 def updated(

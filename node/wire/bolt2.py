@@ -22,6 +22,8 @@ from node.wire.fields import (
     Tlv,
 )
 
+ACCOUNTABLE_TYPE, UNACCOUNTABLE = 106_823, b"\0"  # bLIP 4
+
 
 class FeeRange(Record, frozen=True):
     """The closing fees that the sender of closing_signed accepts."""
@@ -148,6 +150,9 @@ class UpdateAddHtlc(ChannelMessage, frozen=True):
     cltv_expiry: U32
     onion_routing_packet: OnionPacket
     path_key: Annotated[Point | None, Tlv(0)] = None
+    accountable: Annotated[Remainder | None, Tlv(ACCOUNTABLE_TYPE)] = (
+        None  # one byte; any other length is ignored
+    )
 
 
 @message(130)

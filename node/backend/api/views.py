@@ -193,6 +193,7 @@ def _invoice_htlc(htlc: InvoiceHtlc, row: Received) -> View:
         "resolved_s": row.received_s if state == "settled" else htlc.failed_s,
         "state": state,
         "custom_records": _records(htlc.custom_records or row.custom_records),
+        "accountable": htlc.accountable,
     }
 
 

@@ -351,6 +351,7 @@ class Receiving:
             now_s=self._runtime.now(),
         )
         channel, data = self._htlcs.channel_of(htlc.key), final.payload.payment_data
+        added = None if channel is None else channel.received.get(htlc.key.htlc_id)
         arrived = InvoiceHtlc(
             key=htlc.key,
             short_channel_id=0 if channel is None else channel.short_channel_id or channel.alias,
@@ -359,6 +360,7 @@ class Receiving:
             total_msat=0 if data is None else data.total_msat,
             accepted_height=self._htlcs.height,
             accepted_s=event.now_s,
+            accountable=None if added is None else added.accountable,
             custom_records=()
             if row.state.promise is None
             else final.custom_records,  # a keysend's are in its row
