@@ -263,6 +263,7 @@ def _wanted(order: Order, node_id: str, *, is_all: bool = False) -> dict[str, An
         "base_msat": order.base_fee if order.use_base_fee else None,
         "ppm": order.fee_rate if order.use_fee_rate else None,
         "memo": order.memo,
+        "lnd_defaults": True,
     }
     return {
         "node_id": checked_key(node_id),

@@ -16,6 +16,7 @@ MAX_MSAT = MAX_SAT * 1_000
 MAX_DELAY_BLOCKS = 2_016  # peers refuse more
 MAX_NOTE = 500  # characters of a memo or a label
 MAX_CONFIRMATIONS = 9_999_999  # bitcoind's bound
+LND_MIN_FORWARD_MSAT = 1_000
 
 
 class Options(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -31,8 +32,12 @@ class Options(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     base_msat: Annotated[int, Meta(ge=0, le=MAX_FEE)] | None = None
     ppm: Annotated[int, Meta(ge=0, le=MAX_FEE)] | None = None
     memo: Annotated[str, Meta(max_length=MAX_NOTE)] = ""
+    lnd_defaults: bool = False
 
-    def choices(self, close_script: bytes) -> Choices:
+    def choices(self, close_script: bytes, *inherited: Setting) -> Choices:
+        """`inherited`: the routing policies set for its peer and for the node."""
+        is_unset = all(each.htlc_minimum_msat is None for each in inherited)
+        least_msat = LND_MIN_FORWARD_MSAT if self.lnd_defaults and is_unset else None
         return Choices(
             htlc_minimum_msat=self.htlc_minimum_msat,
             max_htlc_value_in_flight_msat=self.max_htlc_value_in_flight_msat,
@@ -41,8 +46,9 @@ class Options(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             reserve_sat=self.reserve_sat,
             max_to_self_delay=self.max_to_self_delay,
             close_script=close_script,
-            fees=Setting(base_msat=self.base_msat, ppm=self.ppm),
+            fees=Setting(base_msat=self.base_msat, ppm=self.ppm, htlc_minimum_msat=least_msat),
             memo=self.memo,
+            lnd_defaults=self.lnd_defaults,
         )
 
 

@@ -32,6 +32,7 @@ OPEN_TIMEOUT_S = 60.0  # from open_channel to the published funding transaction
 # Aliases look like ids of blocks that the chain will not reach for a century, and fit into a signed 64-bit integer.
 FIRST_ALIAS = 0x700000 << 40
 ALIASES = 0x0FFFFF << 40
+LND_LONGEST_DELAY_SAT = 16_777_215
 
 log = logs.get("open")
 
@@ -48,8 +49,11 @@ class Choices(Struct, frozen=True, kw_only=True):
     close_script: bytes = b""
     fees: Setting = Setting()
     memo: str = ""
+    lnd_defaults: bool = False
 
-    def applied(self, params: LocalParams) -> LocalParams:
+    def applied(self, params: LocalParams, funding_sat: int) -> LocalParams:
+        if self.lnd_defaults:
+            params = _as_strict_as_lnd(params, funding_sat)
         limits = {
             "htlc_minimum_msat": self.htlc_minimum_msat,
             "max_htlc_value_in_flight_msat": self.max_htlc_value_in_flight_msat,
@@ -64,6 +68,17 @@ class Choices(Struct, frozen=True, kw_only=True):
 
 
 AS_CONFIGURED = Choices()
+
+
+def _as_strict_as_lnd(params: LocalParams, funding_sat: int) -> LocalParams:
+    """LND scales the delay with the capacity, and allows all but a reserve of 1 % in flight."""
+    delay = caution.TWO_WEEKS_BLOCKS * min(funding_sat, LND_LONGEST_DELAY_SAT) // LND_LONGEST_DELAY_SAT
+    in_flight_msat = (funding_sat - funding_sat // 100) * 1_000
+    return replace(
+        params,
+        to_self_delay=max(params.to_self_delay, delay),
+        max_htlc_value_in_flight_msat=min(params.max_htlc_value_in_flight_msat, in_flight_msat),
+    )
 
 
 class Openings:
@@ -167,7 +182,7 @@ class Openings:
             memo=choices.memo,
         )
         terms = self._terms(session, funding_sat)
-        terms = replace(terms, params=choices.applied(terms.params))
+        terms = replace(terms, params=choices.applied(terms.params, funding_sat))
         key_index, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
         channel, effects = open_outgoing(request, terms, keys, self._channels.policy)
         if channel is None:

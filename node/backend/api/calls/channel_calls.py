@@ -92,7 +92,8 @@ class ChannelCalls(Calls):
 
         `options` replace the configured values for this channel. Its limits, delay and reserve bind the peer;
         `max_to_self_delay` is the longest delay that we accept in return. `close_address` is the only address that a
-        cooperative close can pay us to. `base_msat` and `ppm` are the channel's forwarding fees.
+        cooperative close can pay us to. `base_msat` and `ppm` are the channel's forwarding fees. With `lnd_defaults`,
+        the delay, the in-flight limit and the smallest forward are LND's defaults where those are stricter.
         """
         wanted = Wanted(node_id, funding_sat or 0, push_msat, announce, channel_type, scid_alias, options)
         purse = purse_of(feerate_per_kw, coins, min_confirmations)
@@ -111,7 +112,8 @@ class ChannelCalls(Calls):
         given.channel_type(wanted.channel_type, scid_alias=wanted.scid_alias)
         options = wanted.options or Options()
         script = await self._node.client.script_of(options.close_address) if options.close_address else b""
-        return options.choices(script)
+        setting = self._node.announcer.own_terms.setting
+        return options.choices(script, setting(given.node_id(wanted.node_id)), setting(None))
 
     async def _largest(self, wanted: Wanted, purse: Purse) -> tuple[Wanted, Purse]:
         """The largest channel that the wallet can fund, with the inputs and the feerate at which that holds."""
