@@ -79,7 +79,9 @@ def _peer(view: View, *, latest_error: bool) -> ln.Peer:
         sat_sent=view["sent_msat"] // SAT,
         sat_recv=view["received_msat"] // SAT,
         inbound=view["incoming"],
-        ping_time=-1,  # LND's "not measured": frontends do the pinging
+        bytes_sent=view["bytes_sent"],
+        bytes_recv=view["bytes_received"],
+        ping_time=-1 if view["ping_us"] is None else view["ping_us"],
         sync_type=ln.Peer.ACTIVE_SYNC,
         features=feature_map(int(view["features"] or "0", 16)),
         errors=[ln.TimestampedError(timestamp=int(each["time_s"]), error=each["text"]) for each in errors],

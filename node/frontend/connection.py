@@ -14,7 +14,7 @@ from node.frontend.frontend_parts import FrontendParts
 from node.frontend.goodbye import say_goodbye
 from node.frontend.turns import MUCH_BYTES
 from node.link.flow import ReceiveWindow, SendWindow
-from node.link.messages import Established, HeldSession
+from node.link.messages import Established, HeldSession, Traffic
 from node.peer.connection import ActBuffer
 from node.peer.handshake import ACT_ONE_SIZE, ACT_THREE_SIZE, ACT_TWO_SIZE, HandshakeFailed, HandshakeResult
 from node.peer.notice import warning
@@ -63,6 +63,8 @@ class PeerConnection(asyncio.Protocol):
         "_wanted",
         "_writable",
         "address",
+        "bytes_in",
+        "bytes_out",
         "dial",
         "ended",
         "is_stranger",
@@ -87,6 +89,7 @@ class PeerConnection(asyncio.Protocol):
         self.address = address
         self.since_s = frontend.runtime.monotonic()
         self.node_id = b""
+        self.bytes_in = self.bytes_out = 0
         self.session: Session | None = None
         self.send_window = SendWindow(frontend.limits.session_window_bytes)
         self.receive_window = ReceiveWindow()
@@ -126,6 +129,7 @@ class PeerConnection(asyncio.Protocol):
             return
         since_s = self._frontend.runtime.monotonic()
         self._frontend.bytes_in += len(data)
+        self.bytes_in += len(data)
         try:
             if self._transport is None:
                 self._handshake(data)
@@ -233,6 +237,11 @@ class PeerConnection(asyncio.Protocol):
             incoming=self.dial is None,
         )
 
+    def traffic(self) -> Traffic:
+        latency_s = self.session.latency_s if self.session else None
+        ping_us = None if latency_s is None else round(latency_s * 1e6)
+        return Traffic(self.number, self.bytes_in, self.bytes_out, ping_us)
+
     # messages
 
     def _receive(self, raws: list[bytes]) -> None:
@@ -330,6 +339,7 @@ class PeerConnection(asyncio.Protocol):
             return
         frontend.messages_out += len(out)
         frontend.bytes_out += len(data)
+        self.bytes_out += len(data)
         self._socket.write(data)
         if self._socket.get_write_buffer_size() > frontend.limits.max_write_buffer_bytes:
             self.close("slow reader")

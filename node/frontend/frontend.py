@@ -24,7 +24,7 @@ from node.frontend.uplink import Uplink
 from node.gossip.graph import Delta
 from node.gossip.validation import Verdict
 from node.link.beats import BEAT_INTERVAL_S
-from node.link.messages import DRAINS, KNOWS, PRESENTING, Dial, Limits, Shares, Status, Welcome
+from node.link.messages import DRAINS, KNOWS, PRESENTING, Dial, Limits, Shares, Status, Traffic, Welcome
 from node.peer.session import SessionRules
 from node.runtime import logs, node_key
 from node.runtime.config.model import FrontendConfig
@@ -45,6 +45,8 @@ MAX_PONG_SIZE = 256  # asked for in our pings: some cover traffic, little cost
 
 _VERDICTS = frozenset(Verdict)
 NUMBER_BITS = 24  # of a session's number, below the second at which its frontend started
+
+TRAFFIC_PER_BEAT = 100  # sessions
 
 log = logs.get("frontend")
 
@@ -94,6 +96,7 @@ class Frontend:
         self.messages_out = 0
         self.bytes_in = 0
         self.bytes_out = 0
+        self._unreported: list[int] = []  # sessions whose traffic the next beats report
         self.endings = Endings()
         self.draining: Draining | None = None
         self._emptied = asyncio.Event()
@@ -270,7 +273,14 @@ class Frontend:
             graph_sequence=self.gossip.graph.sequence,
             draining=self.draining is not None,
             ready=self.listening.is_set(),
+            traffic=self._traffic(),
         )
+
+    def _traffic(self) -> tuple[Traffic, ...]:
+        self._unreported = self._unreported or list(self.connections)
+        due = [self.connections.get(number) for number in self._unreported[-TRAFFIC_PER_BEAT:]]
+        del self._unreported[-TRAFFIC_PER_BEAT:]
+        return tuple(each.traffic() for each in due if each is not None and each.ready)
 
     async def _open_port(self) -> None:
         async with self._opening:

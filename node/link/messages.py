@@ -120,6 +120,15 @@ class Beat(Control, frozen=True, tag="beat"):
     echo: int = 0
 
 
+class Traffic(msgspec.Struct, frozen=True, array_like=True):
+    """Of one session, since it began."""
+
+    session: Count
+    bytes_in: Count = 0
+    bytes_out: Count = 0
+    ping_us: Count | None = None  # the last round trip
+
+
 class Status(Control, frozen=True, tag="status"):
     """A frontend's load, with each beat."""
 
@@ -135,6 +144,7 @@ class Status(Control, frozen=True, tag="status"):
     shares: int = 0  # the last Shares that came
     draining: bool = False
     ready: bool = True
+    traffic: tuple[Traffic, ...] = ()  # of some sessions; each has its turn
 
 
 class Shares(Control, frozen=True, tag="shares"):

@@ -260,6 +260,12 @@ class FrontendLink(asyncio.Protocol):
             self._acks[number] = sequence
             self._handler.message(session, raw)
 
+    def _status(self, status: Status) -> None:
+        self.status = status
+        for each in status.traffic:
+            if session := self.sessions.get(each.session):
+                session.traffic = each
+
     def _control(self, message: ToBackend) -> None:
         if isinstance(message, Hello) and not self.frontend_id:
             self._hello(message)
@@ -270,7 +276,7 @@ class FrontendLink(asyncio.Protocol):
             case Beat(number, echo):
                 self._beat_heard(number, echo)
             case Status():
-                self.status = message
+                self._status(message)
             case Acks(acks):
                 self._acked(acks)
             case HandshakeStarted(number, address, act):

@@ -7,6 +7,7 @@ from typing import Protocol
 from node.backend.store.journal import Journal
 from node.link import frames
 from node.link.flow import ReceiveWindow, SendWindow
+from node.link.messages import Traffic
 from node.peer.handshake import Initiator, Responder
 from node.wire.codec import Message, Unknown, encode
 from node.wire.features import Features
@@ -69,6 +70,7 @@ class Session:
         "senseless",
         "since_s",
         "state",
+        "traffic",
     )
 
     def __init__(self, link: Carrier, number: int, address: str, since_s: float, window_bytes: int) -> None:
@@ -84,6 +86,7 @@ class Session:
         self.ledger: Ledger | None = None
         self.decided = 0
         self.senseless = 0  # messages that meant nothing to us
+        self.traffic: Traffic | None = None  # as its frontend last reported it
         self.send_window = SendWindow(window_bytes)
         self.receive_window = ReceiveWindow()
 

@@ -12,6 +12,7 @@ from node.backend.channels.channels import Record
 from node.backend.peers.peer import Peer
 from node.backend.store.tables import CHANNEL_OF_ID, CLOSED_CHANNELS, ChannelRow, Rows
 from node.channel.model import decode
+from node.link.messages import Traffic
 
 ROWS_AT_ONCE = 200
 
@@ -62,7 +63,8 @@ class DetailCalls(Calls):
     async def peerdetails(self) -> list[View]:
         """List connected peers as `peers` does, with features, totals of their channels, and their latest errors.
 
-        `flaps` counts connections and disconnections since the backend started.
+        `flaps` counts connections and disconnections since the backend started. Byte counts and the last ping are of
+        this connection; each frontend reports them for 100 peers a second.
         """
         return await listed(
             self._peer(peer) for peer in list(self._node.switchboard.peers.values()) if peer.session
@@ -72,8 +74,12 @@ class DetailCalls(Calls):
         channels = [record.channel for record in self._node.channels.of_peer(peer.node_id)]
         to_wall_s = self._node.runtime.now() - self._node.runtime.monotonic()
         assert peer.session is not None, "only connected peers are listed"
+        traffic = peer.session.traffic or Traffic(peer.session.number)
         return {
             **views.peer(peer, len(channels)),
+            "bytes_received": traffic.bytes_in,
+            "bytes_sent": traffic.bytes_out,
+            "ping_us": traffic.ping_us,
             "incoming": peer.session.incoming,
             "features": peer.session.features.to_bytes().hex(),
             "sent_msat": sum(each.sent_msat for each in channels),
