@@ -5,6 +5,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Awaitable, Callable
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,8 @@ ANSWER_TIMEOUT_S = 10.0
 MAX_SOCKET_PATH = 70  # what a Unix socket's 107 bytes leave for the directory
 
 Command = dict[str, Any]
+
+_made = count(1)
 
 
 class NoDemo(Exception):  # noqa: N818 - a fact, told to the user
@@ -33,9 +36,10 @@ def make_place(kind: str = DEMO) -> Path:
     for old in _places(kind):
         if not psutil.pid_exists(_pid(old)):
             shutil.rmtree(old, ignore_errors=True)
-    place = TEMPORARY / f"{_prefix(kind)}{os.getpid()}"
+    name = f"{_prefix(kind)}{next(_made)}-{os.getpid()}"  # a process may have several at once
+    place = TEMPORARY / name
     if len(str(place)) > MAX_SOCKET_PATH:
-        place = Path("/tmp") / place.name  # noqa: S108 - made here, readable by us alone
+        place = Path("/tmp") / name  # noqa: S108 - made here, readable by us alone
     place.mkdir(mode=0o700)
     return place
 

@@ -102,6 +102,8 @@ class Child:
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
+                # These are for the user's own node, and would override the files that we write.
+                env={name: value for name, value in os.environ.items() if not name.startswith("LNNODE_")},
                 limit=MAX_LINE_BYTES,
                 start_new_session=True,  # Ctrl-C is for us: we stop them in order
                 preexec_fn=lambda: die_with(parent),
