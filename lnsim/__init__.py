@@ -1,3 +1,55 @@
-"""The simulator: loads a clustered Lightning node, breaks it and checks that nothing was lost."""
+"""The simulator: loads a clustered Lightning node, breaks it and checks that nothing was lost.
 
-import node  # noqa: F401 - makes the module paths of earlier releases importable
+docs/reference/python-api.md describes the public names. Importing this package loads none of the simulator.
+"""
+
+from collections.abc import Mapping
+from importlib import import_module
+from os import PathLike
+from types import ModuleType
+from typing import TYPE_CHECKING, cast
+
+from node.errors import Refused  # importing `node` also makes the module paths of earlier releases importable
+
+if TYPE_CHECKING:
+    from lnsim.report.result import Check, RunResult
+else:
+
+    def __getattr__(name: str) -> type:
+        if name not in ("Check", "RunResult"):
+            raise AttributeError(f"module 'lnsim' has no attribute {name!r}")
+        return getattr(import_module("lnsim.report.result"), name)
+
+
+__all__ = ["Check", "Refused", "RunResult", "run"]
+
+
+class _Run(ModuleType):
+    """`lnsim.run` is a function to users, and the package of `lnsim.run.script` too."""
+
+    def __call__(
+        self,
+        scenario: str | PathLike[str] | Mapping[str, object],
+        *,
+        seed: int | None = None,
+        world: bool = False,
+        overrides: Mapping[str, object] | None = None,
+        report: str | PathLike[str] | None = None,
+    ) -> "RunResult":
+        """Run a scenario as `lnsim run` does, and print nothing.
+
+        `scenario` is a file, a name from `lnsim scenarios`, or a file's fields as a mapping. `world` makes it a
+        deterministic simulation. `overrides` maps paths to values, as `--set` does. `report` is a directory for
+        report.html and result.json. An invalid scenario raises `Refused`; a failed run is a result whose `holds`
+        is false.
+        """
+        from node.runtime.extras import needing_extras  # noqa: PLC0415 - import time
+
+        with needing_extras():
+            from lnsim.commands.run.from_python import run  # noqa: PLC0415 - needs the extra
+
+            return run(scenario, seed, world, overrides or {}, report)
+
+
+run = cast(_Run, import_module("lnsim.run"))
+run.__class__ = _Run

@@ -1,9 +1,10 @@
 """From a YAML file to a `Scenario`: whatever is wrong is refused with the path of the field and what was expected."""
 
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import yaml
@@ -25,9 +26,12 @@ PATH = re.compile(r"([A-Za-z_]\w*)|\[(\d+)\]|\.")
 NUMBERED = re.compile(r"\.(\d+)(?=[.\[]|$)")  # workloads.0.rate_per_s is understood too
 
 
-def load(path: Path, overrides: Sequence[str] = (), varied: str = "") -> Scenario:
-    """`overrides` are "path=value" lines of --set, and `varied` is one of --vary. Raises Refused."""
-    text = read_text(path, "name a scenario file")
+def load(path: Path, overrides: Sequence[str] = (), varied: str = "", *, text: str | None = None) -> Scenario:
+    """`overrides` are "path=value" lines of --set, and `varied` is one of --vary. Raises Refused.
+
+    With `text`, no file is read: `path` only names the scenario, and says where its Python files are.
+    """
+    text = read_text(path, "name a scenario file") if text is None else text
     raw = _parsed(text, path)
     for override in overrides:
         _set(raw, override, "--set")
@@ -53,6 +57,20 @@ def load(path: Path, overrides: Sequence[str] = (), varied: str = "") -> Scenari
     except Refused as error:
         raise Refused(f"{path}: {error}") from error
     return scenario
+
+
+def as_text(value: object) -> str:
+    """Python values as YAML, for `load`. Raises Refused."""
+
+    def plain(each: object) -> object:
+        return dict(each) if isinstance(each, Mapping) else os.fspath(cast(Path, each))
+
+    try:
+        built = msgspec.to_builtins(value, enc_hook=plain)
+    except TypeError:
+        raise Refused(f"{value!r:.80}: use only numbers, strings, paths, lists and mappings") from None
+    text = yaml.safe_dump(built, sort_keys=False, default_flow_style=True, width=MAX_FILE_BYTES)
+    return text.removesuffix("...\n").strip()
 
 
 def _resolved(raw: Any) -> Any:

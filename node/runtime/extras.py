@@ -2,6 +2,10 @@
 
 import shlex
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from node.errors import Refused
 
 EXTRA_OF = {
     "boto3": "aws",
@@ -23,3 +27,12 @@ def install_line(error: ModuleNotFoundError) -> str:
     return (
         f"{module} is missing; run: {shlex.quote(sys.executable)} -m pip install 'lnsim[{EXTRA_OF[module]}]'"
     )
+
+
+@contextmanager
+def needing_extras() -> Iterator[None]:
+    """Raises Refused with the install line, in place of a failed import."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        raise Refused(install_line(error)) from error

@@ -1,0 +1,59 @@
+"""What `lnsim.run(scenario)` does."""
+
+import asyncio
+import secrets
+import shlex
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from os import PathLike
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from lnsim.commands.run.command import MAX_SEED
+from lnsim.commands.run.execute import Where, execute
+from lnsim.commands.run.show import Quiet
+from lnsim.report import directory as reports
+from lnsim.report.outputs import writable
+from lnsim.report.result import RunResult
+from lnsim.run.runner import STOPPED
+from lnsim.scenario.library import find
+from lnsim.scenario.load import as_text, dump, load
+
+
+def run(
+    given: str | PathLike[str] | Mapping[str, object],
+    seed: int | None,
+    world: bool,
+    overrides: Mapping[str, object],
+    report: str | PathLike[str] | None,
+) -> RunResult:
+    """Raises Refused, and KeyboardInterrupt once everything is stopped."""
+    path, text = (
+        (Path("scenario.yaml"), as_text(given)) if isinstance(given, Mapping) else (find(Path(given)), None)
+    )
+    settings = [f"{field}={as_text(value)}" for field, value in overrides.items()]
+    scenario = load(path, settings, text=text)
+    if report is not None:
+        writable(Path(report), "report")
+    seed = next(each for each in (seed, scenario.seed, secrets.randbelow(MAX_SEED)) if each is not None)
+    options = [*(["--world"] if world else []), *(f"--set={each}" for each in settings), "--seed", str(seed)]
+    arguments = scenario, seed, Where(world=world), shlex.join(["lnsim", "run", str(path), *options]), Quiet()
+    if _is_in_event_loop():  # as in a notebook, and the run needs a loop of its own
+        with ThreadPoolExecutor(1) as thread:
+            result = thread.submit(execute, *arguments).result()
+    else:
+        result = execute(*arguments)
+    if STOPPED in result.complaints:  # or Ctrl-C would only lead to the caller's next run
+        raise KeyboardInterrupt
+    result = replace(result, scenario=dump(scenario))
+    if report is not None:
+        reports.write(result, Path(report))
+    return result
+
+
+def _is_in_event_loop() -> bool:
+    try:
+        return asyncio.get_running_loop().is_running()
+    except RuntimeError:
+        return False
