@@ -51,7 +51,7 @@ install_ldk() {
         lacks "LDK needs Node.js 18 or later with npm; install both and run this again" ldk
         return
     fi
-    install_npm "$root/lnsim/foreign/ldk_node"
+    install_npm "$root/lnsim/peers/foreign/ldk_node"
     install_npm "$here/npm"
 }
 
