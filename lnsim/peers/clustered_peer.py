@@ -2,9 +2,8 @@
 
 import asyncio
 from collections.abc import Mapping
-from typing import Any, cast
+from typing import Any
 
-from lnsim.peers.worker.handles import HostedGroup
 from lnsim.process.api_client import Node, Unreachable
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import Topology
@@ -37,8 +36,7 @@ class ClusteredPeer:
 
 def groups_of(topology: Topology, peers: Mapping[str, ClusteredPeer]) -> dict[str, Group]:
     """`peers`: all that are clusters, by name."""
-    # the protocol's attributes could be set, those of a frozen group can't, and nobody does
     return {
-        group: cast(Group, HostedGroup(group, spec, tuple(peers[name] for name in node_names(group, spec))))
+        group: Group(group, spec, tuple(peers[name] for name in node_names(group, spec)))
         for group, spec in clustered(topology).items()
     }

@@ -48,11 +48,16 @@ class Hub:
     """The node under test and its chain. Every name of a process is a key of `supervisor.children`."""
 
     def __init__(
-        self, directory: Path, frontends: int, report: Callable[[str, str], None], listen: str = LOOPBACK
+        self,
+        directory: Path,
+        frontends: int,
+        report: Callable[[str, str], None],
+        listen: str = LOOPBACK,
+        supervisor: Supervisor | None = None,
     ) -> None:
         """`listen`: the address of this machine at which peers reach frontends and chain."""
         self.directory = directory
-        self.supervisor = Supervisor(directory, report)
+        self.supervisor = supervisor or Supervisor(directory, report)
         self.report = report
         self.frontends = [f"f{number}" for number in range(1, frontends + 1)]
         self.node_id = ""

@@ -5,15 +5,20 @@ but its stage. The same workload code runs in both modes.
 """
 
 import random
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from enum import Enum
 from typing import Any, Protocol
 
+from msgspec import Struct
+
 from lnsim.chain.left_on_chain import Remains
 from lnsim.metrics.recorder import Recorder
-from lnsim.process.api_client import Node
+from lnsim.process.api_client import CallFailed, Node
 from lnsim.scenario.model import PeersSpec, Scenario
+
+MAX_COMPLAINTS = 100
 
 
 class PeerNode(Node, Protocol):
@@ -30,13 +35,13 @@ class Swarm(Protocol):
     async def call(self, name: str, **arguments: Any) -> Any: ...
 
 
-class Group(Protocol):
+class Group(Struct, frozen=True):
     """Peers of one entry of `topology.peers`: `nodes` where they have channels, `swarm` where they are light."""
 
     name: str
     spec: PeersSpec
-    nodes: Sequence[PeerNode]
-    swarm: Swarm | None
+    nodes: Sequence[PeerNode] = ()
+    swarm: Swarm | None = None
 
 
 class LinkState(Enum):
@@ -99,85 +104,83 @@ class Onion(Protocol):
         ...
 
 
-class Stage(Protocol):
+class Stage(ABC):
     """Everything of one run. Names of processes: backend, f1, f2 ..."""
 
-    scenario: Scenario
-    seed: int
-    recorder: Recorder
-    hub: Node | None  # None: a node that was not started here, whose API nobody can ask
-    hub_id: str
-    hub_address: str
-    frontends: Sequence[str]
-    groups: Mapping[str, Group]
-    complaints: Sequence[
-        str
-    ]  # what must not happen in any run: a failed task, a process that ended by itself
+    hub: Node | None = None  # None: a node that was not started here, whose API nobody can ask
+    chain: Chain | None = None  # None: there is none to be had, and nothing of the scenario needs one
+    onion: Onion | None = None  # None where topology.cluster.tor is not set
 
-    @property
-    def versions(self) -> Mapping[str, str]:
-        """Of nodes that are not ours, by group."""
-        ...
+    def __init__(self, scenario: Scenario, seed: int, recorder: Recorder) -> None:
+        self.scenario = scenario
+        self.seed = seed
+        self.recorder = recorder
+        self.hub_id = ""
+        self.hub_address = ""
+        self.frontends: Sequence[str] = ()
+        self.groups: Mapping[str, Group] = {}
+        self.versions: Mapping[str, str] = {}  # of nodes that are not ours, by group
+        # what must not happen in any run: a failed task, a process that ended by itself
+        self.complaints: list[str] = []
 
-    @property
-    def chain(self) -> Chain | None:
-        """None: there is none to be had, and nothing of the scenario needs one."""
-        ...
-
-    @property
-    def onion(self) -> Onion | None:
-        """None where topology.cluster.tor is not set."""
-        ...
-
+    @abstractmethod
     async def start(self) -> None:
-        """All processes up; nothing connected yet. Raises ProcessFailed."""
-        ...
+        """All processes up; nothing connected yet. Raises ProcessFailed, CallFailed."""
 
+    @abstractmethod
     async def stop(self) -> None: ...
 
+    @abstractmethod
     def left_over(self) -> int:
         """Processes that are still there after `stop`."""
-        ...
+
+    @abstractmethod
+    async def sample(self) -> None:
+        """Read all gauges into the recorder's series; asked for once a second."""
 
     async def inspect(self) -> Sequence[str]:
         """What does not fit together within processes at rest; nothing where they can't be looked into."""
-        ...
+        return ()
 
     async def sizes(self) -> Counter[str]:
         """How much the node under test holds at rest, by name; nothing where it can't be looked into."""
-        ...
-
-    async def sample(self) -> None:
-        """Read all gauges into the recorder's series; asked for once a second."""
-        ...
+        return Counter()
 
     def random(self, name: str) -> random.Random:
         """A generator of its own for each name, from the run's seed."""
-        ...
+        return random.Random(f"{self.seed}/{name}")
+
+    # Faults. Only a stage that started the node under test can disturb it.
 
     async def kill(self, what: str) -> None:
         """At once, as SIGKILL; it is started again after a while."""
-        ...
+        raise _not_ours(what)
 
     async def restart(self, what: str) -> None:
         """Stopped in order, and started again; returns when it is back."""
-        ...
+        raise _not_ours(what)
 
     async def pause(self, what: str, for_s: float) -> None:
         """Stand still, keep everything, go on."""
-        ...
+        raise _not_ours(what)
 
-    def is_up(self, what: str) -> bool: ...
+    def is_up(self, what: str) -> bool:
+        return True
 
-    async def set_link(self, frontend: str, state: LinkState, delay_s: float = 0.0) -> None: ...
+    async def set_link(self, frontend: str, state: LinkState, delay_s: float = 0.0) -> None:
+        raise _not_ours(frontend)
 
     async def set_disk_delay(self, delay_s: float) -> None:
         """Of each of the backend's commits; 0 for none."""
-        ...
+        raise _not_ours("the target's disk")
 
     async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
         """Whether the backend's database answers no more; `leader_alone`: but for the standby."""
-        ...
+        raise _not_ours("the target's database")
+
+
+def _not_ours(what: str) -> CallFailed:
+    return CallFailed(f"{what}: is not of this run")
 
 
 def chain_of(stage: Stage) -> Chain:

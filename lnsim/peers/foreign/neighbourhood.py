@@ -5,8 +5,6 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from msgspec import Struct
-
 from lnsim.chain.chain_control import Call, ChainControl
 from lnsim.chain.model import in_coins
 from lnsim.peers.foreign.core_lightning import CoreLightning
@@ -21,8 +19,9 @@ from lnsim.peers.foreign.programs import require
 from lnsim.peers.gauges import Measured
 from lnsim.peers.hub import Hub
 from lnsim.process.waiting import all_of, wait_until
-from lnsim.scenario.model import OURS, PeersSpec, Topology
+from lnsim.scenario.model import OURS, Topology
 from lnsim.scenario.network import mortals, node_names, wallets
+from lnsim.scenario.stage import Group
 from node.errors import Refused
 
 KINDS: Mapping[str, type[Driver]] = {
@@ -34,15 +33,6 @@ KINDS: Mapping[str, type[Driver]] = {
 }
 COINS_TIMEOUT_S = 120.0  # until a node has seen what it was given
 POLL_S = 0.2
-
-
-class NeighbourGroup(Struct, frozen=True):
-    """Nodes of one entry of `topology.peers` (`lnsim.scenario.stage.Group`)."""
-
-    name: str
-    spec: PeersSpec
-    nodes: tuple[NeighbourNode, ...]
-    swarm: None = None
 
 
 class SharedChain(ChainControl):
@@ -72,15 +62,10 @@ class Neighbourhood:
         self._mortals = mortals(topology)
         self._drivers: dict[str, Driver] = {}
         self._children: dict[str, Program] = {}
-        self.groups: Mapping[str, NeighbourGroup] = {
-            group: NeighbourGroup(group, spec, tuple(map(NeighbourNode, node_names(group, spec))))
-            for group, spec in foreign.items()
-        }
+        own = {group: tuple(map(NeighbourNode, node_names(group, spec))) for group, spec in foreign.items()}
+        self.nodes = [node for nodes in own.values() for node in nodes]
+        self.groups = {group: Group(group, foreign[group], nodes) for group, nodes in own.items()}
         self.versions: dict[str, str] = {}  # by name of the group
-
-    @property
-    def nodes(self) -> Sequence[NeighbourNode]:
-        return [node for group in self.groups.values() for node in group.nodes]
 
     @property
     def names(self) -> Sequence[str]:
@@ -90,10 +75,7 @@ class Neighbourhood:
     @property
     def total_sat(self) -> int:
         """What they will be given."""
-        coins = [
-            self._wallets[name] for group, spec in self._specs.items() for name in node_names(group, spec)
-        ]
-        return sum(count * sat for count, sat in coins)
+        return sum(count * sat for count, sat in (self._wallets[node.name] for node in self.nodes))
 
     def chain(self, call: Call) -> SharedChain:
         """As a run commands it: these nodes' coins are asked of themselves."""

@@ -3,23 +3,20 @@
 import asyncio
 import os
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol, cast
+from typing import Any, Protocol
 
 from lnsim.peers.gauges import Gauges, Measured, answered
 from lnsim.peers.generator import GeneratorGauge
 from lnsim.peers.hub import Purse
 from lnsim.peers.peer import LIGHT_WORKER_ARGV
 from lnsim.peers.worker.handles import Commanded
-from lnsim.peers.worker.pool import NodeConfig, SwarmConfig, crews, populate
+from lnsim.peers.worker.pool import NodeConfig, SwarmConfig, crews, hosted, populate
 from lnsim.process.json_lines import Remote
 from lnsim.process.process import Supervisor
 from lnsim.process.waiting import all_of
-from lnsim.scenario.model import OURS, PeersSpec, Scenario
+from lnsim.scenario.model import Scenario
 from lnsim.scenario.network import node_names, wallets
 from lnsim.scenario.stage import Group
-from lnsim.scenario.workloads import Rude
-
-RUDE = "rude"  # the group that rude connections come from, where the topology has none
 
 
 class Hired(Commanded, Protocol):
@@ -74,17 +71,11 @@ class Processes:
 
 
 class Fleet:
-    """`hire`, `populate`, use the groups, `stop`. `peers` are ours of the topology, and rude ones where needed."""
+    """`hire`, `populate`, use the groups, `stop`."""
 
     def __init__(self, scenario: Scenario, seed: int, host: Host) -> None:
         self._topology = scenario.topology
-        self.peers: dict[str, PeersSpec] = {
-            group: spec
-            for group, spec in self._topology.peers.items()
-            if spec.implementation == OURS and not spec.frontends
-        }
-        if any(isinstance(workload, Rude) for workload in scenario.workloads):
-            self.peers.setdefault(RUDE, PeersSpec(count=1))
+        self.peers = hosted(scenario)
         self._seed = seed
         self._host = host
         self._crews = crews(self.peers, 1)
@@ -111,8 +102,7 @@ class Fleet:
         """Everybody there, and watched. Raises CallFailed."""
         groups = await populate(self._workers, self._crews, self.peers, self._seed, node_config, swarm_config)
         await all_of(*(worker.call("", "watch", {"hub_id": hub_id}) for worker in self._workers))
-        # the protocol's attributes could be set, those of a frozen group can't, and nobody does
-        return {name: cast(Group, group) for name, group in groups.items()}
+        return groups
 
     def measured(self) -> Sequence[Measured]:
         return self._host.measured()

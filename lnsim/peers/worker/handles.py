@@ -6,9 +6,6 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
-from lnsim.scenario.model import PeersSpec
-from lnsim.scenario.stage import PeerNode
-
 SHARED_RATES = frozenset({"per_s"})  # arguments of a swarm's commands that its parts divide among themselves
 SHARED_COUNTS = frozenset({"count", "max_open"})
 
@@ -54,15 +51,6 @@ class SwarmHandle:
             part.worker.call(self._group, name, own) for part, own in zip(self._parts, shares, strict=True)
         ]
         return merge(await asyncio.gather(*calls))
-
-
-class HostedGroup(Struct, frozen=True):
-    """Peers of one entry of `topology.peers` (`lnsim.scenario.stage.Group`)."""
-
-    name: str
-    spec: PeersSpec
-    nodes: tuple[PeerNode, ...] = ()
-    swarm: SwarmHandle | None = None
 
 
 def split(arguments: Mapping[str, Any], counts: Sequence[int]) -> list[dict[str, Any]]:

@@ -6,16 +6,19 @@ from typing import Any
 
 from msgspec import Struct
 
-from lnsim.peers.worker.handles import Commanded, HostedGroup, HostedNode, Part, SwarmHandle
-from lnsim.scenario.model import PeersSpec
+from lnsim.peers.worker.handles import Commanded, HostedNode, Part, SwarmHandle
+from lnsim.scenario.model import OURS, PeersSpec, Scenario
 from lnsim.scenario.network import node_names
+from lnsim.scenario.stage import Group
+from lnsim.scenario.workloads import Rude
 
+RUDE = "rude"  # the group that rude connections come from, where the topology has none
 LIGHT_PEERS_EACH = 1_500  # of a worker: what one process pings and reads beside a node under load
 NODES_EACH = 12
 FEWEST_NODES_EACH = 2  # fewer would cost more memory, for whole interpreters, than they gain
 
 NodeConfig = Callable[[str], Mapping[str, Any]]  # of `lnnode standalone`, by the node's name
-SwarmConfig = Callable[[PeersSpec], Mapping[str, Any]]  # but for count, part and parts
+SwarmConfig = Callable[[PeersSpec], Mapping[str, Any]]  # but for what the group's spec and its parts say
 
 Peers = Mapping[str, PeersSpec]
 
@@ -25,6 +28,18 @@ class Crew(Struct, frozen=True):
 
     nodes: tuple[tuple[str, str], ...] = ()
     light: dict[str, int] = {}
+
+
+def hosted(scenario: Scenario) -> dict[str, PeersSpec]:
+    """The groups that live in workers: ours of the topology that are no clusters, and rude ones where needed."""
+    peers = {
+        group: spec
+        for group, spec in scenario.topology.peers.items()
+        if spec.implementation == OURS and not spec.frontends
+    }
+    if any(isinstance(workload, Rude) for workload in scenario.workloads):
+        peers.setdefault(RUDE, PeersSpec(count=1))
+    return peers
 
 
 def crews(peers: Peers, most: int) -> list[Crew]:
@@ -67,7 +82,7 @@ async def populate(
     seed: int,
     node_config: NodeConfig,
     swarm_config: SwarmConfig,
-) -> dict[str, HostedGroup]:
+) -> dict[str, Group]:
     """Start everybody, each crew in the worker beside it. Raises CallFailed."""
     homes = list(zip(workers, crew, strict=True))
     started = await asyncio.gather(
@@ -81,11 +96,12 @@ async def populate(
     groups = {}
     for group, spec in peers.items():
         if spec.channels is not None:
-            groups[group] = HostedGroup(group, spec, tuple(nodes[name] for name in node_names(group, spec)))
+            groups[group] = Group(group, spec, tuple(nodes[name] for name in node_names(group, spec)))
         else:
             parts = [Part(worker, each.light[group]) for worker, each in homes if group in each.light]
-            await _swarm(group, parts, seed, swarm_config(spec), spec.latency_s)
-            groups[group] = HostedGroup(group, spec, swarm=SwarmHandle(group, parts))
+            config = {"ping_interval_s": spec.ping_interval_s, "listens": spec.listens, **swarm_config(spec)}
+            await _swarm(group, parts, seed, config, spec.latency_s)
+            groups[group] = Group(group, spec, swarm=SwarmHandle(group, parts))
     return groups
 
 

@@ -7,9 +7,9 @@ not synced to a disk (`lnsim.peers.worker.light_runtime`): so the generator leav
 import os
 import sys
 
-from lnsim.peers.worker.fleet import RUDE
 from lnsim.peers.worker.light_runtime import LightRuntime, light_store
 from lnsim.peers.worker.many_hosts import ManyHosts
+from lnsim.peers.worker.pool import RUDE
 from lnsim.peers.worker.worker import Worker
 from lnsim.process.json_lines import Server
 from lnsim.process.loop import run

@@ -1,28 +1,25 @@
 """A scenario's stage in real processes: the chain, the backend, its frontends, and workers with the peers."""
 
 import asyncio
-import random
 import shutil
 import time
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from lnsim.chain.chain_control import rpc_calls
 from lnsim.metrics.recorder import Recorder
 from lnsim.peers.foreign.bitcoind import Bitcoind, version
 from lnsim.peers.foreign.neighbourhood import Neighbourhood
 from lnsim.peers.foreign.programs import require
-from lnsim.peers.gauges import Gauges, Measured, answered
-from lnsim.peers.generator import GeneratorGauge
+from lnsim.peers.gauges import Measured, answered
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Hub, Purse
 from lnsim.peers.peer import peer_config
-from lnsim.peers.worker.fleet import Fleet, Host, Processes
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.peers.worker.fleet import Host
+from lnsim.process.api_client import CallFailed
 from lnsim.process.json_lines import Remote
-from lnsim.process.place import make_place, remove_place
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import Child
 from lnsim.process.waiting import all_of
@@ -30,7 +27,7 @@ from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.clusters import BACKENDS
 from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, node_settings, wallets
-from lnsim.scenario.stage import Chain, Group, LinkState, Onion, fill_blocks
+from lnsim.scenario.stage import Chain, LinkState, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.stages.cluster.link_proxy import ARGV as LINKS_ARGV
 from lnsim.stages.cluster.others import OtherClusters
@@ -39,6 +36,7 @@ from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
 from lnsim.stages.cluster.slow_backend import write_away, write_delay
 from lnsim.stages.cluster.standby import Pair, note_takeover
 from lnsim.stages.onion.needed import require_tor
+from lnsim.stages.real import RealStage
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE
 from node.errors import Refused
@@ -49,18 +47,17 @@ from node.standalone import open_store
 if TYPE_CHECKING:
     from lnsim.stages.onion.site import OnionSite
 
-MAX_COMPLAINTS = 100
 CHAIN = "chain"
 LINKS = "links"
-WORKERS = "workers"  # all of them, in figures
 REGTEST_HASH = CHAIN_HASHES["regtest"].hex()
 
 
-class ClusterStage:
-    """Implements `lnsim.scenario.stage.Stage`. `start`, use, `stop`; it lives in a directory that is gone afterwards."""
+class ClusterStage(RealStage):
+    """`start`, use, `stop`. `cluster` is the node under test and its chain."""
 
     chain: Chain  # from `start` on
-    hub: Node | None
+    onion: "OnionSite | None"
+    probes_onion = True  # somebody tries all the time whether the onion service is there
 
     def __init__(
         self,
@@ -72,21 +69,9 @@ class ClusterStage:
         listen: str = LOOPBACK,
         *,
         web: bool = False,
+        directory: Path | None = None,
     ) -> None:
-        """The peers live on `host`: processes of this machine where none is given; they reach us at `listen`.
-
-        `web`: the node shows itself in a browser, and what is done to it.
-        """
-        self.scenario = scenario
-        self.seed = seed
-        self.recorder = recorder
-        self.hub_id = ""
-        self.groups: Mapping[str, Group] = {}
-        self._complaints: list[str] = []
-        self._marks_told = 0
-        self._chain_version: Mapping[str, str] = {}  # of a real bitcoind
-        self.complaints: Sequence[str] = self._complaints
-        self._tell = say
+        """Peers reach us at `listen`. `web`: the node shows itself in a browser, and what is done to it."""
         topology = scenario.topology
         self._neighbours = Neighbourhood(topology)
         bitcoind = require("bitcoind", "topology.chain.bitcoind") if topology.chain.bitcoind else None
@@ -94,96 +79,64 @@ class ClusterStage:
             raise Refused("--web: the page is that of one backend; leave it out, or topology.cluster.standby")
         self._postgres = Postgres("topology.cluster.standby") if topology.cluster.standby else None
         self._others = OtherClusters(topology, listen)
-        self._place = make_place("run")
-        self._hub = Hub(self._place, topology.cluster.frontends, self._say, listen)
-        self._hub.is_standalone = not topology.cluster.frontends
-        self._pair = Pair(self._hub, partial(note_takeover, recorder)) if self._postgres else None
-        self._backend_links = self._pair.links if self._pair else [self._hub.link]
-        self.hub = self._api = self._pair or self._hub.api
+        super().__init__(scenario, seed, recorder, say, host, directory)
+        self._marks_told = 0
+        self.cluster = Hub(self._place, topology.cluster.frontends, self._say, listen, self._supervisor)
+        self.cluster.is_standalone = not topology.cluster.frontends
+        self._pair = Pair(self.cluster, partial(note_takeover, recorder)) if self._postgres else None
+        self._backend_links = self._pair.links if self._pair else [self.cluster.link]
+        self.hub = self._api = self._pair or self.cluster.api
         if bitcoind is not None:
-            self._hub.chain_program = Bitcoind(bitcoind, txindex=bool(self._neighbours.groups))
+            self.cluster.chain_program = Bitcoind(bitcoind, txindex=bool(self._neighbours.groups))
         if web:
-            self._hub.serve_page()
-        self.hub_address = self._hub.address
-        self.frontends: Sequence[str] = self._hub.frontends
-        self._fleet = Fleet(scenario, seed, host or Processes(self._hub.supervisor))
+            self.cluster.serve_page()
+        self.hub_address = self.cluster.address
+        self.frontends = self.cluster.frontends
         self._links = self._link_proxy() if self._has(LinkFault) else None
         served = (BACKEND, *self.frontends) if self._has(Rude) else ()
         self._admin = {name: ReservedPort(LOOPBACK) for name in served}
-        self._gauges = Gauges(recorder, time.monotonic)
-        self._generator = GeneratorGauge(recorder, time.monotonic)
-        self._onion = self._onion_site()
+        self.onion = self._onion_site()
         by_onion = [(group, spec) for group, spec in topology.peers.items() if spec.through == ONION]
         self._by_onion = {name for group, spec in by_onion for name in node_names(group, spec)}
 
-    @property
-    def onion(self) -> Onion | None:
-        return self._onion
-
-    @property
-    def versions(self) -> Mapping[str, str]:
-        return {**self._chain_version, **self._neighbours.versions}
-
     async def start(self) -> None:
-        """All processes up; nothing connected yet. Raises ProcessFailed, CallFailed."""
-        opening = [] if self._onion is None else [self._onion.open()]
-        await all_of(self._start_hub(), self._fleet.hire(), *opening)
-        self.hub_id = self._hub.node_id
-        groups = await self._fleet.populate(self.hub_id, self._node_config, self._swarm_config)
-        # the protocol's attributes could be set, those of a frozen group can't, and nobody does
-        self.groups = {**groups, **self._others.groups, **cast(Mapping[str, Group], self._neighbours.groups)}
-        self._gauges.before(self._rows())
-        if self._onion is not None:
-            self._onion.knock(self.hub_id, REGTEST_HASH)
-        if self._hub.page is not None:
-            self._say("info", f"watch it at {self._hub.page.url}")
-        self._say("info", f"backend, {len(self.frontends)} frontends and {self._fleet.workers} workers up")
+        opening = [] if self.onion is None else [self.onion.open()]
+        await all_of(self._start_hub(), self.fleet.hire(), *opening)
+        self.hub_id = self.cluster.node_id
+        groups = await self.fleet.populate(self.hub_id, self._node_config, self._swarm_config)
+        self.groups = {**groups, **self._others.groups, **self._neighbours.groups}
+        self.versions = {**self.versions, **self._neighbours.versions}
+        if self.onion is not None and self.probes_onion:
+            self.onion.knock(self.hub_id, REGTEST_HASH)
+        if self.cluster.page is not None:
+            self._say("info", f"watch it at {self.cluster.page.url}")
+        self._started(f"backend, {len(self.frontends)} frontends and {self.fleet.workers} workers up")
 
     async def stop(self) -> None:
         """Everything down, after a last look at what the workers measured."""
-        await self._fleet.read(self._gauges)
+        await self.fleet.read(self.gauges)
         try:
-            await self._fleet.stop()
+            await self.fleet.stop()
         finally:
-            if self._onion is not None:
-                await self._onion.close()
+            if self.onion is not None:
+                await self.onion.close()
             standby = [self._pair.standby] if self._pair else []  # before the leader, or it would take over
-            await self._hub.stop([*self._neighbours.names, *self._others.processes, *standby])
+            await self.cluster.stop([*self._neighbours.names, *self._others.processes, *standby])
             self._others.close()
             if self._postgres is not None:
                 self._postgres.close()
             await self._neighbours.leave()
             for port in self._admin.values():
                 port.close()
-            remove_place(self._place)
+            self._leave_place()
 
-    def left_over(self) -> int:
-        """How many processes are still there."""
-        return self._hub.supervisor.left_over()
-
-    async def inspect(self) -> Sequence[str]:
-        return ()
-
-    async def sizes(self) -> Counter[str]:
-        return Counter()
-
-    async def sample(self) -> None:
-        """Everything is asked at once, and whoever does not answer has no figures this time."""
-        self._gauges.processes(self._rows())
-        self._fleet.weigh(self._generator)
+    async def _sample_node(self) -> None:
         self._tell_marks()
-        if self._onion is not None:
-            self._onion.sample()
-        info, height, _ = await asyncio.gather(
-            answered(self._api.call("getinfo")),
-            answered(self.chain.height()),
-            self._fleet.read(self._gauges),
-        )
-        if info is not None:
-            self._gauges.backend(info, self.frontends)
-            self._gauges.memory({name: self._child(name) for name in self.frontends}, info)
-        if height is not None:
-            self._gauges.chain(height)
+        if self.onion is not None:
+            self.onion.sample()
+        if (info := await answered(self._api.call("getinfo"))) is not None:
+            self.gauges.backend(info, self.frontends)
+            self.gauges.memory({name: self._child(name) for name in self.frontends}, info)
 
     def node_cpu_s(self) -> float:
         """What the node under test has used so far, all its processes together."""
@@ -192,12 +145,9 @@ class ClusterStage:
     def _tell_marks(self) -> None:
         """Whoever watches the page reads what was done to the node."""
         marks, self._marks_told = self.recorder.marks[self._marks_told :], len(self.recorder.marks)
-        if self._hub.page is not None:
+        if self.cluster.page is not None:
             for mark in marks:
-                self._hub.page.note(mark.text)
-
-    def random(self, name: str) -> random.Random:
-        return random.Random(f"{self.seed}/{name}")
+                self.cluster.page.note(mark.text)
 
     # faults
 
@@ -209,7 +159,7 @@ class ClusterStage:
     async def restart(self, what: str) -> None:
         """Raises ProcessFailed where it does not come back."""
         self._target_down(what)
-        await self._hub.supervisor.restart(self._child(what).name)
+        await self._supervisor.restart(self._child(what).name)
         if self._pair is not None and what == BACKEND:
             await self._pair.led()
 
@@ -247,14 +197,14 @@ class ClusterStage:
     # the processes
 
     async def _start_hub(self) -> None:
-        hub, spec = self._hub, self.scenario.topology
+        hub, spec = self.cluster, self.scenario.topology
         await hub.start_chain(self._purses(), self._neighbours.total_sat)
         endpoint = hub.endpoint
         calls = rpc_calls(endpoint["rpc_url"], endpoint["user"], endpoint["password"])
         self.chain = self._neighbours.chain(calls)
         await fill_blocks(self.chain, self.scenario)
         if spec.chain.bitcoind:
-            self._chain_version = {CHAIN: await version(hub.chain)}
+            self.versions = {CHAIN: await version(hub.chain)}
         if self._postgres is not None:
             await self._postgres.start(hub.supervisor, self._place)
         if spec.graph is not None:
@@ -273,7 +223,7 @@ class ClusterStage:
             await self._pair.start(self._postgres.url, self._backend_config)
         else:
             argv = SLOW_ARGV if self._has(SlowDisk) or self._has(DatabaseAway) else ()
-            await self._hub.start_backend(self._backend_config(BACKEND), argv)
+            await self.cluster.start_backend(self._backend_config(BACKEND), argv)
 
     def _backend_config(self, name: str) -> dict[str, Any]:
         topology = self.scenario.topology
@@ -309,8 +259,8 @@ class ClusterStage:
         }
         if self._links is not None:
             config["backend"] = self._link_address(name)
-        if self._onion is not None:
-            config |= self._onion.frontend_config(name)
+        if self.onion is not None:
+            config |= self.onion.frontend_config(name)
         return config
 
     def _serves_admin(self, name: str) -> dict[str, str]:
@@ -328,15 +278,15 @@ class ClusterStage:
 
     def _purses(self) -> dict[str, Purse]:
         coins = wallets(self.scenario.topology)
-        return {name: Purse(*coins[name]) for name in (HUB, *self._others.nodes)} | self._fleet.purses()
+        return {name: Purse(*coins[name]) for name in (HUB, *self._others.nodes)} | self.fleet.purses()
 
     def _node_config(self, name: str) -> dict[str, Any]:
-        config = peer_config(self._place, name, self._hub.endpoint, FLUSH_INTERVAL_S)
+        config = peer_config(self._place, name, self.cluster.endpoint, FLUSH_INTERVAL_S)
         topology = self.scenario.topology
         config["backend"] |= node_settings(topology, name)
         config["backend"]["assume_channels_valid"] = topology.graph is not None
-        if self._onion is not None and name in self._by_onion:
-            config["backend"]["tor"] = self._onion.peer_config()
+        if self.onion is not None and name in self._by_onion:
+            config["backend"]["tor"] = self.onion.peer_config()
         return config
 
     def _swarm_config(self, spec: PeersSpec) -> dict[str, Any]:
@@ -344,18 +294,16 @@ class ClusterStage:
             "hub_id": self.hub_id,
             **self._way(spec),
             "chain_hash": REGTEST_HASH,
-            "ping_interval_s": spec.ping_interval_s,
-            "listens": spec.listens,
             "http": [join_address(LOOPBACK, port.number) for port in self._admin.values()],
         }
 
     def _way(self, spec: PeersSpec) -> dict[str, Any]:
         if spec.through == DIRECT:
             return {"addresses": [self.hub_address]}
-        assert self._onion is not None, (
+        assert self.onion is not None, (
             "the file's check let nobody through to an onion service that is not there"
         )
-        return {"addresses": [self._onion.address], "socks": self._onion.socks}
+        return {"addresses": [self.onion.address], "socks": self.onion.socks}
 
     # the onion service
 
@@ -367,39 +315,33 @@ class ClusterStage:
         require_tor("topology.cluster.tor")
         from lnsim.stages.onion.site import OnionSite  # noqa: PLC0415 - what it imports is of an extra
 
-        supervisor = self._hub.supervisor
+        supervisor = self._supervisor
         return OnionSite(settings, self._place, self.frontends, supervisor, self.recorder, self._say)
 
     def _target_down(self, what: str) -> None:
-        if self._onion is not None and what in self.frontends:
-            self._onion.target_down()
+        if self.onion is not None and what in self.frontends:
+            self.onion.target_down()
 
     # looking at them
 
-    def _rows(self) -> dict[str, Sequence[Measured]]:
-        children = self._hub.supervisor.children
+    def rows(self) -> dict[str, Sequence[Measured]]:
+        children = self._supervisor.children
         rows: dict[str, Sequence[Measured]] = {
             BACKEND: [children[name] for name in BACKENDS if name in children]
         }
         single = (*self.frontends, *self._others.processes, CHAIN, LINKS)
         rows |= {name: [children[name]] for name in single if name in children}
-        of_tor = {} if self._onion is None else self._onion.rows()
-        return {**rows, **of_tor, **self._neighbours.rows(), WORKERS: self._fleet.measured()}
+        of_tor = {} if self.onion is None else self.onion.rows()
+        return {**rows, **of_tor, **self._neighbours.rows(), **super().rows()}
 
     def _child(self, what: str) -> Child:
         """Raises CallFailed for a name that no process has."""
         if self._pair is not None:
             what = {BACKEND: self._pair.leader, STANDBY: self._pair.standby}.get(what, what)
         known = *BACKENDS, *self.frontends, *self._neighbours.names, *self._others.processes
-        if what not in known or what not in self._hub.supervisor.children:
+        if what not in known or what not in self._supervisor.children:
             raise CallFailed(f"no process {what}; there are {BACKEND} and {', '.join(self.frontends)}")
-        return self._hub.supervisor.children[what]
-
-    def _say(self, kind: str, text: str) -> None:
-        """What a process or its supervisor found bad counts against the run."""
-        if kind == "bad" and len(self._complaints) < MAX_COMPLAINTS:
-            self._complaints.append(text)
-        self._tell(kind, text)
+        return self._supervisor.children[what]
 
     def _has(self, kind: type) -> bool:
         return any(isinstance(workload, kind) for workload in self.scenario.workloads)

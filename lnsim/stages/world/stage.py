@@ -1,12 +1,11 @@
 """A scenario's stage in one world: the chain, its clusters, and a worker that hosts the other peers."""
 
 import asyncio
-import random
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
@@ -15,17 +14,16 @@ from lnsim.metrics.recorder import Recorder
 from lnsim.peers.clustered_peer import ClusteredPeer, groups_of
 from lnsim.peers.gauges import Gauges, answered
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
-from lnsim.peers.worker.pool import Crew, populate
+from lnsim.peers.worker.pool import Crew, hosted, populate
 from lnsim.peers.worker.worker import RUNTIME, WORKER
-from lnsim.process.api_client import Node
 from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, node_settings, wallets
 from lnsim.scenario.policies import ends
-from lnsim.scenario.stage import Chain, Group, LinkState, fill_blocks
-from lnsim.scenario.workloads import STANDBY, InvalidHtlcs, Rude
+from lnsim.scenario.stage import Chain, LinkState, Stage, fill_blocks
+from lnsim.scenario.workloads import STANDBY, InvalidHtlcs
 from lnsim.stages.cluster.standby import note_takeover
 from lnsim.stages.world.chain import WorldChain
 from lnsim.stages.world.checks.audit import Audit
@@ -54,14 +52,15 @@ from node.runtime.config.model import (
 
 PORT = 9735  # of the node under test; other clusters have the next ones
 POLL_INTERVAL_S = 5.0  # of the chain, beside its notices
-RUDE = "rude"  # the group that rude connections come from, where the topology has none
 AROUND_S = 8.0  # a scenario: building before it, and coming back from its last fault
 MINED = 102  # blocks until a coinbase can be spent, and what the first funding costs
 COINBASE_SAT = 5_000_000_000
 
 
-class WorldStage:
-    """Implements `lnsim.scenario.stage.Stage`. Made, started and stopped on one `VirtualLoop`."""
+class WorldStage(Stage):
+    """Made, started and stopped on one `VirtualLoop`."""
+
+    chain: Chain
 
     def __init__(
         self,
@@ -71,32 +70,25 @@ class WorldStage:
         say: Callable[[str, str], None],
         trace_file: Path | None = None,
     ) -> None:
-        self.scenario = scenario
-        self.seed = seed
-        self.recorder = recorder
+        super().__init__(scenario, seed, recorder)
         self.world = World(seed, trace_file)
-        self.hub_id = ""
-        self.groups: Mapping[str, Group] = {}
-        self.versions: Mapping[str, str] = {}
-        self.complaints: Sequence[str] = self.world.complaints
+        self.complaints = self.world.complaints
         self.world.before = recorder.last_fault
         self._say = say
-        self._specs = {group: spec for group, spec in scenario.topology.peers.items() if not spec.frontends}
-        if any(isinstance(workload, Rude) for workload in scenario.workloads):
-            self._specs.setdefault(RUDE, PeersSpec(count=1))
+        self._specs = hosted(scenario)
         purses = wallets(scenario.topology)
         blocks = MINED + sum(coins * sat for coins, sat in purses.values()) // COINBASE_SAT
         self._chain = WorldChain(self.world, blocks)
         self._chain.endow(purses)
-        self.chain: Chain = chain_control.embedded(self._chain.node)
+        self.chain = chain_control.embedded(self._chain.node)
         self._deltas: tuple[Delta, ...] = ()  # of the graph around, made once
         self._clusters = self._make_clusters()
         self._hub = self._clusters[HUB]
         self._cluster_of = {name: each for each in self._clusters.values() for name in each.services}
         self._cluster_of[STANDBY] = self._hub
-        self.hub: Node | None = self._hub.api
+        self.hub = self._hub.api
         self.hub_address = self._hub.address
-        self.frontends: Sequence[str] = self._hub.frontends
+        self.frontends = self._hub.frontends
         self._gauges = Gauges(recorder, self.world.loop.time)
         self._peers = Peers(self.world, self._chain, self._plant)
         self.overheard = Overheard(self.world.complain, self._honest, self._has_lost_data)
@@ -106,13 +98,7 @@ class WorldStage:
         self._chain.on_publish = self._published
         self._auditing: asyncio.Task[None] | None = None
 
-    @property
-    def onion(self) -> None:
-        """None: there is no tor in the world."""
-        return
-
     async def start(self) -> None:
-        """All processes up; nothing connected yet. Raises CallFailed."""
         await fill_blocks(self.chain, self.scenario)
         for cluster in self._clusters.values():
             await cluster.start()
@@ -128,8 +114,7 @@ class WorldStage:
             name: ClusteredPeer(name, each.node_id, each.address, each.api)
             for name, each in self._clusters.items()
         }
-        # the protocol's attributes could be set, those of a frozen group can't, and nobody does
-        self.groups = {**cast(Mapping[str, Group], groups), **groups_of(self.scenario.topology, others)}
+        self.groups = {**groups, **groups_of(self.scenario.topology, others)}
         await self._peers.worker.call(WORKER, "watch", {"hub_id": self.hub_id})
         self._auditing = asyncio.create_task(
             self.audit.run(self.scenario.duration_s + AROUND_S), name="audit"
@@ -219,9 +204,6 @@ class WorldStage:
     async def _read_worker(self) -> None:
         self._gauges.workers({RUNTIME: await self._peers.worker.call(WORKER, "stats", {})})
 
-    def random(self, name: str) -> random.Random:
-        return self.world.random(name)
-
     # faults
 
     async def kill(self, what: str) -> None:
@@ -307,8 +289,6 @@ class WorldStage:
             "hub_id": self.hub_id,
             "addresses": [self.hub_address],
             "chain_hash": CHAIN_HASHES["regtest"].hex(),
-            "ping_interval_s": spec.ping_interval_s,
-            "listens": spec.listens,
         }
 
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import psutil
 
+from lnsim.scenario.stage import MAX_COMPLAINTS
 from lnsim.stages.world.loop import Turn, VirtualLoop
 from lnsim.stages.world.network import Network
 from lnsim.stages.world.process import Process
@@ -20,7 +21,6 @@ from lnsim.stages.world.trace import Trace
 
 MEMORY = Path("/dev/shm")  # noqa: S108 - where it exists files cost no disk
 PREFIX = "lnsim-world-"
-MAX_COMPLAINTS = 100
 
 
 class World:

@@ -112,7 +112,13 @@ async def test_a_topology_is_started_where_it_was_dealt():
             {
                 "group": "idle",
                 "seed": f"7/idle/{part}",
-                "config": {"listens": True, "count": 1_500, "part": part, "parts": 2},
+                "config": {
+                    "ping_interval_s": 20.0,
+                    "listens": True,
+                    "count": 1_500,
+                    "part": part,
+                    "parts": 2,
+                },
                 "latency_s": 0.0,
             },
         )
