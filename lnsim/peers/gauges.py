@@ -35,10 +35,11 @@ class Gauges:
     """Mutable; remembers the last look, for rates."""
 
     def __init__(self, recorder: Recorder, clock: Callable[[], float]) -> None:
+        self.totals: Counter[str] = Counter()  # of what has a rate, over all lives of its process
         self._recorder = recorder
         self._clock = clock
         self._usage: dict[str, tuple[float, Usage]] = {}
-        self._counts: dict[str, tuple[float, float]] = {}
+        self._counts: dict[str, tuple[float, int]] = {}
         self._snapshots: dict[str, Snapshot] = {}
         self._empty_mb: dict[str, float] = {}  # memory of each process before anybody connected
         self._most: dict[tuple[str, int], int] = {}  # sessions so far, of each life of a frontend
@@ -124,13 +125,14 @@ class Gauges:
         counters = {name: value - then.counters.get(name, 0) for name, value in now.counters.items()}
         return Snapshot(counters, histograms)
 
-    def _rate(self, name: str, count: float) -> None:
+    def _rate(self, name: str, count: int) -> None:
         """Per second since the last look; a process that was started anew counts from zero."""
         now_s = self._clock()
-        then_s, before = self._counts.get(name, (now_s, count))
+        then_s, before = self._counts.get(name, (now_s, 0))
         self._counts[name] = now_s, count
+        done = count - before if count >= before else count
+        self.totals[name] += done
         if now_s > then_s:
-            done = count - before if count >= before else count
             self._recorder.sample(f"{name}_per_s", done / (now_s - then_s))
 
 

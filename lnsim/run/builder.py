@@ -26,6 +26,7 @@ SETTLE_TIMEOUT_S = 60.0
 MAX_OPENING = 50  # channels on their way at once: below what a node lets be pending
 CONFIRM_TIMEOUT_S = 5.0  # after blocks, until more of them are tried
 TRIES = 5  # for one open: a fresh connection may be lost to another one of the same peer
+MAX_MOVES = 60  # the kernel picks a frontend for each connection by chance; a few tries suffice
 STRANGERS_S = 5.0
 STRANGERS_TRIES = 48  # four minutes: a node as it comes tells its peers every other minute only
 BLOCKS_TIMEOUT_S = 120.0
@@ -71,16 +72,32 @@ class Builder:
         # of several opens at once Eclair, for one, answers only some
         self._has_strangers = stage.hub is None or any(g.spec.implementation != OURS for g in self._whole)
 
-    async def build(self) -> None:
-        """Raises CallFailed that says what did not come about."""
+    async def build(self, *, spread: bool = False) -> None:
+        """`spread`: every frontend gets a session. Raises CallFailed that says what did not come about."""
         if self._nodes:
             await all_of(*map(_connect, self._ties()))
             self._say("info", f"{len(self._nodes)} peers connected")
+            if spread:
+                await self.spread()
             await self._open()
             await self._usable()
             await self._learn()
         if self._light:
             await all_of(*(self._crowd(group) for group in self._light))
+
+    async def spread(self) -> None:
+        """While a frontend has no session, whoever dialled the fullest one dials again. Raises CallFailed."""
+        for _ in range(MAX_MOVES):
+            peers = await self._everyone[HUB].call("peers")
+            held = {peer["node_id"]: peer["frontend"] for peer in peers if peer["connected"]}
+            counts = Counter(dict.fromkeys(self._stage.frontends, 0))
+            counts.update(held.values())
+            ((fullest, most),) = counts.most_common(1)
+            dialled = (tie for tie in self._ties() if tie.other == HUB)
+            movable = [tie for tie in dialled if held.get(self._peers[tie.name].node_id) == fullest]
+            if all(counts.values()) or most < 2 or not movable:
+                return
+            await _reconnect(movable[0])
 
     def _ties(self) -> list[Tie]:
         """To the node under test, but for those who have channels with others only; and along these.

@@ -159,7 +159,7 @@ class Cashier:
             Tale(self._recorder, current, now_s).count("settled_in_window")
         route = ""
         try:
-            if outcome.settled and self._context.payment_log is not None:
+            if outcome.settled and self._context.payment_log is not None and self._context.logs_routes:
                 route = await self._route(payment.payer, result)
         finally:
             self._log(tale.at_s, payment, outcome, route)

@@ -19,13 +19,17 @@ from lnsim.scenario.workloads import HUB, Lasting
 T = TypeVar("T")
 
 
-class Context(Struct, frozen=True, eq=False):
+class Context(Struct, eq=False):
+    """Mutable, for a run that a person directs."""
+
     stage: Stage
     ledger: Ledger
     clock: Clock
     rates: Rates
     background: "Tasks"  # what goes on beside a workload: payments in flight
     payment_log: PaymentLog | None = None
+    logs_routes: bool = True  # which costs a call for each payment
+    is_paused: bool = False  # payments at a rate are not offered
 
     def end_s(self, workload: Lasting) -> float:
         return end_s(workload, self.stage.scenario)
@@ -77,10 +81,15 @@ class Tasks:
         """Begin them, and wait so long at most: what hangs in a closed channel ends with blocks that come afterwards."""
         await asyncio.wait([self.begin(work, name) for work in works], timeout=for_s)
 
-    async def drain(self, timeout_s: float) -> int:
-        """Wait for all of them; how many were given up. A fault of ours in one of them is raised here."""
+    async def wait(self, timeout_s: float) -> bool:
+        """For those that there are now; whether none is left."""
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=timeout_s)
+        return not self._tasks
+
+    async def drain(self, timeout_s: float) -> int:
+        """Wait for all of them; how many were given up. A fault of ours in one of them is raised here."""
+        await self.wait(timeout_s)
         left = len(self._tasks)
         self.abandon()
         for error in self._failed:

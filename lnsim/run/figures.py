@@ -1,6 +1,7 @@
 """Figures of a run that are made of others: rates by the second, ratios at the end."""
 
 import asyncio
+from collections import deque
 from collections.abc import Mapping
 
 from lnsim.metrics.histogram import Histogram
@@ -18,6 +19,7 @@ PLOTTED = {
     "failed": ("failed",),
 }
 SAMPLE_S = 1.0
+MAX_HISTORY = 600  # samples: more than a terminal has columns
 
 
 class Rates:
@@ -25,6 +27,7 @@ class Rates:
 
     def __init__(self, recorder: Recorder, clock: Clock) -> None:
         self.in_flight = 0
+        self.settled_per_s: deque[float] = deque(maxlen=MAX_HISTORY)  # the latest: a long series is thinned
         self._recorder = recorder
         self._clock = clock
         self._last = dict.fromkeys(PLOTTED, 0.0)
@@ -46,7 +49,10 @@ class Rates:
             total = sum(
                 recorder.counter(f"{scope}payments.{part}") for scope in (ALL, WARMUP) for part in parts
             )
-            recorder.sample(f"payments.{name}_per_s", (total - self._last[name]) / (now_s - self._last_s))
+            per_s = (total - self._last[name]) / (now_s - self._last_s)
+            recorder.sample(f"payments.{name}_per_s", per_s)
+            if name == "settled":
+                self.settled_per_s.append(per_s)
             self._last[name] = total
         self._last_s = now_s
         recorder.sample("payments.in_flight", self.in_flight)

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import platform
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from importlib.metadata import PackageNotFoundError, version
 from typing import Any, assert_never
 
@@ -44,6 +44,7 @@ from lnsim.run.workloads.payments import Workload as Paying
 from lnsim.run.workloads.withdrawals import Withdrawing
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import TAKEOVERS
+from lnsim.scenario.network import edges
 from lnsim.scenario.policies import End
 from lnsim.scenario.scopes import scopes
 from lnsim.scenario.stage import Stage, chain_of
@@ -55,6 +56,7 @@ BURY_BLOCKS = 7  # so that what was opened or closed last is deep enough
 PACKAGES = ("lnsim", "msgspec", "coincurve", "wallycore", "cryptography", "uvloop")
 
 Say = Callable[[str, str], None]
+Timeline = Callable[[Context], Awaitable[None]]
 
 
 class Origin(Struct, frozen=True):
@@ -73,6 +75,8 @@ class Run:
         """`clock` is that of the stage's recorder, and starts again when the scenario does."""
         self.stage = stage
         self.phase = "starting"
+        self.context: Context | None = None  # once the workloads begin
+        self._miner: Miner | None = None
         self._origin = origin
         self._say = say
         self._complaints: list[str] = []
@@ -87,15 +91,17 @@ class Run:
         """Seconds of the scenario; 0 until it begins and once it is over."""
         return self._clock.now_s() if self.phase in ("running", "settling", "checking") else 0.0
 
-    async def run(self) -> RunResult:
-        """Never raises for what the run met: that is in the result."""
+    async def run(self, timeline: Timeline | None = None) -> RunResult:
+        """Never raises for what the run met: that is in the result.
+
+        A `timeline` runs in place of the scenario's workloads, with no blocks and no samples beside it.
+        """
         began_s = asyncio.get_running_loop().time()
         try:
             await self.stage.start()
             self.phase = "building"
-            builder = Builder(self.stage, self._say)
-            await builder.build()
-            await self._middle(builder.opened)
+            builder = await self._build()
+            await self._middle(builder.opened, timeline)
         except (CallFailed, ProcessFailed, ScriptFailed, TimeoutError) as failure:
             self._complaints.append(f"{self.phase}: {failure or type(failure).__name__}")
             self._say("bad", self._complaints[-1])
@@ -124,12 +130,18 @@ class Run:
         self._lasted_s = min(self._lasted_s, self._clock.now_s())
         return self._result(self._clock.now_s())
 
-    async def _middle(self, opened: Mapping[tuple[str, str], End]) -> None:
-        stage, tasks = self.stage, Tasks()
+    async def _build(self) -> Builder:
+        builder = Builder(self.stage, self._say)
+        await builder.build()
+        return builder
+
+    async def _middle(self, opened: Mapping[tuple[str, str], End], timeline: Timeline | None) -> None:
+        stage = self.stage
         whole: dict[str, Any] = {n.name: n for group in stage.groups.values() for n in group.nodes}
         nodes: dict[str, Node] = whole if stage.hub is None else {HUB: stage.hub, **whole}
         node_ids = {HUB: stage.hub_id, **{name: node.node_id for name, node in whole.items()}}
-        ledger = Ledger(nodes, node_ids, hub_alone=not stage.scenario.topology.channels)
+        hub_alone = all(HUB in (edge.opener, edge.acceptor) for edge in edges(stage.scenario.topology))
+        ledger = Ledger(nodes, node_ids, hub_alone=hub_alone)
         before = await books.read(nodes, stage.chain, ledger)
         totals_before = await totals.read(nodes)
         self._clock.restart()
@@ -137,26 +149,15 @@ class Run:
         if stage.scenario.topology.cluster.standby:
             stage.recorder.count(TAKEOVERS, 0)  # told also where there is none
         rates = Rates(stage.recorder, self._clock)
-        context = Context(stage, ledger, self._clock, rates, tasks, self._origin.payment_log)
+        self.context = Context(stage, ledger, self._clock, rates, Tasks(), self._origin.payment_log)
         self.phase = "running"
-        given_up = await self._workloads(context)
+        given_up = await self._workloads(self.context, timeline)
         if stage.chain is not None and ledger.touched_the_chain:
             if stage.scenario.topology.chain.min_feerate_per_kw is not None:
                 await stage.chain.fill_blocks(RELAYED_PER_KW)  # the books know no fee that is in no block
             await stage.chain.mine(BURY_BLOCKS)
         after = await books.read(nodes, stage.chain, ledger)
-        stuck, left = list[str](), list[str]()
-        if (
-            ledger.recoverable_msat is None and not after.complaints
-        ):  # a lost database takes its history along
-            await count_forwards(stage.scenario.topology, nodes, opened, before.channels, stage.recorder)
-        if stage.hub is not None and not after.complaints:
-            usable = within_policies(after.channels, opened)
-            stuck = await pay_all(ledger, usable, stage.random("afterwards"))
-            left = await leaks(stage, ledger, usable)
-            if stage.chain is not None and ledger.touched_the_chain:
-                await stage.chain.mine(1)  # for what was swept since: by LDK, or as fees have fallen
-            after = await books.read(nodes, stage.chain, ledger)
+        after, probed = await self._afterwards(ledger, opened, before, after)
         if learnt := await ledger.learn_unknown():
             stage.recorder.count("payments.settled_unseen", learnt)
         await ledger.learn_withdrawals()
@@ -164,16 +165,35 @@ class Run:
         self.phase = "checking"
         totals_after = await totals.read(nodes)
         totals.attribute(totals_before, totals_after, ledger)
+        odd = list(totals.differences(totals_before, totals_after, ledger))
         is_whole = ledger.recoverable_msat is None  # a lost database takes its totals along
-        odd = list(totals.differences(totals_before, totals_after, ledger)) if is_whole else []
-        more = (
-            ("everybody can pay everybody afterwards", stuck),
-            (NO_LEAK, left),
-            *([("every node's totals are those of its payments", odd)] if is_whole else []),
-            *ledger.violations.items(),
-            *await self._seen_inside(ledger, after),
-        )
-        self._checks, complaints = await check(stage, ledger, before, after, given_up, *more)
+        counted = [("every node's totals are those of its payments", odd)] if is_whole else []
+        more = (*probed, *counted, *ledger.violations.items(), *await self._seen_inside(ledger, after))
+        await self._check(ledger, before, after, given_up, *more)
+
+    async def _afterwards(
+        self, ledger: Ledger, opened: Mapping[tuple[str, str], End], before: books.Books, after: books.Books
+    ) -> tuple[books.Books, list[Found]]:
+        """Count the forwards, and try further payments: the books after these, and what they showed."""
+        stage, stuck, left = self.stage, list[str](), list[str]()
+        # a lost database takes its history along
+        if ledger.recoverable_msat is None and not after.complaints:
+            await count_forwards(
+                stage.scenario.topology, ledger.nodes, opened, before.channels, stage.recorder
+            )
+        if stage.hub is not None and not after.complaints:
+            usable = within_policies(after.channels, opened)
+            stuck = await pay_all(ledger, usable, stage.random("afterwards"))
+            left = await leaks(stage, ledger, usable)
+            if stage.chain is not None and ledger.touched_the_chain:
+                await stage.chain.mine(1)  # for what was swept since: by LDK, or as fees have fallen
+            after = await books.read(ledger.nodes, stage.chain, ledger)
+        return after, [("everybody can pay everybody afterwards", stuck), (NO_LEAK, left)]
+
+    async def _check(
+        self, ledger: Ledger, before: books.Books, after: books.Books, given_up: int, *more: Found
+    ) -> None:
+        self._checks, complaints = await check(self.stage, ledger, before, after, given_up, *more)
         if self._origin.mode != "world":
             self._checks = [each for each in self._checks if each.text not in (AGREEMENT, NO_LEAK)]
         self._complaints += complaints
@@ -199,28 +219,21 @@ class Run:
         count("closes.left_sat", after.left_sat)
         count("closes.unclaimed_msat", sum(msat for _, msat in ledger.unclaimed))
 
-    async def _workloads(self, context: Context) -> int:
+    async def _workloads(self, context: Context, timeline: Timeline | None) -> int:
         """All of the scenario's, and what they began to its end; blocks and samples beside them. How many never ended."""
-        scenario = self.stage.scenario
-        interval_s = scenario.topology.chain.block_interval_s
-        miner = None if interval_s is None else Miner(context, interval_s)
-        beside = [asyncio.create_task(context.rates.run()), asyncio.create_task(self._sample())]
-        if miner is not None:
-            beside.append(asyncio.create_task(miner.run()))
+        beside = []
+        if timeline is None:
+            beside = [asyncio.create_task(context.rates.run()), asyncio.create_task(self._sample())]
+            if (interval_s := self.stage.scenario.topology.chain.block_interval_s) is not None:
+                self._miner = Miner(context, interval_s)
+                beside.append(asyncio.create_task(self._miner.run()))
         try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._judging())
-                for number, workload in enumerate(scenario.workloads):
-                    group.create_task(_runner(context, workload, number, miner), name=f"workload {number}")
+            await (timeline or self._play)(context)
             self.phase = "settling"
             if isinstance(self.stage, Hosted):
                 self.stage.host.load_wallet()  # the books read it, whether or not the hub has needed it since
-            if context.ledger.forced:  # payments may hang on the chain, and end with its blocks
-                full_per_kw = scenario.topology.chain.min_feerate_per_kw
-                ledger, chain = context.ledger, chain_of(self.stage)
-                await bury(ledger.nodes, chain, ledger.forced, full_per_kw)
-                if self.stage.versions and ledger.first_block is not None:
-                    await wait_for_others(ledger.nodes, chain, ledger.first_block, ledger.forced)
+            if context.ledger.forced:
+                await self._bury(context)
             return await context.background.drain(DRAIN_TIMEOUT_S)
         except ExceptionGroup as failures:
             raise _first(failures) from failures
@@ -229,6 +242,19 @@ class Run:
             for task in beside:
                 task.cancel()
             await asyncio.gather(*beside, return_exceptions=True)
+
+    async def _play(self, context: Context) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._judging())
+            for number, workload in enumerate(self.stage.scenario.workloads):
+                group.create_task(_runner(context, workload, number, self._miner), name=f"workload {number}")
+
+    async def _bury(self, context: Context) -> None:
+        """Payments may hang on the chain, and end with its blocks."""
+        ledger, chain = context.ledger, chain_of(self.stage)
+        await bury(ledger.nodes, chain, ledger.forced, self.stage.scenario.topology.chain.min_feerate_per_kw)
+        if self.stage.versions and ledger.first_block is not None:
+            await wait_for_others(ledger.nodes, chain, ledger.first_block, ledger.forced)
 
     async def _judging(self) -> None:
         """To the end of the scenario; raises EndedEarly where that can't hold, and nobody wants to wait for it."""

@@ -24,7 +24,15 @@ class Edge(Struct, frozen=True):
     spec: BetweenSpec
 
 
+class Named(PeersSpec, frozen=True, kw_only=True):
+    """A group of one, whose node has the group's name without a number; for scenarios that a program makes."""
+
+    count: int = 1
+
+
 def node_names(group: str, spec: PeersSpec) -> list[str]:
+    if isinstance(spec, Named):
+        return [group]
     return [f"{group}{number}" for number in range(1, spec.count + 1)]
 
 

@@ -122,6 +122,18 @@ def open_channels(books: Books) -> set[tuple[str, str]]:
     return {(name, c["channel_id"]) for name, own in books.channels.items() for c in own if _is_open(c)}
 
 
+def htlcs_left(books: Books) -> dict[str, int]:
+    """By channel. Of one that ended by force the chain decides, and the msat of all wallets tell how."""
+    live = (c for own in books.channels.values() for c in own if c["phase"] != PHASE_FORCED)
+    return {c["channel_id"]: count for c in live if (count := htlcs(c))}
+
+
+def lost_channels(before: Books, after: Books, ledger: Ledger) -> list[tuple[str, str]]:
+    """Node and id of those that are no longer open, though the run did not close them."""
+    gone = sorted(open_channels(before) - open_channels(after))
+    return [(name, channel_id) for name, channel_id in gone if channel_id not in ledger.closed]
+
+
 def disagreements(channels: Channels) -> Iterator[str]:
     """Both ends of an open channel must tell the same story, and all of its capacity must be in it."""
     for channel_id, both in _ends(channels).items():

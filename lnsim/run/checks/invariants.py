@@ -11,11 +11,10 @@ from lnsim.report.result import Check
 from lnsim.run.checks.books import (
     MAX_LEFT_SAT,
     MAX_ROUNDING_MSAT,
-    PHASE_FORCED,
     Books,
     disagreements,
-    htlcs,
-    open_channels,
+    htlcs_left,
+    lost_channels,
     unexplained,
 )
 from lnsim.run.checks.clues import clues
@@ -32,6 +31,7 @@ USUAL_FEERATE_PER_KW = 2_500  # of a run's chain without spikes, and of channels
 CLAIM_WEIGHT = 1_103  # of an HTLC-success transaction with a coin that pays for it, and change
 # These two need a look into the processes, which only a world allows.
 AGREEMENT, NO_LEAK = "processes agree about sessions and gossip", "payments leave nothing behind"
+CONSERVED, ENDS_AGREE = "every msat accounted for", "both ends of every channel agree"
 NOT_AT_REST = "balances are not at rest, so nothing is known of them"
 
 Found = tuple[str, list[str]]
@@ -51,10 +51,10 @@ async def check(
     lost = list(_money(before, after, ledger))
     found: list[Found] = [
         (
-            "every msat accounted for",
+            CONSERVED,
             [*lost, *(await clues(ledger) if lost and not after.complaints else ())],
         ),
-        ("both ends of every channel agree", list(disagreements(after.channels))),
+        (ENDS_AGREE, list(disagreements(after.channels))),
         ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
         ("no forward paid without its claim", list(_unclaimed(stage.scenario, ledger))),
         ("no channel closed that nobody asked to close", list(_closed(before, after, ledger))),
@@ -71,7 +71,7 @@ async def _after_data_loss(
     """HTLCs in flight, invoices and history may be lost with the database; the settled balance may not."""
     return [
         ("a recovery brings back the settled balance", list(_unrecovered(before, after, ledger))),
-        ("both ends of every channel agree", list(disagreements(after.channels))),
+        (ENDS_AGREE, list(disagreements(after.channels))),
         ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
         (AGREEMENT, await _inside(stage)),
     ]
@@ -98,26 +98,21 @@ def _verdict(own: list[Found], *more: Found) -> tuple[list[Check], list[str]]:
 def _money(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
     if after.complaints:
         yield NOT_AT_REST
-    else:
+    elif not ledger.has_guests:
         yield from unexplained(before, after, ledger)
 
 
 def _pending(after: Books, given_up: int) -> Iterator[str]:
     yield from after.complaints
-    # of a channel that ended by force the chain decides, and the msat of all wallets tell how
-    live = [c for own in after.channels.values() for c in own if c["phase"] != PHASE_FORCED]
-    counts = {c["channel_id"]: htlcs(c) for c in live}
-    for channel_id, count in counts.items():
-        if count:
-            yield f"channel {channel_id[:8]}: {count} HTLCs left"
+    for channel_id, count in htlcs_left(after).items():
+        yield f"channel {channel_id[:8]}: {count} HTLCs left"
     if given_up:
         yield f"{given_up} calls never ended"
 
 
 def _closed(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
-    for name, channel_id in sorted(open_channels(before) - open_channels(after)):
-        if channel_id not in ledger.closed:
-            yield f"{name}: channel {channel_id[:8]} is no longer open"
+    for name, channel_id in lost_channels(before, after, ledger):
+        yield f"{name}: channel {channel_id[:8]} is no longer open"
 
 
 def claim_cost_msat(scenario: Scenario) -> int:

@@ -23,6 +23,7 @@ class Ledger:
         self.nodes = nodes
         self.node_ids = node_ids
         self.hub_alone = hub_alone
+        self.has_guests = False  # others may have paid through these nodes, and nobody knows what
         self.earned_msat = 0  # in fees, by nodes that don't say how much of it each
         self.moved_msat: Counter[str] = Counter()
         self._totals: defaultdict[str, Counter[str]] = defaultdict(Counter)  # for `totals`

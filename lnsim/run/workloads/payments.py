@@ -110,6 +110,8 @@ class Workload:
             else ramped(spec.rate_per_s or 0.0, spec.ramp_s, end_s - spec.start_s)
         )
         async for due_s in sloping(context.clock, slopes, self._when, spec.start_s):
+            if context.is_paused:
+                continue
             self._recorder.observe("generator.lag", context.clock.now_s() - due_s, at_s=due_s)
             if self._cashier.in_flight >= spec.max_in_flight:
                 self._cashier.drop(due_s)
