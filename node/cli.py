@@ -279,8 +279,7 @@ async def _backend(
 ) -> None:
     from node.backend.backend import Backend
     from node.backend.store.damage import loading
-    from node.runtime.zmq_client import ZmqHints
-    from node.standalone import chain_client, lead, open_store
+    from node.standalone import ChainConnections, lead, open_store
 
     if standby:
         _announce(ready="standby", link=settings.link_address)
@@ -295,11 +294,12 @@ async def _backend(
     if database is None:
         await watched.aclose()
         return
-    client, http = chain_client(settings.bitcoind)
-    hints = ZmqHints(settings.bitcoind.zmq) if settings.bitcoind.zmq else None
+    chain = ChainConnections(runtime, settings)
     try:
         with loading("database" if settings.database else settings.directory):
-            node = Backend(runtime, settings, client, database, release(), hints, accept_older=accept_older)
+            node = Backend(
+                runtime, settings, chain.client, database, release(), chain.hints, accept_older=accept_older
+            )
     except Refused:
         await watched.aclose()
         database.close()
@@ -318,7 +318,7 @@ async def _backend(
         for server in servers:
             await server.stop()
         await node.stop()
-        await http.close()
+        await chain.close()
 
 
 async def _frontend(settings: FrontendConfig, name: str, runtime: SystemRuntime, stop: asyncio.Event) -> None:

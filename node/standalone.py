@@ -7,9 +7,11 @@ from pathlib import Path
 
 from node.backend.api.commands import Commands
 from node.backend.backend import Backend
+from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable
 from node.backend.chain.bitcoind.client import Bitcoind
 from node.backend.chain.bitcoind.rpc import BitcoindRpc, Credentials
+from node.backend.chain.bitcoind.source import Server
 from node.backend.chain.watch.chain_watcher import Hints
 from node.backend.store.damage import loading
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
@@ -17,6 +19,7 @@ from node.backend.store.store import Store
 from node.errors import Misconfigured, Refused
 from node.frontend.frontend import Frontend
 from node.inputs.files import decode_text
+from node.runtime.config.bitcoind import FallbackConfig
 from node.runtime.config.model import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
 from node.runtime.http.client import HttpClient
 from node.runtime.release import release
@@ -33,26 +36,52 @@ def chain_client(config: BitcoindConfig) -> tuple[ChainClient, HttpClient]:
     return Bitcoind(rpc), http
 
 
-def credentials(config: BitcoindConfig) -> Credentials:
+def credentials(config: BitcoindConfig | FallbackConfig, field: str = "bitcoind") -> Credentials:
     if config.user:
         return lambda: (config.user, config.password)
     cookie = Path(config.cookie_file).expanduser()
 
     def read() -> tuple[str, str]:
         try:
-            text = decode_text(cookie.read_bytes(), f"bitcoind.cookie_file: {cookie}")
+            text = decode_text(cookie.read_bytes(), f"{field}.cookie_file: {cookie}")
         except FileNotFoundError as error:  # bitcoind writes it when it starts, and removes it when it ends
             raise ChainUnavailable(
-                f"bitcoind.cookie_file: {cookie} is not there; start bitcoind, or name its .cookie"
+                f"{field}.cookie_file: {cookie} is not there; start bitcoind, or name its .cookie"
             ) from error
         except OSError as error:
             raise Misconfigured(
-                f"bitcoind.cookie_file: {cookie}: {error.strerror}; let our user read it, or set user and password"
+                f"{field}.cookie_file: {cookie}: {error.strerror}; let our user read it, or set user and password"
             ) from error
         user, _, password = text.strip().partition(":")
         return user, password
 
     return read
+
+
+class ChainConnections:
+    """The configured bitcoinds with their ZMQ endpoints, as one client."""
+
+    def __init__(self, runtime: Runtime, config: BackendConfig, *, with_zmq: bool = True) -> None:
+        self._https: list[HttpClient] = []
+        self._zmqs = ExitStack()
+        servers = []
+        for field, each in config.bitcoind.by_field.items():
+            self._https.append(HttpClient(each.url))
+            wallet = each.wallet if isinstance(each, BitcoindConfig) else ""
+            rpc = BitcoindRpc(self._https[-1], credentials(each, field), wallet=wallet or None)
+            hints = self._zmqs.enter_context(closing(ZmqHints(each.zmq))) if each.zmq and with_zmq else None
+            servers.append(Server(each.url, Bitcoind(rpc), hints, each.zmq))
+        several = Bitcoinds(runtime, config, servers) if len(servers) > 1 else None
+        self.client: ChainClient = several or servers[0].client
+        self.hints: Hints | None = several or servers[0].hints
+
+    def close_zmq(self) -> None:
+        self._zmqs.close()
+
+    async def close(self) -> None:
+        for http in self._https:
+            await http.close()
+        self.close_zmq()
 
 
 def open_store(config: BackendConfig) -> Store:
@@ -91,14 +120,12 @@ class Standalone:
         accept_older: bool = False,
     ) -> None:
         """Without `client` it connects to the configured bitcoind, and without `hints` to its ZMQ endpoint too."""
-        self._http: HttpClient | None = None
-        self._zmq: ZmqHints | None = None
-        bitcoind = config.backend.bitcoind
+        self._chain: ChainConnections | None = None
         with ExitStack() as on_failure:
             if client is None:
-                client, self._http = chain_client(bitcoind)
-                if hints is None and bitcoind.zmq:
-                    hints = self._zmq = on_failure.enter_context(closing(ZmqHints(bitcoind.zmq)))
+                self._chain = ChainConnections(runtime, config.backend, with_zmq=hints is None)
+                on_failure.callback(self._chain.close_zmq)
+                client, hints = self._chain.client, hints or self._chain.hints
             store = on_failure.enter_context(closing(opened(config.backend)))
             with loading(config.backend.directory):
                 self.backend = Backend(
@@ -134,7 +161,5 @@ class Standalone:
     async def stop(self) -> None:
         await self.frontend.stop()
         await self.backend.stop()
-        if self._http is not None:
-            await self._http.close()
-        if self._zmq is not None:
-            self._zmq.close()
+        if self._chain is not None:
+            await self._chain.close()

@@ -9,9 +9,11 @@ from node.backend.api.commands import Commands
 from node.backend.books.allowance import Allowance
 from node.backend.books.books import Books
 from node.backend.books.idempotency import Once
+from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.chain_start import ChainStart, outlook_of
 from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher, Hints
 from node.backend.channels.arrears import Arrears
 from node.backend.channels.channels import Channels, Record
@@ -92,6 +94,7 @@ class Backend:
         self.runtime = runtime
         self.config = config
         self.client = client
+        self.bitcoinds = client if isinstance(client, Bitcoinds) else None
         self.store = store
         self.version = version
         self._hints = hints
@@ -231,6 +234,7 @@ class Backend:
 
     async def start(self) -> None:
         """Take up where the store left off, then let frontends in. Raises Refused."""
+        await self._start_bitcoinds()
         waits = partial(setattr, self, "waits_for")
         found = await ChainStart(self.client, self.config, waits, self._has_channels).run()
         tip = found.state.tip
@@ -266,9 +270,17 @@ class Backend:
             spawn(self.chain.run(), "chain"),
             spawn(self._sweep(), "sweep"),
         ]
+        if self.bitcoinds is not None:
+            self.bitcoinds.on_switch = self.chain.broadcast_again
         spawn(self.recovery.begin(), "recovery")
         await self._open_ports()
         log.info("started", node_id=self.node_id.hex(), height=tip.height, channels=len(self.channels.by_id))
+
+    async def _start_bitcoinds(self) -> None:
+        if self.bitcoinds is not None:
+            with loading("database" if self.config.database else self.config.directory):
+                followed = trail.load(self.store)
+            await self.bitcoinds.start(followed.blocks)
 
     async def _open_ports(self) -> None:
         await self.membership.start()
@@ -335,6 +347,8 @@ class Backend:
                 await self._settle()
         for task in self._tasks:
             task.cancel()
+        if self.bitcoinds is not None:
+            self.bitcoinds.stop()
         self.recovery.backups.stop()
         self.store.close()
         if self._tasks:

@@ -19,8 +19,10 @@ def merkle_root(hashes: Sequence[bytes]) -> bytes:
     return level[0]
 
 
-def check_contents(block: Block) -> None:
+def check_block(block: Block, block_hash: bytes) -> None:
     """Raises MalformedMessage where a transaction or a witness was added, dropped or changed."""
+    if block.hash != block_hash:
+        raise MalformedMessage("its header has another hash")
     txs = block.transactions
     txids = [tx.txid for tx in txs]
     # repeating the last transactions leaves the root as it is (CVE-2012-2459)

@@ -126,6 +126,14 @@ def script_signature(signature: bytes, kind: int = SIGHASH_ALL) -> bytes:
     return bytes(wallycore.ec_sig_to_der(signature)) + bytes((kind,))
 
 
+def compact_signature(item: bytes) -> bytes:
+    """The reverse of `script_signature`, with a low S; empty for an item that is no signature."""
+    try:
+        return bytes(wallycore.ec_sig_normalize(wallycore.ec_sig_from_der(item[:-1])))
+    except ValueError:
+        return b""
+
+
 def multisig_witness(script: bytes, signatures: dict[bytes, bytes]) -> tuple[bytes, ...]:
     """The witness of a two-of-two: compact signatures by point, placed in the order of the points."""
     ordered = (script_signature(signatures[point]) for point in sorted(signatures))

@@ -18,6 +18,7 @@ from node.channel.parameters import Policy
 from node.channel.reestablish import drop_unsigned, outdated
 from node.crypto.derivation import ChannelKeys, per_commitment_point
 from node.crypto.hashes import sha256
+from node.crypto.keys import verify
 
 # Kinds of spends of the funding output from which not all that is ours can be taken.
 LOSSES = frozenset({"own_old", "future", "unknown"})  # bolt5.theirs.lost
@@ -101,6 +102,17 @@ def funding_unspent(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     if gone.kind == "mutual":
         return ch, (Store(), Publish(gone.tx, "mutual close"))
     return ch, (Store(), *publish_again(ch, keys))
+
+
+def is_signed_by_us(ch: Channel, tx: bytes) -> bool:
+    """Every valid spend of the funding output is; so whoever is no party to the channel cannot make one up."""
+    outpoint = None if ch.funding is None else (ch.funding.txid, ch.funding.output_index)
+    for index, each in enumerate(transaction.parse(tx).inputs):
+        if each.outpoint == outpoint and each.witness:
+            digest = transaction.sighash(tx, index, each.witness[-1] or b"\0", ch.funding_sat)
+            signatures = map(transaction.compact_signature, each.witness[1:3])
+            return any(verify(ch.local.funding_pubkey, digest, signature) for signature in signatures)
+    return False
 
 
 def classify(ch: Channel, tx: bytes, keys: ChannelKeys) -> tuple[str, int]:

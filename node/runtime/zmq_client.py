@@ -6,6 +6,7 @@ import zmq.asyncio
 from node.errors import Misconfigured
 
 HIGH_WATER_MARK = 10_000  # messages; what does not fit is lost, and asking makes up for it
+KEEPALIVE_S = 5
 TOPICS = (b"hashblock", b"rawtx")
 
 
@@ -17,6 +18,10 @@ class ZmqHints:
         self._socket = self._context.socket(zmq.SUB)
         self._socket.setsockopt(zmq.RCVHWM, HIGH_WATER_MARK)
         self._socket.setsockopt(zmq.LINGER, 0)
+        # A host that fails closes no connection, and a subscriber sends nothing that would show it.
+        self._socket.setsockopt(zmq.TCP_KEEPALIVE, 1)
+        self._socket.setsockopt(zmq.TCP_KEEPALIVE_IDLE, KEEPALIVE_S)
+        self._socket.setsockopt(zmq.TCP_KEEPALIVE_INTVL, KEEPALIVE_S)
         for topic in TOPICS:
             self._socket.setsockopt(zmq.SUBSCRIBE, topic)
         try:

@@ -316,6 +316,11 @@ class ChannelsOnChain:
 
     # publishing
 
+    def broadcast_again(self) -> None:
+        """Another bitcoind is in use, and its mempool may lack what we have sent."""
+        self.publisher.block(is_reorg=True)
+        self.sweeper.look()
+
     def publish(self, tx: bytes, why: str) -> None:
         """Now, and at every block until it is in one; the row is in the store already."""
         self.fundings.published(tx)

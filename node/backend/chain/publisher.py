@@ -10,7 +10,13 @@ from collections.abc import Iterable
 from enum import Enum
 from itertools import islice
 
-from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, Outpoint, RpcError
+from node.backend.chain.bitcoind.chain_client import (
+    ChainClient,
+    ChainUnavailable,
+    Outpoint,
+    RpcError,
+    disputes_as_rejections,
+)
 from node.backend.channels.channels import Channels
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -128,7 +134,8 @@ class Publisher:
         await self._journal.stored()  # with the preimage that it reveals
         self._keep(name, new)
         try:
-            await self._client.send_raw_transaction(tx)
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(tx)
         except RpcError:
             if is_new:  # sent again later, it could double-spend a UTXO that is used otherwise by then
                 self._drop([name])
@@ -140,7 +147,8 @@ class Publisher:
     async def resend_claim(self, name: bytes) -> bool:
         """Whether the mempool has it now. Raises ChainUnavailable."""
         try:
-            await self._client.send_raw_transaction(self._waiting[name].tx)
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(self._waiting[name].tx)
         except RpcError as error:
             log.info("claim_evicted", txid=name[::-1].hex(), error=str(error))
             return False
@@ -230,7 +238,8 @@ class Publisher:
         if waiting is None or (waiting.why == COMMITMENT and self._need(name) is Need.DROP):
             return
         try:
-            await self._client.send_raw_transaction(waiting.tx)
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(waiting.tx)
         except RpcError as error:
             if waiting.blocks == 0 and waiting.why != MUTUAL_CLOSE:  # of two that both sign, one is enough
                 log.warning("not_published", txid=name[::-1].hex(), why=waiting.why, error=str(error))

@@ -32,20 +32,17 @@ def standby_warnings(config: BackendConfig) -> tuple[str, ...]:
     """None if the whole cluster is on one host."""
     if _is_local(config.cluster.host):
         return ()
-    urls = {
-        "database": config.database,
-        "bitcoind.url": config.bitcoind.url,
-        "bitcoind.zmq": config.bitcoind.zmq,
-    }
+    urls = {"database": config.database} | config.bitcoind.urls
     found = [
         f"{field} names the leader's own host as local; give the standby an address that it can reach"
         for field, url in urls.items()
         if url and _is_local(_host_of(url))
     ]
-    if not config.bitcoind.user:
-        found.append(
-            "bitcoind.cookie_file is on the leader's host; give the standby an RPC user and password"
-        )
+    found += [
+        f"{path}.cookie_file is on the leader's host; give the standby an RPC user and password"
+        for path, each in config.bitcoind.by_field.items()
+        if not each.user
+    ]
     if config.channel_backup.file or config.channel_backup.command:
         found.append("channel_backup names a file or command of the leader's host; the standby needs it too")
     return tuple(found)

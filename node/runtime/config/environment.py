@@ -5,9 +5,10 @@ still go, as they did when they were needed.
 """
 
 from collections.abc import Sequence
+from itertools import pairwise
 from typing import Any
 
-from msgspec.inspect import Metadata, StrType, StructType, Type, type_info
+from msgspec.inspect import CollectionType, Metadata, StrType, StructType, Type, type_info
 
 from node.errors import Refused
 from node.inputs.yaml_files import parse_yaml
@@ -18,23 +19,36 @@ QUOTES = ("'", '"')
 
 def override(raw: dict[str, Any], kind: type[Section], keys: Sequence[str], text: str, name: str) -> None:
     """Set the field at this path, in what is to become a `kind`. Raises Refused, with the variable's name."""
-    for key in keys[:-1]:
-        if raw.get(key) is None:
-            raw[key] = {}
-        raw = raw[key]
-        if not isinstance(raw, dict):
-            raise Refused(f"{name}: {key} is not a section; its fields can't be set")
-    if _is_text(kind, keys) and not text.startswith(QUOTES):
-        raw[keys[-1]] = text
-        return
-    raw[keys[-1]] = parse_yaml(text, name)
+    part: Any = raw
+    for key, inner in pairwise(keys):
+        at = _index(part, key, name) if isinstance(part, list) else key
+        if (part[at] if isinstance(part, list) else part.get(at)) is None:
+            part[at] = [] if inner.isdecimal() else {}
+        part = part[at]
+        if not isinstance(part, list if inner.isdecimal() else dict):
+            raise Refused(
+                f"{name}: {key} is not a {'list' if inner.isdecimal() else 'section'}; its fields can't be set"
+            )
+    is_literal = _is_text(kind, keys) and not text.startswith(QUOTES)
+    at = _index(part, keys[-1], name) if isinstance(part, list) else keys[-1]
+    part[at] = text if is_literal else parse_yaml(text, name)
+
+
+def _index(items: list[Any], key: str, name: str) -> int:
+    """The number after the last adds an entry."""
+    if int(key) > len(items):
+        raise Refused(f"{name}: the list has {len(items)} entries; number them from 0, without gaps")
+    if int(key) == len(items):
+        items.append(None)
+    return int(key)
 
 
 def _is_text(kind: type[Section], keys: Sequence[str]) -> bool:
     found: Type | None = type_info(kind)
     for key in keys:
         fields = found.fields if isinstance(found, StructType) else ()
-        found = next((field.type for field in fields if field.encode_name == key), None)
+        item = found.item_type if isinstance(found, CollectionType) else None
+        found = next((field.type for field in fields if field.encode_name == key), item)
         if isinstance(found, Metadata):
             found = found.type
     return isinstance(found, StrType)

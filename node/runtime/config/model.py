@@ -15,13 +15,15 @@ from msgspec import Meta
 
 from node.channel.deadlines import MIN_DELTA_BLOCKS
 from node.errors import Invalid, Refused
-from node.inputs.addresses import check_address, check_url, expand_home
+from node.inputs.addresses import check_address, expand_home
 from node.inputs.yaml_fields import resolve
 from node.inputs.yaml_files import read_yaml
 from node.payment.terms import MAX_FEE
 from node.runtime.addresses import is_loopback, split_address
 from node.runtime.config.allowance import AllowanceConfig
 from node.runtime.config.backup import ChannelBackupConfig
+from node.runtime.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
+from node.runtime.config.bitcoind import check_bitcoind, fold_list
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig, check_cluster
 from node.runtime.config.environment import override
 from node.runtime.config.limits import LimitsConfig
@@ -46,28 +48,6 @@ class LogConfig(Section, frozen=True):
     format: Annotated[
         str, about("Log format: json (one object per line) or text.", pattern="^(json|text)$")
     ] = "json"
-
-
-class BitcoindConfig(Section, frozen=True):
-    url: Annotated[str, about("URL of bitcoind's JSON-RPC interface.")] = "http://127.0.0.1:18443"
-    user: Annotated[str, about("RPC user. If empty, `cookie_file` is used.")] = ""
-    password: Annotated[str, about("RPC password.")] = ""
-    cookie_file: Annotated[str, about("Path of bitcoind's .cookie file.")] = ""
-    wallet: Annotated[
-        str,
-        about("Name of the bitcoind wallet that funds channels, pays fee bumps and receives swept funds."),
-    ] = ""
-    zmq: Annotated[
-        str, about("Endpoint of both zmqpubhashblock and zmqpubrawtx. If empty, bitcoind is polled.")
-    ] = ""
-    poll_interval_s: Annotated[float, about("Interval between polls for new blocks.", gt=0)] = 1.0
-    max_block_gap_s: Annotated[
-        float | None,
-        about(
-            "After this long without a block, raise an alarm and refuse new channels and payments. If "
-            "null: 7200, or no limit on regtest."
-        ),
-    ] = None
 
 
 class FeeConfig(Section, frozen=True):
@@ -363,6 +343,7 @@ def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.e
     for name, text in sorted(overrides.items()):
         keys = [key.lower() for key in name.removeprefix(ENVIRONMENT_PREFIX).split("__")]
         if keys[0] in kind.__struct_fields__:  # one environment may serve several processes
+            fold_list(raw)
             override(raw, kind, keys, text, name)
             source += f" with {name}"
     return checked(kind, raw, source)
@@ -370,6 +351,7 @@ def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.e
 
 def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
     """The configuration that these settings make. Raises Refused with one line that begins with `source`."""
+    fold_list(raw)
     for part in (raw, raw.get("backend")):  # standalone has a backend's configuration within
         if isinstance(part, dict):
             for name in RETIRED:
@@ -481,25 +463,14 @@ def _check_bitcoind(config: Section, source: str) -> None:
     if not isinstance(config, BackendConfig):
         return
     check_web(config.web, config.network, source)
-    bitcoind = config.bitcoind
-    login = "put it in bitcoind.user and bitcoind.password"
-    check_url(bitcoind.url, f"{source}: bitcoind.url", ("http", "https"), login)
-    if not bitcoind.user and not bitcoind.cookie_file:
-        raise Refused(f"{source}: bitcoind: no credentials; set cookie_file, or user and password")
-    if bitcoind.zmq and not bitcoind.zmq.startswith("ipc://"):
-        check_url(bitcoind.zmq, f"{source}: bitcoind.zmq", ("tcp",))
-        check_address(bitcoind.zmq.removeprefix("tcp://"), f"{source}: bitcoind.zmq")
+    check_bitcoind(config.bitcoind, source)
 
 
 def _check_tor(config: Section, source: str, listen: str) -> None:
     """`listen`: where a standalone node's own frontend does."""
     if isinstance(config, BackendConfig):
         check_announced(config.announce_addresses, source)
-        elsewhere = {
-            "bitcoind.url": config.bitcoind.url,
-            "bitcoind.zmq": config.bitcoind.zmq,
-            "database": config.database,
-        }
+        elsewhere = config.bitcoind.urls | {"database": config.database}
         check_tor(config.tor, source, config.announce_addresses, elsewhere, listen)
 
 

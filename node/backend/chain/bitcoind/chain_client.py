@@ -1,6 +1,7 @@
 """What the backend asks of a chain: bitcoind answers it in production, the embedded chain in tests and simulations."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from msgspec import Struct
@@ -31,6 +32,23 @@ class RpcError(Refused):
         self.message = message
 
 
+class Disputed(ChainUnavailable):
+    """One of several bitcoinds rejects a transaction that another has accepted, or may have. It may confirm."""
+
+    def __init__(self, rejection: RpcError) -> None:
+        super().__init__(f"one bitcoind rejects it ({rejection}), and another may have relayed it")
+        self.rejection = rejection
+
+
+@contextmanager
+def disputes_as_rejections() -> Iterator[None]:
+    """For claims and fee bumps, which are rebuilt from the mempool in use: a false acceptance must not calm them."""
+    try:
+        yield
+    except Disputed as error:
+        raise error.rejection from None
+
+
 class BlockId(Struct, frozen=True):
     height: int
     hash: bytes
@@ -44,6 +62,7 @@ class ChainState(Struct, frozen=True):
     time_s: int  # of the last block, as its miner said
     downloading: bool  # by its own estimate far from the tip
     pruned_below: int | None = None  # blocks below this height are gone; None: it keeps all
+    work: int = 0  # the chainwork that it claims
 
 
 class UnspentOutput(Struct, frozen=True):
@@ -133,6 +152,11 @@ class ChainClient(Protocol):
     @property
     def bitcoind_wallet(self) -> "BitcoindWallet":
         """Its calls fail where bitcoind runs with -disablewallet."""
+        ...
+
+    @property
+    def is_trusted(self) -> bool:
+        """False while a fallback is in use: what it says of the UTXO set and the mempool may be false."""
         ...
 
     async def best_block(self) -> BlockId: ...

@@ -1,5 +1,6 @@
 """bitcoind as the backend's chain."""
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from decimal import Decimal
@@ -8,6 +9,7 @@ from node.backend.chain.bitcoind.bitcoind_wallet import NO_FEERATE_CAP, Bitcoind
 from node.backend.chain.bitcoind.chain_client import (
     BlockId,
     ChainState,
+    CredentialsRefused,
     Outpoint,
     RpcError,
     UnspentOutput,
@@ -21,8 +23,12 @@ from node.backend.chain.bitcoind.values import (
     json_outpoint,
     sat_of,
 )
+from node.bitcoin import block_filter
+from node.errors import MalformedMessage
+from node.runtime.in_turns import in_turns
 
 MAX_SPENDERS_ASKED = 500  # outpoints in one request
+MAX_FILTERS_ASKED = 50  # some 40 kB each
 VERIFY_REJECTED = -26
 TRANSACTION_FAILED = "transaction failed"
 UNCONFIRMED_COINS = "package-not-child-with-unconfirmed-parents"
@@ -38,6 +44,10 @@ class Bitcoind(BitcoindWallet):
     def bitcoind_wallet(self) -> BitcoindWallet:
         return self
 
+    @property
+    def is_trusted(self) -> bool:
+        return True
+
     async def state(self) -> ChainState:
         info = await self.rpc.call("getblockchaininfo")
         return ChainState(
@@ -46,6 +56,7 @@ class Bitcoind(BitcoindWallet):
             time_s=info["time"],
             downloading=info["initialblockdownload"],
             pruned_below=info.get("pruneheight", 0) if info["pruned"] else None,
+            work=int(info.get("chainwork", "0"), 16),
         )
 
     async def block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
@@ -56,6 +67,11 @@ class Bitcoind(BitcoindWallet):
         hashes = await self.block_hashes(heights)
         replies = iter(await self.rpc.batch([("getblockheader", [hex_of(each)]) for each in hashes if each]))
         return [result_of(next(replies))["time"] if each else None for each in hashes]
+
+    async def headers(self, block_hashes: Sequence[bytes]) -> list[bytes | None]:
+        """Serialized; None for those that it does not know."""
+        replies = await self.rpc.batch([("getblockheader", [hex_of(each), False]) for each in block_hashes])
+        return [None if (found := found_in(reply)) is None else bytes.fromhex(found) for reply in replies]
 
     async def block(self, block_hash: bytes) -> bytes | None:
         found = await self._look("getblock", hex_of(block_hash), 0)
@@ -106,8 +122,24 @@ class Bitcoind(BitcoindWallet):
     async def blocks_matching(
         self, scripts: Sequence[bytes], first_height: int, last_height: int
     ) -> list[int] | None:
-        del scripts, first_height, last_height
-        return None
+        found = []
+        async for heights in in_turns(range(first_height, last_height + 1), MAX_FILTERS_ASKED):
+            hashes = [each for each in await self.block_hashes(heights) if each is not None]
+            try:
+                replies = await self.rpc.batch([("getblockfilter", [hex_of(each)]) for each in hashes])
+                filters = [bytes.fromhex(result_of(reply)["filter"]) for reply in replies]
+                if len(filters) < len(heights):
+                    return None
+                for height, block_hash, coded in zip(heights, hashes, filters, strict=True):
+                    found += [height] if block_filter.matches(coded, block_hash, scripts) else []
+                    await asyncio.sleep(0)  # a full block's filter takes some 10 ms
+            except (
+                RpcError,
+                CredentialsRefused,
+                MalformedMessage,
+            ):  # no index, not so far, or an rpcwhitelist
+                return None
+        return found
 
     async def mempool_spenders(self, outpoints: Sequence[Outpoint]) -> list[bytes | None]:
         spenders = list[bytes | None]()

@@ -78,8 +78,20 @@ class BitcoindRpc:
         self._patience_s = patience_s
         self._timeout_s = timeout_s
         self._authorization = ""
-        self._away = False
+        self._away = self._is_quiet = False
         self._loading = asyncio.Lock()  # one call loads the wallet, however many miss it
+
+    def for_failover(self) -> "BitcoindRpc":
+        """The same server without its wallet, for a caller that has others to ask and does its own logging."""
+        made = BitcoindRpc(
+            self._transport,
+            self._credentials,
+            sleep=self._sleep,
+            patience_s=RETRY_FIRST_S,
+            timeout_s=self._timeout_s,
+        )
+        made._is_quiet = True
+        return made
 
     async def call(self, method: str, *params: Any) -> Any:
         """The result; raises RpcError, ChainUnavailable."""
@@ -119,7 +131,7 @@ class BitcoindRpc:
             pause_s = min(2 * pause_s, RETRY_MOST_S)
 
     def _is_away(self, why: str) -> None:
-        if not self._away:
+        if not (self._away or self._is_quiet):
             self._away = True
             log.warning("bitcoind_away", why=why, patience_s=self._patience_s)
 

@@ -9,7 +9,13 @@ from contextlib import suppress
 
 from msgspec import Struct
 
-from node.backend.chain.bitcoind.chain_client import ChainClient, MempoolEntry, Outpoint, RpcError
+from node.backend.chain.bitcoind.chain_client import (
+    ChainClient,
+    MempoolEntry,
+    Outpoint,
+    RpcError,
+    disputes_as_rejections,
+)
 from node.backend.chain.sweep.bids import Bid, Bids, is_replacement
 from node.backend.chain.sweep.fee_bumper import VERSION
 from node.backend.chain.wallet.fee_wallet import FeeWallet, Lent, added
@@ -103,7 +109,7 @@ class Pusher:
         budget_sat = (
             channel.funding_sat if wished >= wanted else max(fee_sat(wished, size), _budget_sat(stuck))
         )
-        if not budget_sat or not await self._is_unconfirmed(channel):
+        if not budget_sat or not await self._is_unconfirmed(channel, height):
             return
         market = min(wanted, push_market_per_kw(stuck.deadline_height, height, estimates))
         kept_sat += fee_sat(market, HTLC_TX_WEIGHT) * (len(channel.offered) + len(channel.received))
@@ -123,7 +129,8 @@ class Pusher:
             is_short = chosen is None or (chosen.feerate_per_kw < market and chosen.fee_sat < budget_sat)
             if is_short and stuck.deadline_height is not None:
                 self._wallet.lacks(fee_sat(market, size) - stuck.fee_sat)
-            if chosen is not None and _improves(stuck, ours, chosen, entry):
+            rival = entry if self._client.is_trusted else None  # a made-up one must not hold up the CPFP
+            if chosen is not None and _improves(stuck, ours, chosen, rival):
                 self._bids.offered(ours.outpoint, chosen.feerate_per_kw)
                 await self._broadcast(stuck, ours, chosen)
                 self._bids.replaced(entry)
@@ -141,14 +148,16 @@ class Pusher:
             self._children.pop(ours.outpoint, None)
             return None, None
         entry = await self._bids.entry(child)
-        if entry is not None and not self._bids.is_ours(ours.outpoint, child):
+        if entry is not None and self._client.is_trusted and not self._bids.is_ours(ours.outpoint, child):
             feerate = (stuck.fee_sat + entry.fee_sat) * 1_000 // (weight(stuck.tx) + entry.weight)
             self._bids.adopt(ours.outpoint, Bid(child, feerate))
         return child, entry
 
-    async def _is_unconfirmed(self, channel: Channel) -> bool:
+    async def _is_unconfirmed(self, channel: Channel, height: int) -> bool:
         """A block that we are yet to process may hold it, and a child would then be accepted for nothing."""
         assert channel.funding is not None, "a commitment spends it"
+        if not self._client.is_trusted:  # a fallback proves its height, and not its UTXO set
+            return self._bids.tip_height <= height
         with suppress(Refused):
             outpoint = channel.funding.txid, channel.funding.output_index
             return not channel.funding.height or (await self._client.unspent([outpoint]))[0]
@@ -166,10 +175,12 @@ class Pusher:
         if not is_waiting(record.channel):
             return
         try:  # one by one, bitcoind returns only once its wallet knows the child
-            await self._client.send_raw_transaction(stuck.tx)
-            await self._client.send_raw_transaction(child, is_child=True)
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(stuck.tx)
+                await self._client.send_raw_transaction(child, is_child=True)
         except RpcError:
-            await self._client.submit_package([stuck.tx, child])
+            with disputes_as_rejections():
+                await self._client.submit_package([stuck.tx, child])
         self._children[ours.outpoint] = frozenset(each.outpoint for each in inputs)
         self._bids.adopt(ours.outpoint, Bid(txid(child), chosen.feerate_per_kw))
         log.info(

@@ -95,7 +95,7 @@ class Bids:
         idle = [outpoint for outpoint, spender in spenders.items() if spender is None]
         with suppress(Refused):
             for outpoint, is_unspent in zip(idle, await self._client.unspent(idle), strict=True):
-                if not is_unspent:  # by a block that we are yet to process
+                if not is_unspent and self._client.is_trusted:  # by a block that we are yet to process
                     del spenders[outpoint]
         again: dict[bytes, bool] = {}
         for _, claim in claims:
@@ -171,7 +171,7 @@ class Bids:
         is_rival = not self.is_ours(outpoint, due.spender)
         if is_rival and claim.htlc_id is not None:  # it shows the preimage, which settles upstream
             self.obstacles[outpoint] = "claimed by the peer with the preimage"
-            return None
+            return self._all_the_same(wanted)
         if not is_rival and not is_worth_bumping(self._bids[outpoint].feerate_per_kw, wanted):
             return None
         entry = await self.entry(due.spender)
@@ -184,8 +184,12 @@ class Bids:
             if is_rival:
                 self.obstacles[outpoint] = "outbid by the peer"
                 log.warning("not_worth_more", what=claim.what, sat=claim.sat, feerate_per_kw=needed)
-            return None
+            return self._all_the_same(wanted)
         return Offer(max(wanted, needed), entry)
+
+    def _all_the_same(self, wanted: int) -> Offer | None:
+        """A fallback may have made up what stands in the way, and the other bitcoinds would take the bid."""
+        return None if self._client.is_trusted else Offer(wanted)
 
     def replaced(self, entry: MempoolEntry | None) -> None:
         self.has_evicted |= entry is not None and entry.descendant_fee_sat > entry.fee_sat

@@ -12,6 +12,7 @@ from node.backend.store.tables import META
 from node.bitcoin.transaction import parse, txid
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.chain import is_signed_by_us
 from node.channel.model import Funding, Phase
 from node.channel.onchain.losses import lost_sat
 from node.channel.onchain.spends import watched_outputs
@@ -157,6 +158,9 @@ class ChannelWatches:
     def _funding_spent(self, channel_id: object, tx: bytes, height: int) -> None:
         record = self._record(channel_id)
         if record is None:
+            return
+        if not height and not is_signed_by_us(record.channel, tx):  # it could pass for proof of data loss
+            log.error("forged_spend", channel=record.channel.channel_id.hex(), txid=txid(tx)[::-1].hex())
             return
         known = record.channel.spent
         self._channels.apply(record, ev.FundingSpent(tx, height))

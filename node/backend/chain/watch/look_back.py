@@ -176,7 +176,7 @@ class LookBack:
         """No block has to be read for an output that is still unspent."""
         part, search.unchecked = search.unchecked[:WATCHES_AT_ONCE], search.unchecked[WATCHES_AT_ONCE:]
         try:
-            unspent = await self._unspent(part)
+            unspent = await self._unspent(part, needs_trust=True)
         except Refused as error:  # the blocks tell the same, only more slowly
             log.debug("not_looked_up", error=str(error))
             search.unchecked = []
@@ -243,13 +243,15 @@ class LookBack:
             self._unverified.pop(key, None)
         return Missing(tuple(key for key, is_there in unspent.items() if not is_there))
 
-    async def _unspent(self, keys: Collection[Key]) -> dict[Key, bool]:
+    async def _unspent(self, keys: Collection[Key], *, needs_trust: bool = False) -> dict[Key, bool]:
         """For the spend watches among them. Raises Refused."""
         spends, tip = self._watches.spends, self._watches.tip
         asked = {key: spends[key].outpoint for key in keys if key in spends}
         if not asked:
             return {}
         found = await self._client.unspent(list(asked.values()))
+        if needs_trust and not self._client.is_trusted:
+            raise ChainUnavailable("a fallback's word for an unspent output could hide a close")
         # a bitcoind that is behind us, as in a reindex or after a failover, lacks outputs and has spent ones
         if await self._client.block_hashes([tip.height]) != [tip.hash]:
             raise ChainUnavailable(f"bitcoind is no longer at block {tip.height}")

@@ -1,0 +1,354 @@
+"""Several bitcoinds as one ChainClient, with their ZMQ notices.
+
+Block hashes come from headers that were proved. What can be checked (blocks, transactions) comes from whichever has it.
+All else is the word of the one in use, which is the first whenever that has the best chain.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind import failover, proofs
+from node.backend.chain.bitcoind.bitcoind_wallet import BitcoindWallet
+from node.backend.chain.bitcoind.broadcast import Broadcaster
+from node.backend.chain.bitcoind.chain_client import (
+    BlockId,
+    ChainState,
+    ChainUnavailable,
+    MempoolEntry,
+    Outpoint,
+    UnspentOutput,
+)
+from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.monitor import Monitor
+from node.backend.chain.bitcoind.rpc import BitcoindRpc
+from node.backend.chain.bitcoind.source import ANSWER_S, BULK_ANSWER_S, Question, Server, Source
+from node.crypto.hashes import hash256
+from node.errors import MalformedMessage, Refused
+from node.runtime import logs
+from node.runtime.config.model import BackendConfig
+from node.runtime.runtime import Runtime
+
+MAX_HINTS = 10_000  # what does not fit is lost, and asking makes up for it
+
+T = TypeVar("T")
+
+log = logs.get("bitcoind")
+
+
+class Status(Struct, frozen=True, kw_only=True):
+    """Of one bitcoind, for operators."""
+
+    url: str
+    standing: failover.Standing
+    why: str
+    height: int | None
+    is_in_use: bool
+    is_alarming: bool
+    has_doubted_fees: bool
+
+
+class _FirstWallet(BitcoindWallet):
+    """The first bitcoind's, whose transactions go to all."""
+
+    def __init__(self, rpc: BitcoindRpc, broadcaster: Broadcaster) -> None:
+        super().__init__(rpc)
+        self._broadcaster = broadcaster
+
+    async def send(self, tx: bytes, *, is_child: bool = False) -> bytes:
+        return await self._broadcaster.transaction(tx, is_child=is_child)
+
+
+class Bitcoinds:
+    """Implements `ChainClient` and `Hints`; see those for each contract."""
+
+    def __init__(self, runtime: Runtime, config: BackendConfig, servers: Sequence[Server]) -> None:
+        self.on_switch: Callable[[], None] = lambda: None  # the new one's mempool may lack what we have sent
+        self.switches = 0
+        self._runtime = runtime
+        self._first = servers[0].client
+        self._monitor = Monitor(servers, config, self._tell)
+        self._broadcaster = Broadcaster(runtime, self._monitor)
+        self._wallet = _FirstWallet(self._first.rpc, self._broadcaster)
+        self._hints = asyncio.Queue[bytes | None](MAX_HINTS)
+        self._waiters: list[asyncio.Future[None]] = []  # for a change in the pool
+        self._last_used = 0
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def start(self, followed: Sequence[BlockId] = ()) -> None:
+        """Returns once each has answered or counts as away. `followed`: the stored trail."""
+        monitor, spawn = self._monitor, self._runtime.spawn
+        monitor.resume(followed)
+        for source in monitor.sources:
+            self._tasks += [spawn(monitor.poll(source), "bitcoind"), spawn(self._listen(source), "zmq")]
+        with suppress(TimeoutError):  # one may have many blocks to prove
+            async with asyncio.timeout(3 * ANSWER_S):
+                for heard in monitor.heard:
+                    await heard.wait()
+
+    def stop(self) -> None:
+        self._broadcaster.stop()
+        for task in self._tasks:
+            task.cancel()
+
+    @property
+    def statuses(self) -> list[Status]:
+        monitor, pool, now_s = self._monitor, self._monitor.pool, asyncio.get_running_loop().time()
+        return [
+            Status(
+                url=source.server.name,
+                standing=member.standing,
+                why=member.why,
+                height=member.height,
+                is_in_use=source.index == pool.in_use,
+                is_alarming=failover.is_alarming(member, pool.best, now_s),
+                has_doubted_fees=source.index == pool.in_use != 0 and bool(monitor.fees.doubted),
+            )
+            for source, member in zip(monitor.sources, pool.members, strict=True)
+        ]
+
+    # notices
+
+    async def next(self) -> bytes | None:
+        return await self._hints.get()
+
+    async def _listen(self, source: Source) -> None:
+        while source.server.hints is not None:
+            hint = await source.server.hints.next()
+            if hint is None:
+                self._monitor.wake(source)
+            elif source.index == self._monitor.pool.in_use:
+                self._hint(hint)
+
+    def _hint(self, hint: bytes | None) -> None:
+        with suppress(asyncio.QueueFull):
+            self._hints.put_nowait(hint)
+
+    def _tell(self, effect: failover.Effect) -> None:
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            waiter.set_result(None)
+        if isinstance(effect, failover.Switched) and effect.index != self._last_used:
+            self._last_used, self.switches = effect.index, self.switches + 1
+            log.warning("bitcoind_switched", url=self._monitor.sources[effect.index].server.name)
+            self.on_switch()
+        if not isinstance(effect, failover.Changed):
+            self._hint(None)
+
+    # the chain
+
+    @property
+    def bitcoind_wallet(self) -> BitcoindWallet:
+        return self._wallet
+
+    @property
+    def is_trusted(self) -> bool:
+        return self._monitor.pool.in_use == 0
+
+    async def best_block(self) -> BlockId:
+        return (await self.state()).tip
+
+    async def state(self) -> ChainState:
+        """Pruned only if all are."""
+        await self._from_one(self._monitor.survey)
+        states = self._monitor.states
+        state = states[self._in_use().index]
+        pruned = [states[n].pruned_below if n in states else None for n in range(len(self._monitor.sources))]
+        return replace(state, pruned_below=None if None in pruned else state.pruned_below)
+
+    async def block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
+        monitor = self._monitor
+        if max(heights, default=0) >= monitor.headers.lowest_height:
+            await self._from_one(monitor.survey)
+        self._in_use()
+        best = monitor.pool.best
+        assert best is not None, "the one in use has it"
+        recent = [height for height in heights if height >= monitor.headers.lowest_height]
+        branch = monitor.headers.branch(best, min(recent, default=best.height))
+        found: dict[int, bytes | None] = {header.height: header.hash for header in branch}
+        if old := [height for height in heights if height <= best.height and height not in found]:
+            found |= zip(old, await self._ask(lambda client: client.block_hashes(old)), strict=True)
+        return [found.get(height) for height in heights]
+
+    async def block_times(self, heights: Sequence[int]) -> list[int | None]:
+        return await self._ask(lambda client: client.block_times(heights), BULK_ANSWER_S)
+
+    async def block(self, block_hash: bytes) -> bytes | None:
+        async def ask(source: Source, client: Bitcoind) -> bytes | None:
+            if source.is_trusted:
+                return await client.block(block_hash)
+            found = await proofs.checked_block(block_hash, client)
+            return None if found is None else found[1]
+
+        return await self._from_any(ask)
+
+    async def block_txids(self, block_hash: bytes) -> tuple[bytes, ...] | None:
+        async def ask(source: Source, client: Bitcoind) -> tuple[bytes, ...] | None:
+            if source.is_trusted:
+                return await client.block_txids(block_hash)
+            found = await proofs.checked_block(block_hash, client)
+            return None if found is None else tuple(tx.txid for tx in found[0].transactions)
+
+        return await self._from_any(ask)
+
+    async def previous_block(self, block_hash: bytes) -> BlockId | None:
+        """Also of a block that only a bitcoind which is gone had."""
+        if (header := self._monitor.headers.by_hash.get(block_hash)) is not None:
+            return BlockId(header.height - 1, header.previous) if header.height else None
+
+        async def ask(_: Source, client: Bitcoind) -> BlockId | None:
+            parent, (raw,) = await client.previous_block(block_hash), await client.headers([block_hash])
+            if parent is not None and (raw is None or (hash256(raw), raw[4:36]) != (block_hash, parent.hash)):
+                raise MalformedMessage(f"it served a false header for {block_hash[::-1].hex()}")
+            return parent
+
+        return await self._from_any(ask)
+
+    async def blocks_matching(
+        self, scripts: Sequence[bytes], first_height: int, last_height: int
+    ) -> list[int] | None:
+        """Only by the first one's filters: no header commits to a filter, and a false one would hide a deposit."""
+        if not self.is_trusted:
+            return None
+
+        async def ask(source: Source) -> list[int] | None:
+            return (
+                await self._first.blocks_matching(scripts, first_height, last_height)
+                if source.is_trusted
+                else None
+            )
+
+        return await self._from_one(ask)
+
+    async def txout(self, txid: bytes, vout: int, *, with_mempool: bool = True) -> UnspentOutput | None:
+        return await self._ask(lambda client: client.txout(txid, vout, with_mempool=with_mempool))
+
+    async def unspent(self, outpoints: Sequence[Outpoint]) -> list[bool]:
+        return await self._ask(lambda client: client.unspent(outpoints), BULK_ANSWER_S)
+
+    async def raw_transaction(self, txid: bytes, block_hash: bytes | None = None) -> bytes | None:
+        async def ask(client: Bitcoind) -> bytes | None:
+            return proofs.checked_transaction(txid, await client.raw_transaction(txid, block_hash))
+
+        return await (self._ask(ask) if block_hash is None else self._from_any(lambda _, client: ask(client)))
+
+    async def raw_transactions(self, txids: Sequence[bytes]) -> list[bytes | None]:
+        async def ask(client: Bitcoind) -> list[bytes | None]:
+            return list(map(proofs.checked_transaction, txids, await client.raw_transactions(txids)))
+
+        return await self._ask(ask, BULK_ANSWER_S)
+
+    # the mempool
+
+    async def mempool_txids(self, most: int) -> list[bytes] | None:
+        return await self._ask(lambda client: client.mempool_txids(most), BULK_ANSWER_S)
+
+    async def mempool_spenders(self, outpoints: Sequence[Outpoint]) -> list[bytes | None]:
+        async def ask(client: Bitcoind) -> list[bytes | None]:
+            return [each for _, each in zip(outpoints, await client.mempool_spenders(outpoints), strict=True)]
+
+        return await self._ask(ask)
+
+    async def mempool_entry(self, txid: bytes) -> MempoolEntry | None:
+        async def ask(client: Bitcoind) -> MempoolEntry | None:
+            entry = await client.mempool_entry(txid)
+            if entry is not None and min(entry.weight, entry.ancestor_weight, entry.ancestors) <= 0:
+                raise MalformedMessage("its getmempoolentry is malformed")
+            return entry
+
+        return await self._ask(ask)
+
+    async def rejection(self, tx: bytes) -> str | None:
+        return await self._ask(lambda client: client.rejection(tx))
+
+    async def notices(self, endpoint: str) -> frozenset[str]:
+        """Of the one in use, at its own endpoint."""
+        return await self._from_one(
+            lambda source: source.ask(lambda client: client.notices(source.server.zmq))
+        )
+
+    async def relays_transactions(self) -> bool:
+        return await self._ask(Bitcoind.relays_transactions)
+
+    async def mempool_floor(self) -> int:
+        floor_per_kw = await self._ask(Bitcoind.mempool_floor)
+        return floor_per_kw if self.is_trusted else self._monitor.fees.capped(floor_per_kw)
+
+    async def fee_estimate(self, target: int) -> int | None:
+        estimate, fees = await self._ask(lambda client: client.fee_estimate(target)), self._monitor.fees
+        return fees.trusted(target, estimate) if self.is_trusted else fees.bounded(target, estimate)
+
+    async def send_raw_transaction(self, tx: bytes, *, is_child: bool = False) -> bytes:
+        return await self._broadcaster.transaction(tx, is_child=is_child)
+
+    async def submit_package(self, txs: Sequence[bytes]) -> None:
+        await self._broadcaster.package(txs)
+
+    # whom to ask
+
+    def _in_use(self) -> Source:
+        monitor = self._monitor
+        if monitor.pool.in_use is None:
+            whys = (
+                f"{s.server.name}: {m.why}"
+                for s, m in zip(monitor.sources, monitor.pool.members, strict=True)
+            )
+            raise ChainUnavailable(f"no bitcoind has the best chain ({'; '.join(whys)})")
+        return monitor.sources[monitor.pool.in_use]
+
+    async def _ask(self, question: Question[T], within_s: float | None = None) -> T:
+        return await self._from_one(lambda source: source.ask(question, within_s))
+
+    async def _from_one(self, call: Callable[[Source], Awaitable[T]]) -> T:
+        """The answer of the one that is in use when this returns, so `is_trusted` then says whose it is."""
+        for _ in range(len(self._monitor.sources) + 1):
+            source = self._in_use()
+            task = await self._run(call(source), lambda pool, source=source: pool.in_use == source.index)
+            if task.done() and self._monitor.pool.in_use == source.index:
+                return task.result()
+        raise ChainUnavailable("the bitcoinds keep replacing each other")
+
+    async def _from_any(self, ask: Callable[[Source, Bitcoind], Awaitable[T | None]]) -> T | None:
+        """The one in use may be pruned, or lack a stale block."""
+        pool, error = self._monitor.pool, None
+        for source in sorted(self._monitor.sources, key=lambda each: each.index != pool.in_use):
+            is_wanted = partial(_is_worth_asking, source.index)
+            if not is_wanted(self._monitor.pool):
+                continue
+            task = await self._run(source.ask(partial(ask, source), BULK_ANSWER_S), is_wanted)
+            try:
+                if task.done() and (found := task.result()) is not None:
+                    return found
+            except Refused as refusal:
+                error = error or refusal
+        if error is not None:
+            raise error
+        if self._in_use().index != pool.in_use:
+            raise ChainUnavailable("the bitcoind in use was replaced")
+        return None
+
+    async def _run(self, call: Awaitable[T], is_wanted: Callable[[failover.Pool], bool]) -> asyncio.Future[T]:
+        """Until it is done, or its answer is not wanted any more."""
+        task, changed = asyncio.ensure_future(call), None
+        task.add_done_callback(
+            lambda done: done.cancelled() or done.exception()
+        )  # an error that nobody wants
+        try:
+            while not task.done() and is_wanted(self._monitor.pool):
+                changed = asyncio.get_running_loop().create_future()
+                self._waiters.append(changed)
+                await asyncio.wait((task, changed), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            task.cancel()
+            if changed is not None and not changed.done():
+                self._waiters.remove(changed)
+        return task
+
+
+def _is_worth_asking(index: int, pool: failover.Pool) -> bool:
+    return pool.members[index].is_up or pool.in_use == index

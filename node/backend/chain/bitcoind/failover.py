@@ -1,0 +1,197 @@
+"""Which of several bitcoinds is in use, as a state machine without IO: `step(pool, event, ...) -> (pool, effects)`.
+
+The best chain is the one with the most proven work. It stays the best while a bitcoind that had it is away or syncing, so
+one that lags is waited for and never causes a reorg. Of those at its tip, the earliest in the list is used.
+"""
+
+from typing import Literal, assert_never, get_args
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.bitcoin.headers import Header, HeaderTree
+
+FAIL_BACK_S = 5.0  # that an earlier bitcoind must have been up, so that one that flaps is left alone
+QUARANTINE_S = 30.0  # after a false answer
+BEHIND_ALARM_S = 30.0  # a block reaches all in a few seconds
+MAX_WHY = 300  # characters; it may quote the bitcoind
+
+Standing = Literal["synced", "behind", "forked", "away", "faulty"]
+STANDINGS: tuple[Standing, ...] = get_args(Standing)
+ANSWERING: tuple[Standing, ...] = ("synced", "behind", "forked")
+
+
+class Member(Struct, frozen=True, kw_only=True):
+    """What is known of one bitcoind."""
+
+    standing: Standing = "away"
+    why: str = "not asked yet"  # empty while it is synced
+    since_s: float = 0.0  # in this standing
+    up_since_s: float = 0.0
+    is_heard: bool = False  # it has answered or failed once
+    height: int | None = None  # by its own word
+    tip: Header | None = None  # the last that it proved; kept while it is away or syncing
+    is_at_tip: bool = False
+
+    @property
+    def is_up(self) -> bool:
+        return self.standing in ANSWERING
+
+
+class Pool(Struct, frozen=True, kw_only=True):
+    members: tuple[Member, ...]  # in the order of the configuration
+    best: Header | None = None
+    in_use: int | None = None  # None: nobody has the best chain
+    seen_height: int = 0  # followed before these proofs; a lower chain waits for those that have given none
+
+
+class Proved(Struct, frozen=True):
+    index: int
+    tip: Header
+    is_syncing: bool = False
+
+
+class Unproved(Struct, frozen=True):
+    """It answers, and its chain has no header in common with those that we keep."""
+
+    index: int
+    height: int
+    is_behind: bool
+
+
+class Silent(Struct, frozen=True):
+    index: int
+    why: str
+
+
+class Lied(Struct, frozen=True):
+    """An answer that cannot be true, or another network's."""
+
+    index: int
+    why: str
+
+
+class Reanchored(Struct, frozen=True):
+    """All proofs are void, and this is the first new one."""
+
+    index: int
+    tip: Header
+
+
+Event = Proved | Unproved | Silent | Lied | Reanchored
+
+
+class Changed(Struct, frozen=True):
+    index: int
+    before: Standing
+
+
+class Switched(Struct, frozen=True):
+    index: int
+
+
+class NewBest(Struct, frozen=True):
+    tip: Header
+
+
+Effect = Changed | Switched | NewBest
+
+
+def step(pool: Pool, event: Event, headers: HeaderTree, now_s: float) -> tuple[Pool, list[Effect]]:
+    """`headers` holds every tip that was proved."""
+    before = pool
+    if is_quarantined(pool.members[event.index], now_s):
+        return pool, []
+    if isinstance(event, Reanchored):
+        void = tuple(replace(each, tip=None, is_at_tip=False) for each in pool.members)
+        pool = Pool(members=void, seen_height=max(pool.seen_height, pool.best.height if pool.best else 0))
+    members = list(pool.members)
+    members[event.index] = _heard(members[event.index], event, now_s)
+    best = _best(members, pool, headers)
+    members = [
+        _timed(old, _placed(new, best, headers), now_s)
+        for old, new in zip(before.members, members, strict=True)
+    ]
+    in_use = _in_use(members, before.in_use, best, now_s)
+    pool = Pool(members=tuple(members), best=best, in_use=in_use, seen_height=0 if best else pool.seen_height)
+    effects: list[Effect] = [
+        Changed(index, old.standing)
+        for index, (old, new) in enumerate(zip(before.members, members, strict=True))
+        if (old.standing, old.is_heard) != (new.standing, new.is_heard)
+    ]
+    if in_use is not None and in_use != before.in_use:
+        effects.append(Switched(in_use))
+    if best is not None and best != before.best:
+        effects.append(NewBest(best))
+    return pool, effects
+
+
+def is_quarantined(member: Member, now_s: float) -> bool:
+    return member.standing == "faulty" and now_s < member.since_s + QUARANTINE_S
+
+
+def is_alarming(member: Member, best: Header | None, now_s: float) -> bool:
+    if member.standing != "behind":
+        return member.is_heard and member.standing != "synced"
+    is_one_block = best is not None and member.height == best.height - 1
+    return not is_one_block or now_s >= member.since_s + BEHIND_ALARM_S
+
+
+def _heard(member: Member, event: Event, now_s: float) -> Member:
+    member = replace(member, is_heard=True, up_since_s=member.up_since_s if member.is_up else now_s)
+    match event:
+        case Proved(_, tip, True) if member.tip is not None and tip.work < member.tip.work:
+            why = f"it is syncing, at block {tip.height}"
+            return replace(member, standing="behind", why=why, height=tip.height, is_at_tip=False)
+        case Proved(_, tip) | Reanchored(_, tip):
+            return replace(member, standing="synced", why="", height=tip.height, tip=tip, is_at_tip=True)
+        case Unproved(_, height, True):
+            why = f"it is far behind, at block {height}"
+            return replace(member, standing="behind", why=why, height=height, is_at_tip=False)
+        case Unproved(_, height):
+            why = f"its chain, up to block {height}, has no recent block in common with ours"
+            return replace(member, standing="forked", why=why, height=height, is_at_tip=False)
+        case Silent(_, why):
+            return replace(member, standing="away", why=why[:MAX_WHY])
+        case Lied(_, why):
+            return replace(member, standing="faulty", why=why[:MAX_WHY], since_s=now_s, is_at_tip=False)
+        case _:
+            assert_never(event)
+
+
+def _best(members: list[Member], pool: Pool, headers: HeaderTree) -> Header | None:
+    """Of equal work the first seen, as in Bitcoin Core. It is given up once all that had it have left it."""
+    tips = [each.tip for each in members if each.tip is not None]
+    if pool.best is not None and any(headers.contains(tip, pool.best) for tip in tips):
+        tips = [pool.best, *(each.tip for each in members if each.tip and each.is_up and each.is_at_tip)]
+    best = max(tips, key=lambda tip: tip.work, default=None)
+    may_know_more = any(each.tip is None and each.standing != "faulty" for each in members)
+    return None if best is None or (best.height < pool.seen_height and may_know_more) else best
+
+
+def _placed(member: Member, best: Header | None, headers: HeaderTree) -> Member:
+    tip = member.tip
+    if tip is None or not (member.is_up and member.is_at_tip):
+        return member
+    if tip == best:
+        return replace(member, standing="synced", why="")
+    if best is None:
+        why = f"it is at block {tip.height}, below blocks that the node has seen"
+        return replace(member, standing="behind", why=why)
+    if tip.height < headers.lowest_height or headers.contains(best, tip):
+        return replace(member, standing="behind", why=f"it is at block {tip.height} of {best.height}")
+    why = f"its block {tip.height}, {tip.hash[::-1].hex()}, is not in the chain with the most work"
+    return replace(member, standing="forked", why=why)
+
+
+def _timed(old: Member, new: Member, now_s: float) -> Member:
+    return new if new.standing == old.standing else replace(new, since_s=now_s)
+
+
+def _in_use(members: list[Member], current: int | None, best: Header | None, now_s: float) -> int | None:
+    """One that is away stays in use while no other can replace it: it may only be slow."""
+    at_best = [n for n, each in enumerate(members) if each.is_at_tip and each.tip == best]
+    ready = [n for n in at_best if members[n].is_up]
+    if current in ready:
+        return next(n for n in ready if n == current or now_s >= members[n].up_since_s + FAIL_BACK_S)
+    return ready[0] if ready else current if current in at_best else None

@@ -1,0 +1,89 @@
+"""The `bitcoind` section: the first bitcoind, and the fallbacks that replace it while it is away or behind."""
+
+from typing import Annotated, Any
+
+from node.errors import Refused
+from node.inputs.addresses import check_address, check_url
+from node.runtime.config.section import Section, about
+
+MAX_FALLBACKS = 7
+
+
+class FallbackConfig(Section, frozen=True):
+    url: Annotated[str, about("URL of the JSON-RPC interface of a further bitcoind, which needs no wallet.")]
+    user: Annotated[str, about("Its RPC user. If empty, its `cookie_file` is used.")] = ""
+    password: Annotated[str, about("Its RPC password.")] = ""
+    cookie_file: Annotated[str, about("Path of its .cookie file.")] = ""
+    zmq: Annotated[
+        str, about("Its endpoint of both zmqpubhashblock and zmqpubrawtx. If empty, it is polled.")
+    ] = ""
+
+
+class BitcoindConfig(Section, frozen=True):
+    url: Annotated[str, about("URL of bitcoind's JSON-RPC interface.")] = "http://127.0.0.1:18443"
+    user: Annotated[str, about("RPC user. If empty, `cookie_file` is used.")] = ""
+    password: Annotated[str, about("RPC password.")] = ""
+    cookie_file: Annotated[str, about("Path of bitcoind's .cookie file.")] = ""
+    wallet: Annotated[
+        str,
+        about("Name of the bitcoind wallet that funds channels, pays fee bumps and receives swept funds."),
+    ] = ""
+    zmq: Annotated[
+        str, about("Endpoint of both zmqpubhashblock and zmqpubrawtx. If empty, bitcoind is polled.")
+    ] = ""
+    poll_interval_s: Annotated[float, about("Interval between polls for new blocks.", gt=0)] = 1.0
+    max_block_gap_s: Annotated[
+        float | None,
+        about(
+            "After this long without a block, raise an alarm and refuse new channels and payments. If "
+            "null: 7200, or no limit on regtest."
+        ),
+    ] = None
+    fallbacks: Annotated[
+        tuple[FallbackConfig, ...],
+        about(
+            "Further bitcoinds in order of preference, each with url, user and password or cookie_file, and zmq.",
+            max_length=MAX_FALLBACKS,
+        ),
+    ] = ()
+
+    @property
+    def by_field(self) -> "dict[str, BitcoindConfig | FallbackConfig]":
+        """All in order, each by the path of its section."""
+        return {"bitcoind": self} | {
+            f"bitcoind.fallbacks[{n}]": each for n, each in enumerate(self.fallbacks)
+        }
+
+    @property
+    def urls(self) -> dict[str, str]:
+        """Everything that the backend connects to, by field."""
+        return {
+            f"{path}.{name}": url
+            for path, each in self.by_field.items()
+            for name, url in (("url", each.url), ("zmq", each.zmq))
+        }
+
+
+def fold_list(raw: dict[str, Any]) -> None:
+    """`bitcoind` may be written as a list: the section, then its fallbacks."""
+    for part in (raw, raw.get("backend")):
+        match part:
+            case {"bitcoind": [dict(first), *others]} if "fallbacks" not in first:
+                part["bitcoind"] = first | {"fallbacks": others}
+
+
+def check_bitcoind(config: BitcoindConfig, source: str) -> None:
+    """What would otherwise be found out by a node that waits in vain. Raises Refused."""
+    seen: dict[str, str] = {}
+    for path, each in config.by_field.items():
+        field = f"{source}: {path}"
+        check_url(each.url, f"{field}.url", ("http", "https"), f"put it in {path}.user and {path}.password")
+        if not each.user and not each.cookie_file:
+            raise Refused(f"{field}: no credentials; set cookie_file, or user and password")
+        if each.zmq and not each.zmq.startswith("ipc://"):
+            check_url(each.zmq, f"{field}.zmq", ("tcp",))
+            check_address(each.zmq.removeprefix("tcp://"), f"{field}.zmq")
+    for field, url in config.urls.items():
+        same = url.rstrip("/").lower().replace("//localhost:", "//127.0.0.1:")
+        if url and seen.setdefault(same, field) != field:
+            raise Refused(f"{source}: {field}: {url} is also {seen[same]}; each bitcoind needs its own")
