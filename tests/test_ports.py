@@ -4,6 +4,7 @@ import socket
 from pathlib import Path
 
 import pytest
+from missing import missing
 from ports import HOST, free_port
 
 from lnsim.process.ports import ReservedPort
@@ -18,7 +19,7 @@ def few_ports():
     try:
         namespace = Namespace()
     except OSError:
-        pytest.skip("a network namespace takes root")
+        missing("a network namespace takes root")
     with namespace.inside():
         RANGE.write_text(f"40000 {40000 + FEW - 1}")
         yield

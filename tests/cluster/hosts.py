@@ -248,9 +248,9 @@ def lacking() -> str | None:
 
 def give_up(why: str) -> None:
     """Of tests that need hosts: a user's run skips with the reason, CI fails."""
-    import pytest
+    from missing import missing  # not on the path when this file runs as a program
 
-    (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(f"cluster: {why}")
+    missing(f"cluster: {why}")
 
 
 def netem_refused() -> str | None:

@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 import pytest_asyncio
 from hub_traffic import paying
+from missing import missing
 
 from lnsim.commands.demo.network import Network
 from lnsim.peers.hub import HUB
@@ -26,8 +27,7 @@ def small_disk(tmp_path_factory):
     place = directory / HUB
     place.mkdir()
     if os.getuid() != 0:
-        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        give_up(
+        missing(
             "a small disk: only root can mount one; tests/node/backend/store/test_sqlite_store.py does with less"
         )
     mount = ["mount", "-t", "tmpfs", "-o", f"size={SIZE_MB}m", "tmpfs", place]

@@ -1,10 +1,9 @@
 """The node's page in a real browser: what happens to the cluster shows at once, and a keyboard is enough."""
 
-import os
-
 import pytest
 import pytest_asyncio
 from browser import browser, program
+from missing import missing
 
 from lnsim.commands.demo.network import Network
 from lnsim.process.waiting import wait_until
@@ -19,9 +18,7 @@ CARD = "document.querySelector('[data-id={}]')"
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def cluster(tmp_path_factory):
     if program() is None:
-        if os.environ.get("CI"):
-            pytest.fail("chromium is missing: run tests/interop/install.sh")
-        pytest.skip("CHROMIUM IS MISSING: `make peers` installs it")
+        missing("chromium is not installed; run `make peers`")
     made = Cluster(tmp_path_factory.mktemp("run"), 2, ["alice", "bob"], lambda *_: None)
     made.serve_page()
     try:

@@ -2,9 +2,7 @@
 
 import asyncio
 import json
-import os
 import re
-import shutil
 import subprocess
 import urllib.parse
 import urllib.request
@@ -13,6 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 import pytest_asyncio
+from missing import installed
 from ports import free_port
 
 from lnsim.peers.hub import Hub, Purse
@@ -42,18 +41,6 @@ OF_MEMBERS = {
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 
-def tool(name: str) -> str:
-    path = shutil.which(name)
-    if path is None and Path(f"/usr/sbin/{name}").exists():  # of no user's PATH but root's
-        path = f"/usr/sbin/{name}"
-    if path is None:
-        missing = f"{name} is missing: apt-get install prometheus haproxy"
-        if os.environ.get("CI"):
-            pytest.fail(missing)
-        pytest.skip(missing)
-    return path
-
-
 def dashboards() -> list[str]:
     panels = json.loads((DEPLOY / "grafana" / "lnnode.json").read_text())["panels"]
     return [target["expr"] for panel in panels for target in panel.get("targets", ())]
@@ -66,13 +53,13 @@ def rules() -> list[str]:
 
 async def test_promtool_finds_rules_and_configuration_good():
     for what in (["rules", ALERTS], ["config", DEPLOY / "prometheus" / "prometheus.yml"]):
-        argv = [tool("promtool"), "check", *map(str, what)]
+        argv = [installed("promtool"), "check", *map(str, what)]
         checked = await asyncio.to_thread(subprocess.run, argv, check=False, capture_output=True, text=True)
         assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
 async def test_haproxy_takes_its_configuration():
-    argv = [tool("haproxy"), "-c", "-f", str(DEPLOY / "haproxy" / "haproxy.cfg")]
+    argv = [installed("haproxy"), "-c", "-f", str(DEPLOY / "haproxy" / "haproxy.cfg")]
     checked = await asyncio.to_thread(subprocess.run, argv, check=False, capture_output=True, text=True)
     assert checked.returncode == 0, checked.stderr
 
@@ -85,7 +72,7 @@ class Prometheus:
         config["rule_files"] = [str(ALERTS)]
         path = directory / "prometheus.yml"
         path.write_bytes(msgspec.yaml.encode(config))
-        argv = [tool("prometheus"), f"--config.file={path}", f"--storage.tsdb.path={directory / 'tsdb'}"]
+        argv = [installed("prometheus"), f"--config.file={path}", f"--storage.tsdb.path={directory / 'tsdb'}"]
         argv.append(f"--web.listen-address=127.0.0.1:{self.port}")
         self.log = (directory / "prometheus.log").open("wb")
         self.process = subprocess.Popen(argv, stdout=self.log, stderr=self.log)
@@ -112,7 +99,7 @@ def fetch(url: str) -> str:
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def scraped(tmp_path_factory):
     """A backend, two frontends, and a Prometheus that has heard of all three."""
-    tool("prometheus")
+    installed("prometheus")
     directory = tmp_path_factory.mktemp("run")
     hub = Hub(directory, 2, lambda *_: None)
     ports = [f"127.0.0.1:{free_port()}" for _ in range(3)]

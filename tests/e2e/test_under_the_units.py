@@ -5,6 +5,7 @@ import stat
 import subprocess
 
 import pytest
+from missing import missing
 
 from lnsim.peers.hub import HUB, Hub, Purse
 from lnsim.process.process import command
@@ -18,7 +19,7 @@ READ_ONLY = 'mount --bind -o ro "$0" "$0" && exec "$@"'
 
 async def test_the_link_is_shared_and_a_read_only_backup_target_names_the_remedy(tmp_path):
     if (await asyncio.to_thread(subprocess.run, ["unshare", "-rm", "true"], check=False)).returncode:
-        pytest.skip("needs a mount namespace")
+        missing("a mount namespace: `unshare -rm` fails on this machine")
     protected, link = tmp_path / "protected", tmp_path / "link.sock"
     protected.mkdir()
     hub = Hub(tmp_path, 0, lambda *_: None)

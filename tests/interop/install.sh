@@ -8,6 +8,8 @@
 #   Chromium (Debian)              -> the system; a headless one looks at the node's page
 #   nftables, iproute2 (Debian)    -> the system; for hosts that are network namespaces
 #   curl (Debian)                  -> the system; a frontend in a cloud starts with it
+#   systemd (Debian)               -> the system; systemd-analyze checks our units, and nothing is started
+#   Docker Compose (conda-forge)   -> .peers/docker-compose; it checks our compose file, without Docker
 #   Ray (PyPI, 80 MB)              -> .venv, as the extra `ray` of this project: its actors run the project's code
 #   pyln-proto (PyPI)              -> .venv-peers, its own because its coincurve fork shadows ours
 #   onionbalance (PyPI)            -> .peers/onionbalance, its own because nothing of ours needs what it brings
@@ -121,6 +123,17 @@ install_chromium() {
     apt_get chromium || lacks "chromium is missing (as root: apt-get install --no-install-recommends chromium)" chromium
 }
 
+install_checkers() {
+    has systemd-analyze || apt_get systemd ||
+        lacks "systemd-analyze is missing (as root: apt-get install --no-install-recommends systemd)" systemd-analyze
+    # Debian 12 has version 1, which cannot read the file.
+    [ ! -x "$peers/docker-compose/bin/docker-compose" ] || return 0
+    docker-compose version --short 2>/dev/null | grep -qv '^1\.' && return 0
+    say "Docker Compose, 10 MB"
+    has micromamba && micromamba create --yes --quiet --prefix "$peers/docker-compose" -c conda-forge 'docker-compose=5' ||
+        lacks "docker-compose 2 or later is missing (install it, or micromamba, which fetches it)" docker-compose
+}
+
 install_tor() {
     has tor && has tor-gencert && return 0
     apt_get tor || lacks "tor is missing (as root: apt-get install --no-install-recommends tor)" tor
@@ -164,8 +177,9 @@ install_tor
 install_operations
 install_network_tools
 install_chromium
+install_checkers
 install_ray
 install_pyln
 install_onionbalance
 [ -z "$missing" ] || { echo "peers: not installed:$missing; their tests will be skipped (and fail in CI)" >&2; exit 1; }
-echo "peers: LDK, Electrum, PostgreSQL, tor, Prometheus, HAProxy, nftables, Chromium, Ray, pyln-proto, onionbalance: installed"
+echo "peers: LDK, Electrum, PostgreSQL, tor, Prometheus, HAProxy, nftables, Chromium, systemd-analyze, Compose, Ray, pyln-proto, onionbalance: installed"

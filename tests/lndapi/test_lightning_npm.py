@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 from gateway_invoices import AMOUNT_MSAT, FEE_MSAT, Buyer
+from missing import missing
 
 from lnsim.process.waiting import wait_until
 
@@ -18,11 +19,13 @@ ANSWER_S = 30.0
 pytestmark = [
     pytest.mark.interop,
     pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.skipif(
-        not (CLIENT / "node_modules" / "lightning").exists(),
-        reason="npm's `lightning` is missing: make peers",
-    ),
 ]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def client_is_installed():
+    if not (CLIENT / "node_modules" / "lightning").exists():
+        missing("npm's `lightning` is not installed; run `make peers`")
 
 
 class Refusal(Exception):  # noqa: N818 - the client's answer

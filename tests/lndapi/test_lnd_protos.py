@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from generate_stubs import PROTOS, ROOT, generate
 from google.protobuf import descriptor_pb2, descriptor_pool
+from missing import missing
 
 from lndapi.table import CALLS
 
@@ -36,9 +37,10 @@ def shape(message, found):
 
 
 @pytest.mark.interop
-@pytest.mark.skipif(not THEIRS.exists(), reason="npm's `lightning` is missing: make peers")
 def test_calls_and_fields_are_those_of_the_npm_client(tmp_path):
     """It is older than LND 0.21, so each side has some fields that the other lacks."""
+    if not THEIRS.exists():
+        missing("npm's `lightning` is not installed; run `make peers`")
     names = ("lightning", "router", "invoices", "walletkit", "chainnotifier", "signer", "wtclient", "verrpc")
     protoc = [sys.executable, "-m", "grpc_tools.protoc", f"-I{THEIRS}", "--include_imports"]
     subprocess.run([*protoc, f"-o{tmp_path / 'set'}", *(f"{name}.proto" for name in names)], check=True)

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import psutil
-import pytest
+from missing import missing
 
 from lnsim.stages.cluster.postgres import DEBIAN, USER, binaries
 
@@ -21,8 +21,7 @@ def require() -> Path:
     """The programs. Without them a user's run skips with the reason, CI fails."""
     found = binaries()
     if found is None:
-        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        give_up("PostgreSQL: the server is not installed; run `make peers`, or apt-get install postgresql")
+        missing("PostgreSQL: the server is not installed; run `make peers`, or apt-get install postgresql")
     return found
 
 

@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-import pytest
+from missing import missing
 
 from lnsim.peers.foreign.ldk import PACKAGE as LDK_PACKAGE
 
@@ -36,8 +36,7 @@ def require(peer: str) -> None:
     if peer in ("ldk", "noise") and not shutil.which("node"):
         lacks = "there is no node on this machine"
     if lacks:
-        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        give_up(f"real peer {peer}: {lacks}; run `make peers`")
+        missing(f"real peer {peer}: {lacks}; run `make peers`")
 
 
 async def until(condition: Callable[[], Awaitable], timeout_s: float, what: str):

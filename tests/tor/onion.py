@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import shutil
 import socket
 import subprocess
@@ -10,7 +9,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-import pytest
+from missing import missing
 
 from tor import admin
 
@@ -27,9 +26,8 @@ PERIODS = 2  # a service publishes for this period of the network and for the ne
 
 def require_tor() -> None:
     """Go on only where tor is installed: a user's run skips with the reason, CI fails."""
-    if missing := [name for name in ("tor", "tor-gencert") if not shutil.which(name)]:
-        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        give_up(f"real tor: no {' and no '.join(missing)} on this machine; Debian: apt-get install tor")
+    if absent := [name for name in ("tor", "tor-gencert") if not shutil.which(name)]:
+        missing(f"real tor: no {' and no '.join(absent)} on this machine; Debian: apt-get install tor")
 
 
 async def until(condition, timeout_s, what):

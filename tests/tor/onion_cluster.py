@@ -5,12 +5,11 @@ All of it lives in the network's namespace, so the tests of this cluster are ins
 
 import asyncio
 import json
-import os
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 
-import pytest
+from missing import missing
 from onion import DIAL_S, ROOT, Refusal, dial
 
 from lnsim.chain.model import DEPTH
@@ -217,8 +216,7 @@ async def paying(cluster, payer, payee):
 def require_pyln():
     """Go on only where pyln-proto is installed: a user's run skips with the reason, CI fails."""
     if not PYLN[0].exists():
-        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        give_up("real peer pyln: it is not installed; run `make peers`")
+        missing("real peer pyln: it is not installed; run `make peers`")
 
 
 async def pyln(node_id, address, pings):

@@ -4,7 +4,6 @@ import asyncio
 import getpass
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -13,6 +12,7 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
+from missing import installed
 from onion import ROOT, SOON_S, until
 
 from lnsim.peers.hub import HUB, Hub, Purse
@@ -143,9 +143,9 @@ async def test_a_mistake_does_not_use_the_token_up(site):
 
 
 async def test_systemd_accepts_the_unit(site):
-    if not shutil.which("systemd-analyze"):
-        pytest.skip("systemd-analyze is not installed")
-    done = await site.run("systemd-analyze", "verify", str(site.root / "etc/systemd/system/lntor.service"))
+    done = await site.run(
+        installed("systemd-analyze"), "verify", str(site.root / "etc/systemd/system/lntor.service")
+    )
     assert (done.returncode, "lntor" in done.stderr) == (0, False), done.stderr
 
 

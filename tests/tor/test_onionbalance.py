@@ -7,13 +7,13 @@ import asyncio
 import base64
 import contextlib
 import hashlib
-import os
 import subprocess
 
 import pytest
 import yaml
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from missing import missing
 from onion import ROOT, require_tor, until, visit
 
 from tor.testnet import ONIONBALANCE_INTERVAL_S, TorNetwork
@@ -48,8 +48,7 @@ def onion_of(public_key):
 def onionbalance(network, tor, directory, key, instances):
     """The program itself, as `onionbalance-config` would have configured it."""
     if not ONIONBALANCE.exists():
-        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        give_up("onionbalance: it is not installed; run `make peers`")
+        missing("onionbalance: it is not installed; run `make peers`")
     (directory / "master.key").write_bytes(
         key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     )

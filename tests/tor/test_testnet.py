@@ -7,6 +7,7 @@ from datetime import datetime
 from pathlib import Path
 
 import pytest
+from missing import missing
 from onion import require_tor
 
 from tor.errors import Unavailable
@@ -64,7 +65,7 @@ def test_the_second_consensus_comes_a_whole_interval_after_the_first(network):
 
 def test_nothing_leaves_the_network(network):
     if not network.is_isolated:
-        pytest.skip("a network namespace takes root; without it the network is on this machine's loopback")
+        missing("a network namespace takes root; without it the network is on this machine's loopback")
     with network.inside(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         assert [name for _, name in socket.if_nameindex()] == ["lo"]
         with pytest.raises(OSError, match="unreachable"):

@@ -1,7 +1,6 @@
 """Sees whatever would leave a network namespace: its only way out is an interface that leads nowhere."""
 
 import ipaddress
-import os
 import shutil
 import socket
 import subprocess
@@ -9,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-import pytest
+from missing import missing
 
 EXIT, NOWHERE = "exit0", "nowhere0"
 EVERYTHING = 0x0003  # ETH_P_ALL
@@ -89,5 +88,4 @@ def _listen(address: str) -> socket.socket:
 def require_watch(network) -> None:
     """Go on only where the network is in a namespace of its own: a user's run skips with the reason, CI fails."""
     if not network.is_isolated or not shutil.which("ip"):
-        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        give_up("what leaves can't be watched: it takes root, and iproute2's ip")
+        missing("what leaves can't be watched: it takes root, and iproute2's ip")

@@ -1,9 +1,7 @@
 """`lnnode render`: what it writes follows the membership, and the real programs accept it."""
 
 import json
-import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 from deploy_examples import DEPLOY, examples
+from missing import installed, missing
 from typer.testing import CliRunner
 
 from node.cli import app
@@ -56,10 +55,9 @@ def render(tmp_path):
 
 def check(program: str, *argv, **options) -> str:
     """Its output; it must succeed."""
-    path = shutil.which(program, path=f"{os.environ['PATH']}:/usr/sbin")
-    if path is None:
-        pytest.skip(f"{program} is not installed")
-    done = subprocess.run([path, *map(str, argv)], capture_output=True, text=True, check=False, **options)
+    done = subprocess.run(
+        [installed(program), *map(str, argv)], capture_output=True, text=True, check=False, **options
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr
 
@@ -149,7 +147,7 @@ def test_frontends_are_public_only_without_a_balancer(render):
 @pytest.mark.parametrize("options", [(), ("--operators", "10.1.0.0/16", "--subnet", "10.1.0.0/24")])
 def test_nft_accepts_the_firewall(render, tmp_path, options):
     if subprocess.run(["unshare", "-rn", "true"], capture_output=True, check=False).returncode:
-        pytest.skip("needs a network namespace")
+        missing("a network namespace: `unshare -rn` fails on this machine")
     check("nft", "--version")
     render("nftables", "--out", tmp_path, *options)
     check("unshare", "-rn", "sh", "-c", 'PATH=$PATH:/usr/sbin nft -c -f "$0"', tmp_path / "nftables.conf")

@@ -32,7 +32,7 @@ STEPS = (
 def tomorrow(monkeypatch):
     """From here on this is the next release, which has these steps."""
 
-    postgres_store = pytest.importorskip("node.backend.store.postgres_store")
+    from node.backend.store import postgres_store
 
     def begin(steps):
         for module in (migrations, sqlite_store, postgres_store):
@@ -83,7 +83,8 @@ def test_the_database_of_a_newer_release_is_refused(older, tomorrow, monkeypatch
 
 def test_an_older_release_that_waited_for_its_turn_can_not_write_any_more(postgres, tomorrow):
     """The first release looks at the schema only before it waits."""
-    psycopg = pytest.importorskip("psycopg")
+    import psycopg
+
     from node.backend.store.lease import turn_of
 
     place = PostgresPlace(postgres.database())

@@ -9,6 +9,7 @@ from contextlib import suppress
 import msgspec
 import pytest
 from backend_bench import Bench
+from missing import missing
 
 from node.backend.store.identity import load_seed, write_durably
 from node.backend.store.sqlite_store import SqliteStore
@@ -143,8 +144,7 @@ def small_disk(tmp_path):
     directory = tmp_path / "small"
     directory.mkdir()
     if os.getuid() != 0:
-        give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
-        give_up("a small disk: only root can mount one")
+        missing("a small disk: only root can mount one")
     mount = ["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", directory]
     made = subprocess.run(mount, check=False, capture_output=True, text=True)
     if made.returncode:
