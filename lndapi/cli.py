@@ -18,8 +18,8 @@ from lndapi.node import Node
 from lndapi.rest import application
 from node.errors import Refused
 from node.inputs.console import REFUSED, reporting
+from node.inputs.settings import documented_defaults
 from node.runtime import logs
-from node.runtime.config.documented import documented_defaults
 from node.runtime.config.model import load
 from node.runtime.files import raise_file_limit
 from node.runtime.http.server import HttpServer

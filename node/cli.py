@@ -22,10 +22,10 @@ from node import certs
 from node.errors import Misconfigured, Refused
 from node.inputs.console import REFUSED, reporting
 from node.inputs.files import read_secret
+from node.inputs.settings import documented_defaults
 from node.operations.commands import register
 from node.runtime import collector, logs
 from node.runtime.config.default_files import config_of
-from node.runtime.config.documented import documented_defaults
 from node.runtime.config.model import (
     KINDS,
     BackendConfig,

@@ -157,7 +157,7 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "node.runtime.backup_config": "node.runtime.config.backup",
     "node.runtime.certificates": "node.runtime.tls.certificates",
     "node.runtime.config": "node.runtime.config.model",
-    "node.runtime.documented": "node.runtime.config.documented",
+    "node.runtime.documented": "node.inputs.settings",
     "node.runtime.environment": "node.runtime.config.environment",
     "node.runtime.http_body": "node.runtime.http.body",
     "node.runtime.http_callers": "node.runtime.http.callers",

@@ -1,15 +1,12 @@
 """The local admin endpoint: status, metrics and draining on a Unix socket; metrics alone on a port, where wanted."""
 
-import asyncio
-import contextlib
 import http.client
 import json
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import uvicorn
 from prometheus_client import CollectorRegistry, generate_latest
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -60,40 +57,6 @@ def _metrics(registry: CollectorRegistry) -> Callable[[Request], Response]:
         return PlainTextResponse(generate_latest(registry), media_type=METRICS_TYPE)
 
     return show
-
-
-class _Server(uvicorn.Server):
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        """Signals are the process's own business."""
-        yield
-
-
-class Endpoint:
-    """One application on one listening socket."""
-
-    def __init__(self, application: Starlette, listening: socket.socket) -> None:
-        self._listening = listening
-        self._server = _Server(
-            uvicorn.Config(
-                application,
-                lifespan="off",
-                log_config=None,
-                access_log=False,
-                ws="none",
-                timeout_graceful_shutdown=1,
-            )
-        )
-        self._task: asyncio.Task[None] | None = None
-
-    def start(self) -> None:
-        self._task = asyncio.get_running_loop().create_task(self._server.serve(sockets=[self._listening]))
-
-    async def stop(self) -> None:
-        self._server.should_exit = True
-        if self._task is not None:
-            await self._task
-        self._listening.close()
 
 
 def listen_unix(path: Path) -> socket.socket:

@@ -14,9 +14,10 @@ import typer
 
 from node.inputs.console import fail, reporting
 from node.inputs.log_sink import LogSink, escape_controls
+from node.inputs.settings import documented_defaults
 from tor import admin, keyfile, status
 from tor.check import BAD, findings
-from tor.config import Config, Log, documented_defaults, load
+from tor.config import Config, Log, load
 from tor.errors import Refused, Unavailable
 from tor.following import with_members
 from tor.init import Options, init
@@ -164,7 +165,7 @@ def show_torrc(
 @app.command("config")
 def show_config() -> None:
     """Print every setting with its default and description."""
-    typer.echo(documented_defaults(), nl=False)
+    typer.echo(documented_defaults(Config), nl=False)
 
 
 async def _run(settings: Config, path: Path) -> None:

@@ -8,16 +8,14 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
-import msgspec
-import yaml
 from msgspec import Meta, Struct
 
 from node.errors import Invalid
 from node.inputs.addresses import check_address, parse_address, shown
 from node.inputs.files import read_text
-from node.inputs.yaml_fields import resolve
+from node.inputs.settings import typed
 from node.inputs.yaml_files import read_yaml
 from tor.errors import Refused
 
@@ -215,15 +213,7 @@ def load(path: Path) -> Config:
     with _as_refusal():
         raw = read_yaml(path, "service: {port: 9735}")
     with _as_refusal(f"{path}: "):
-        raw = resolve(raw, Config)
-    try:
-        config = msgspec.convert(raw, Config)
-    except msgspec.ValidationError as error:
-        message, _, where = str(error).partition(" - at `")
-        field = where.rstrip("`").removeprefix("$.") or "top level"
-        raise Refused(
-            f"{path}: {field}: {message}; `lntor config` shows every field with its meaning"
-        ) from error
+        config = typed(raw, Config, "`lntor config`")
     for field in ("targets", "backend"):
         if config.cluster.directory and getattr(config, field) != getattr(Config(), field):
             raise Refused(
@@ -379,23 +369,3 @@ def _as_refusal(prefix: str = "") -> Iterator[None]:
         yield
     except Invalid as error:
         raise Refused(f"{prefix}{error}") from error
-
-
-T = TypeVar("T", bound=Struct)
-
-
-def documented_defaults(kind: type[T] | type[Config] = Config, indent: str = "") -> str:
-    """A YAML file with every field at its default, each under a comment that says what it is for."""
-    lines = [f"# {kind.__doc__}"] if not indent else []
-    info = msgspec.inspect.type_info(kind)
-    assert isinstance(info, msgspec.inspect.StructType)
-    for field in info.fields:
-        if isinstance(field.type, msgspec.inspect.StructType):
-            lines += [f"{indent}{field.name}:", documented_defaults(field.type.cls, indent + "  ").rstrip()]
-            continue
-        extra = getattr(field.type, "extra_json_schema", None) or {}
-        default = field.default if field.default is not msgspec.NODEFAULT else {}
-        value = yaml.safe_dump(msgspec.to_builtins(default), default_flow_style=True, width=1_000)
-        lines.append(f"{indent}# {extra.get('description', '')}")
-        lines.append(f"{indent}{field.name}: {value.removesuffix('...' + chr(10)).strip()}")
-    return "\n".join(lines) + "\n"

@@ -13,6 +13,7 @@ import structlog
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
+from node.rpc.asgi import AsgiServer
 from tor import admin, keeper, keyfile, newcomer, service, status
 from tor.config import Config, Target, load
 from tor.control import CLOSED, Connection
@@ -58,8 +59,6 @@ class Server:
             asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
             self._announce(None)
             self.publisher.start()
-            for endpoint in endpoints:
-                endpoint.start()
             self._watch_targets()
             self._spawn(self._keep_connected())
             self._spawn(self._tick())
@@ -68,6 +67,8 @@ class Server:
                 self._spawn(self.follower.run(self._follow))
             if self.config.service.watch_key_s:
                 self._spawn(self._key_watch.run(self._served_address, self.post))
+            for endpoint in endpoints:
+                await endpoint.start()
             ready()
             stopped = asyncio.ensure_future(stop.wait())
             stopped.add_done_callback(self._stopped)
@@ -117,14 +118,14 @@ class Server:
             raise
         return holder
 
-    def _endpoints(self) -> list[admin.Endpoint]:
+    def _endpoints(self) -> list[AsgiServer]:
         registry = CollectorRegistry()
         registry.register(status.Metrics(self))
         full = admin.application(self.picture, self.drain, registry)
-        endpoints = [admin.Endpoint(full, admin.listen_unix(Path(self.config.admin.socket)))]
+        endpoints = [AsgiServer(full, [admin.listen_unix(Path(self.config.admin.socket))])]
         if self.config.admin.metrics:
             listening = admin.listen_tcp(self.config.admin.metrics)
-            endpoints.append(admin.Endpoint(admin.metrics_application(registry), listening))
+            endpoints.append(AsgiServer(admin.metrics_application(registry), [listening]))
         return endpoints
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -142,7 +143,7 @@ class Server:
         if not self._failure.done():
             self._failure.set_result(None)
 
-    async def _end(self, endpoints: list[admin.Endpoint]) -> None:
+    async def _end(self, endpoints: list[AsgiServer]) -> None:
         tasks = [*self._tasks]
         for task in tasks:
             task.cancel()

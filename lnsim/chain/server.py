@@ -1,18 +1,15 @@
 """The embedded chain behind bitcoind's interfaces: JSON-RPC over HTTP with Basic authentication, and ZMQ."""
 
-import asyncio
-import contextlib
 import errno
 import hmac
 import secrets
 import socket
 from base64 import b64decode
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-import uvicorn
 import zmq
 from msgspec import Struct
 from starlette.applications import Starlette
@@ -24,13 +21,13 @@ from lnsim.chain.chain import Chain
 from lnsim.chain.embedded import DEFAULT_BLOCKS, DEFAULT_SEED, EmbeddedNode
 from lnsim.chain.rpc import answer
 from lnsim.chain.zmq_publisher import ZmqPublisher
+from node.rpc.asgi import AsgiServer
 
 HOST = "127.0.0.1"
 COOKIE_USER = "__cookie__"
 COOKIE_FILE = ".cookie"
 MAX_BODY = 32 * 1024 * 1024  # bitcoind's own limit
 MAX_START_ROUNDS = 1_000
-POLL_S = 0.001
 
 
 class ServerOptions(Struct, frozen=True, kw_only=True):
@@ -84,7 +81,6 @@ class ChainServer:
         )
         self.node.blockfilterindex = self.options.blockfilterindex
         self._publisher: ZmqPublisher | None = None
-        self._task: asyncio.Task[None] | None = None
         self._user = self.options.user or COOKIE_USER
         self._password = self.options.password or secrets.token_hex(32)
 
@@ -110,23 +106,15 @@ class ChainServer:
         listener = _listener(self.options.host, self.options.rpc_port)
         # asyncio switches Nagle off only where it knows the protocol, which a listener of ours does not say.
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._server = _Server(
-            uvicorn.Config(self._application(), log_config=None, access_log=False, lifespan="off", ws="none")
-        )
-        self._task = asyncio.create_task(self._server.serve(sockets=[listener]))
-        while not self._server.started:
-            if self._task.done():
-                self._task.result()
-            await asyncio.sleep(POLL_S)
+        self._server = AsgiServer(self._application(), [listener])
+        await self._server.start()
         self.endpoint = self._announce(listener.getsockname()[1])
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._server.should_exit = True
         self._server.force_exit = True
-        if self._task:
-            await self._task
+        await self._server.stop()
         if self.endpoint.cookie_file:
             _remove(self.endpoint.cookie_file)
         self._close()
@@ -193,11 +181,3 @@ def _listen(publisher: ZmqPublisher, option: str, host: str, port: int) -> None:
 
 def _remove(path: str) -> None:
     Path(path).unlink(missing_ok=True)
-
-
-class _Server(uvicorn.Server):
-    """uvicorn inside somebody else's process: signals are not its business."""
-
-    @contextlib.contextmanager
-    def capture_signals(self) -> Generator[None, None, None]:
-        yield

@@ -1,1 +1,1 @@
-"""The one client of the node's HTTP API, with plain data in and out. It imports only `inputs` and `errors`."""
+"""HTTP for all four programs: the one client of the node's API, and the server. It imports only `inputs` and `errors`."""

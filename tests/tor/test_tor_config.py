@@ -8,8 +8,9 @@ import pytest
 import yaml
 from onion import require_tor
 
+from node.inputs.settings import documented_defaults
 from tor import keyfile, plan
-from tor.config import Config, Service, documented_defaults, load
+from tor.config import Config, Service, load
 from tor.errors import Refused
 from tor.torrc import hashed_password, torrc
 
@@ -93,7 +94,7 @@ def test_where_the_backend_is(tmp_path, section, apis):
 
 
 def test_every_default_is_documented_and_valid():
-    text = documented_defaults()
+    text = documented_defaults(Config)
     assert msgspec.convert(yaml.safe_load(text), Config) == Config()
     assert "# \n" not in text
 

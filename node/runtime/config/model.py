@@ -16,7 +16,7 @@ from msgspec import Meta
 from node.channel.deadlines import MIN_DELTA_BLOCKS
 from node.errors import Invalid, Refused
 from node.inputs.addresses import check_address, expand_home
-from node.inputs.yaml_fields import resolve
+from node.inputs.settings import typed
 from node.inputs.yaml_files import read_yaml
 from node.payment.terms import MAX_FEE
 from node.runtime.addresses import is_loopback, split_address
@@ -356,15 +356,15 @@ def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
         if isinstance(part, dict):
             for name in RETIRED:
                 part.pop(name, None)
+    program = next((name for name, known in KINDS.items() if known is kind), None)
+    defaults = f"`lnnode check-config {program} --defaults`" if program else "its command with --defaults"
     try:
-        config = msgspec.convert(resolve(raw, kind), kind)
-    except msgspec.ValidationError as error:
+        config = typed(raw, kind, defaults)
+    except Invalid as error:
         if kind is not StandaloneConfig and _kind_of(raw) == "standalone":
             raise Refused(
                 f"{source}: is a standalone node's configuration; run it with `lnnode standalone`"
             ) from error
-        raise Refused(f"{source}: {_explain(error, kind)}") from error
-    except Invalid as error:
         raise Refused(f"{source}: {error}") from error
     _check_database(config, source)
     _check_addresses(config, f"{source}: ")
@@ -399,21 +399,6 @@ def _kind_of(raw: dict[str, Any]) -> str:
         return "standalone"
     backends, frontends = set(BackendConfig.__struct_fields__), set(FrontendConfig.__struct_fields__)
     return "frontend" if set(raw) & (frontends - backends) else "backend"
-
-
-def _explain(error: msgspec.ValidationError, kind: type[Section]) -> str:
-    message, _, where = str(error).partition(" - at `")
-    field = where.rstrip("`").removeprefix("$.") or "top level"
-    known = ", ".join(kind.__struct_fields__)
-    remedy = (
-        f"known fields here are: {known}"
-        if "unknown field" in message and field in ("$", "top level")
-        else ""
-    )
-    name = next((name for name, known in KINDS.items() if known is kind), None)
-    asked = f"`lnnode check-config {name} --defaults`" if name else "its command with --defaults"
-    remedy = remedy or f"{asked} shows every field with its meaning"
-    return f"{field}: {message}; {remedy}"
 
 
 def _check_addresses(config: Section, source: str) -> None:

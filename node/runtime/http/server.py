@@ -1,17 +1,14 @@
 """An HTTP server for an ASGI application, on the running loop; ends with the process, takes no signals."""
 
 import asyncio
-import contextlib
 import socket
 import ssl
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-import uvicorn
-
 from node.errors import Refused
+from node.rpc.asgi import AsgiServer
 from node.runtime import logs
 from node.runtime.addresses import join_address, split_address
 from node.runtime.http.callers import MAX_CALLERS, Caller
@@ -19,13 +16,6 @@ from node.runtime.private_files import stamps
 from node.runtime.socket_files import binding
 
 BACKLOG = 32  # accepted at once, before any of them can be let go
-
-
-class _Server(uvicorn.Server):
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        """SIGTERM is the node's own business."""
-        yield
 
 
 def _leave_for_owner(path: str) -> None:
@@ -99,47 +89,31 @@ class HttpServer:
         certificate, key = (
             (str(Path(each).expanduser()) for each in tls) if tls and kind == "tcp" else (None, None)
         )
-        self._sockets: list[socket.socket] | None = None
+        sockets = None
         self.address = address
         if kind == "unix":
             _leave_for_owner(host)
         else:
-            self._sockets = [_bound(host, port)]
-            bound = self._sockets[0].getsockname()
+            sockets = [_bound(host, port)]
+            bound = sockets[0].getsockname()
             self.address = join_address(bound[0], bound[1])
-        self._server = _Server(
-            uvicorn.Config(
-                _ending_streams(application),
-                uds=host if kind == "unix" else None,
-                ssl_certfile=certificate,
-                ssl_keyfile=key,
-                lifespan="off",
-                log_config=None,
-                access_log=False,
-                backlog=BACKLOG,
-                ws="none",
-                http=partial(Caller, max_callers=max_callers),  # type: ignore[arg-type]  # it is only called
-                proxy_headers=False,  # or any client on loopback could claim an address by X-Forwarded-For
-                timeout_graceful_shutdown=1,
-            )
+        self._server = AsgiServer(
+            _ending_streams(application),
+            sockets,
+            uds=host if kind == "unix" else None,
+            ssl_certfile=certificate,
+            ssl_keyfile=key,
+            backlog=BACKLOG,
+            http=partial(Caller, max_callers=max_callers),  # type: ignore[arg-type]  # it is only called
+            proxy_headers=False,  # or any client on loopback could claim an address by X-Forwarded-For
         )
         self._renewed = _Renewed(certificate, key) if certificate and key else None
-        self._task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Returns once it listens. Raises OSError where it can't."""
-        self._task = asyncio.get_running_loop().create_task(self._server.serve(self._sockets))
-        while not self._server.started:
-            if self._task.done():
-                await self._task
-                raise OSError("the HTTP server did not start")
-            await asyncio.sleep(0.01)
+        await self._server.start()
         if self._server.config.ssl is not None:  # OpenSSL calls it also for clients that name no server
             self._server.config.ssl.sni_callback = self._renewed
 
     async def stop(self) -> None:
-        self._server.should_exit = True
-        if self._task is not None:
-            await self._task
-        for each in self._sockets or ():
-            each.close()
+        await self._server.stop()

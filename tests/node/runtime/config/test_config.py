@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from node.errors import Refused
+from node.inputs.settings import documented_defaults
 from node.runtime.addresses import join_address, split_address
-from node.runtime.config.documented import documented_defaults
 from node.runtime.config.model import KINDS, BackendConfig, FrontendConfig, StandaloneConfig, load
 from node.runtime.runtime import SystemRuntime
 
