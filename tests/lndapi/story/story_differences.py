@@ -74,7 +74,7 @@ DELIBERATE = {
         "wallet/fee: inputs.0.txid_*",
         "wallet/sent: amount",
         "wallet/sent: total_fees",
-        "wallet/sent: dest_addresses.1",
+        "wallet/sent: dest_addresses.0",
         "wallet/sent: output_details.1.*",
         "wallet/sent: previous_outpoints.0.outpoint",
     ),
@@ -98,4 +98,5 @@ BY_CHANCE = (
     "channels/peers: peers.?.ping_time",
     "channels/*output_index",
     "wallet/*output_index",
+    "payments/*.channel_update.channel_flags",  # the direction follows from the node ids
 )
