@@ -1,14 +1,11 @@
 """A simulated peer that has a worker's process to itself, and the configuration of any simulated peer."""
 
-import sys
 from pathlib import Path
 from typing import Any
 
+from lnsim.peers.worker.process import main
 from lnsim.process.json_lines import Remote
 from lnsim.process.process import Supervisor
-
-WORKER_ARGV = (sys.executable, "-m", "lnsim.peers.worker.process")
-LIGHT_WORKER_ARGV = (*WORKER_ARGV, "--light")  # its nodes sync no disk
 
 
 class Peer:
@@ -18,7 +15,7 @@ class Peer:
         self.name = name
         self.node_id = ""
         self.address = ""  # where it listens
-        self._worker = Remote(name, WORKER_ARGV)
+        self._worker = Remote(name, main, True)
 
     async def spawn(self, supervisor: Supervisor) -> None:
         """Start the process; it loads its code and waits for `begin`."""

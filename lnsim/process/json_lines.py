@@ -1,27 +1,28 @@
-"""Requests and answers as JSON lines: a process of ours takes them on stdin, the one that started it sends them.
+"""Requests and answers as JSON lines, between a process of ours and the one that started it with `multiprocess`.
 
 In: `{"id": 1, "target": "", "call": NAME, "arguments": {...}}`. Out: `{"id": 1, "result": ...}` or
 `{"id": 1, "error": "...", "code": "..."}`.
 """
 
 import asyncio
-import contextlib
+import os
 import signal
-import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import socket
+from collections.abc import Awaitable, Callable, Mapping
 from itertools import count
-from typing import Any
+from pathlib import Path
+from typing import Any, cast
 
 import msgspec
 from msgspec import Struct
+from multiprocess.connection import Connection
 
 from lnsim.process.api_client import CallFailed
-from lnsim.process.process import Child, Supervisor
-
-MAX_LINE_BYTES = 64 << 20  # the whole graph of a node travels as one line
+from lnsim.process.process import MAX_LINE_BYTES, Child, Supervisor
+from lnsim.process.spawn import Process
+from node.runtime import logs
 
 Answer = Callable[[str, str, Mapping[str, Any]], Awaitable[Any]]  # target, name, arguments; raises CallFailed
-Failed = Callable[[str, BaseException], None]
 
 
 class Request(Struct, frozen=True):
@@ -31,82 +32,130 @@ class Request(Struct, frozen=True):
     arguments: dict[str, Any] = {}
 
 
-class Server:
-    """The end in the process that was started."""
+class _Outbox:
+    """What is said in one turn of the loop leaves in one write: under load each payment is a request."""
 
-    def __init__(self, answer: Answer, failed: Failed) -> None:
-        """`failed` hears of a request that met a fault of ours, and ends the process."""
-        self._answer = answer
-        self._failed = failed
-        self._tasks: set[asyncio.Task[None]] = set()
+    def __init__(self, writer: asyncio.StreamWriter) -> None:
+        self._writer = writer
+        self._lines: list[bytes] = []
 
-    async def run(self, ready: Mapping[str, Any]) -> None:
-        """Say `ready`, then answer until end of file (whoever started us is gone) or SIGTERM."""
-        stopped = asyncio.Event()
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopped.set)
-        reading = asyncio.create_task(self._read())
-        waiting = asyncio.create_task(stopped.wait())
-        _write(ready)
-        await asyncio.wait((reading, waiting), return_when=asyncio.FIRST_COMPLETED)
-        for task in (reading, waiting, *self._tasks):
-            task.cancel()
+    def send(self, message: object) -> None:
+        if not self._lines:
+            asyncio.get_running_loop().call_soon(self._flush)
+        self._lines.append(msgspec.json.encode(message) + b"\n")
 
-    async def _read(self) -> None:
-        reader = asyncio.StreamReader(limit=MAX_LINE_BYTES)
-        await asyncio.get_running_loop().connect_read_pipe(
-            lambda: asyncio.StreamReaderProtocol(reader), sys.stdin
-        )
-        while line := await reader.readline():
-            request = msgspec.json.decode(line, type=Request)
-            task = asyncio.create_task(self._respond(request), name=request.call)
-            self._tasks.add(task)
-            task.add_done_callback(self._ended)
+    def _flush(self) -> None:
+        if not self._writer.is_closing():  # else nobody is there to read
+            self._writer.write(b"".join(self._lines))
+        self._lines.clear()
 
-    async def _respond(self, request: Request) -> None:
+
+async def _streams(connection: Connection) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """A connection's own methods block, so the loop takes its socket over."""
+    with connection:
+        taken = socket.socket(fileno=os.dup(connection.fileno()))
+    return await asyncio.open_unix_connection(sock=taken, limit=MAX_LINE_BYTES)
+
+
+def crash(task: str, error: BaseException) -> None:
+    """A fault of ours in a process that was started: end at once, so that nobody measures half of it."""
+    logs.get("worker").error("task_failed", task=task, exc_info=error)
+    os._exit(1)
+
+
+async def serve(connection: Connection, answer: Answer) -> None:
+    """In the process that was started: say that it is ready, then answer until end of file or SIGTERM."""
+    reader, writer = await _streams(connection)
+    outbox, tasks = _Outbox(writer), set[asyncio.Task[None]]()
+
+    async def respond(request: Request) -> None:
         try:
-            result = await self._answer(request.target, request.call, request.arguments)
+            result = await answer(request.target, request.call, request.arguments)
+            outbox.send({"id": request.id, "result": result})
         except CallFailed as error:
-            _write({"id": request.id, "error": str(error), "code": error.error_code})
-        else:
-            _write({"id": request.id, "result": result})
+            outbox.send({"id": request.id, "error": str(error), "code": error.error_code})
+        except Exception as error:  # noqa: BLE001 - a fault of ours
+            crash(request.call, error)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._failed(task.get_name(), error)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, writer.transport.abort)
+    outbox.send({"pid": os.getpid()})
+    async for line in reader:
+        if writer.is_closing():
+            break
+        task = asyncio.create_task(respond(msgspec.json.decode(line, type=Request)))
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
+    for task in tasks:
+        task.cancel()
 
 
-def _write(message: Mapping[str, Any]) -> None:
-    line = msgspec.json.encode(message) + b"\n"
-    with contextlib.suppress(BrokenPipeError):  # nobody is there to read; end of file on stdin ends us
-        sys.stdout.buffer.write(line)
-        sys.stdout.buffer.flush()
+class _Spawned(Child):
+    """A `Process` under a supervisor. Its connection takes the place of stdin and stdout."""
+
+    outbox: _Outbox  # from `start` on
+
+    def __init__(self, name: str, directory: Path, work: tuple[Any, ...]) -> None:
+        super().__init__(name, (), directory)
+        self._work = work
+
+    async def _spawn(self) -> asyncio.subprocess.Process:
+        process = Process(*self._work, log=self._log)
+        handle = _Handle(process, *await _streams(process.open()))
+        self.outbox = _Outbox(handle.stdin)
+        return cast(asyncio.subprocess.Process, handle)
+
+
+class _Handle:
+    """As much of asyncio's subprocess as a `Child` uses."""
+
+    def __init__(self, process: Process, stdout: asyncio.StreamReader, stdin: asyncio.StreamWriter) -> None:
+        self.pid: int = process.pid
+        self.returncode: int | None = None
+        self.stdout, self.stdin = stdout, stdin
+        self._gone = asyncio.Event()
+        asyncio.get_running_loop().add_reader(process.sentinel, self._reap, process)
+
+    def send_signal(self, number: int) -> None:
+        os.kill(self.pid, number)
+
+    async def wait(self) -> int | None:
+        await self._gone.wait()
+        return self.returncode
+
+    def _reap(self, process: Process) -> None:
+        asyncio.get_running_loop().remove_reader(process.sentinel)
+        process.join()
+        self.returncode = process.exitcode
+        process.close()
+        self.stdin.close()
+        self._gone.set()
 
 
 class Remote:
-    """Our end of a process that we start: `spawn` it, then `call`."""
+    """Our end of a process that runs `main(connection, *arguments)`, which calls `serve`: `spawn` it, then `call`."""
 
-    def __init__(self, name: str, argv: Sequence[str]) -> None:
+    def __init__(self, name: str, main: Callable[..., None], *arguments: Any) -> None:
         self.name = name
-        self._argv = argv
-        self._child: Child | None = None
+        self._work = main, *arguments
+        self._child: _Spawned | None = None
         self._ids = count(1)
         self._waiting: dict[int, asyncio.Future[Any]] = {}
 
     async def spawn(self, supervisor: Supervisor) -> None:
         """Returns once it is ready. Raises ProcessFailed."""
-        self._child = await supervisor.start(self.name, self._argv)
-        self._child.on_line = self._line
-        self._child.on_exit.append(self._gone)
+        child = _Spawned(self.name, supervisor.directory, self._work)
+        child.on_line = self._line
+        child.on_exit.append(self._gone)
+        await supervisor.look_after(child)
+        self._child = child
 
     async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any:
         """Raises CallFailed with the other side's own words, or where the process is gone."""
         if self._child is None or self._child.pid is None:
             raise CallFailed(f"{self.name} is not running")
         number = next(self._ids)
-        line = msgspec.json.encode(Request(number, name, target, dict(arguments)))
+        self._child.outbox.send(Request(number, name, target, dict(arguments)))
         future = self._waiting[number] = asyncio.get_running_loop().create_future()
-        self._child.write(line)
         try:
             return await future
         finally:

@@ -7,8 +7,9 @@ import os
 import signal
 import sys
 import sysconfig
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any
 
 import msgspec
@@ -18,9 +19,10 @@ from msgspec import Struct
 READY_TIMEOUT_S = 60.0  # a cold start of everything on a loaded machine
 STOP_GRACE_S = 5.0  # from SIGTERM to SIGKILL
 POLL_S = 0.05
+ASK_EVERY_S = 0.1  # whether a program is ready
 RESTART_PAUSE_S = 1.5  # what a service manager waits, long enough to see the gap
 MAX_QUICK_EXITS = 5  # a process that ends this often without getting ready is given up
-MAX_LINE_BYTES = 16 << 20  # the results of a long load run travel as one line
+MAX_LINE_BYTES = 64 << 20  # the whole graph of a node travels as one line
 PR_SET_PDEATHSIG = 1  # <linux/prctl.h>
 LOG_TAIL_CHARACTERS = 2_000
 
@@ -44,7 +46,7 @@ def command(name: str) -> list[str]:
     script = Path(sysconfig.get_path("scripts")) / name
     if script.exists():
         return [sys.executable, str(script)]
-    module = {"lnsim": "lnsim.commands.cli", "lnnode": "node.cli"}[name]
+    module = {"lnsim": "lnsim.commands.cli", "lnnode": "node.cli", "lntor": "tor.cli"}[name]
     return [sys.executable, "-c", f"from {module} import main; main()"]
 
 
@@ -53,6 +55,9 @@ class Child:
 
     ready_timeout_s = READY_TIMEOUT_S
     stop_signal = signal.SIGTERM
+    user: int | None = None  # whose it is, where not ours
+    environment: Mapping[str, str] = MappingProxyType({})  # beside ours
+    speaks = True  # on stdin and stdout; else its stdout goes to its log
 
     def __init__(self, name: str, argv: Sequence[str], directory: Path) -> None:
         self.name = name
@@ -96,15 +101,17 @@ class Child:
 
     async def _spawn(self) -> asyncio.subprocess.Process:
         parent = os.getpid()
+        # These are for the user's own node, and would override the files that we write.
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("LNNODE_")}
         with self._log.open("ab") as log:
             return await asyncio.create_subprocess_exec(
                 *self._argv,
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
+                stdin=asyncio.subprocess.PIPE if self.speaks else asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.PIPE if self.speaks else log,
                 stderr=log,
-                # These are for the user's own node, and would override the files that we write.
-                env={name: value for name, value in os.environ.items() if not name.startswith("LNNODE_")},
                 limit=MAX_LINE_BYTES,
+                user=self.user,
+                env={**inherited, **self.environment},
                 start_new_session=True,  # Ctrl-C is for us: we stop them in order
                 preexec_fn=lambda: die_with(parent),
             )
@@ -174,15 +181,12 @@ class Child:
                 self._process.send_signal(number)
 
     async def _follow(self, process: asyncio.subprocess.Process, came_up: asyncio.Future[Ready]) -> None:
-        assert process.stdout is not None
-        async for line in process.stdout:
-            if not came_up.done():
-                self._first_line(line, came_up)
-            elif self.on_line is not None:
-                self.on_line(line)
-        self._ended(await process.wait(), came_up)
-
-    def _ended(self, status: int, came_up: asyncio.Future[Ready]) -> None:
+        if process.stdout is not None:
+            with contextlib.suppress(ConnectionError):  # it ended with lines of ours unread
+                async for line in process.stdout:
+                    if line.endswith(b"\n"):  # else it was killed amid this one
+                        self._heard(line, came_up)
+        status = await process.wait()
         self.is_up = False
         self._past_cpu_s = self._usage.cpu_s
         if not came_up.done():
@@ -195,9 +199,58 @@ class Child:
             for told in self.on_exit:
                 told(self, status)
 
-    def _first_line(self, line: bytes, came_up: asyncio.Future[Ready]) -> None:
-        with contextlib.suppress(msgspec.DecodeError):
-            came_up.set_result(msgspec.json.decode(line, type=Ready))
+    def _heard(self, line: bytes, came_up: asyncio.Future[Ready]) -> None:
+        if not came_up.done():
+            with contextlib.suppress(msgspec.DecodeError):
+                came_up.set_result(msgspec.json.decode(line, type=Ready))
+        elif self.on_line is not None:
+            self.on_line(line)
+
+
+class Program(Child):
+    """A program that does not say when it is ready, so it is asked. What it starts itself ends with it."""
+
+    speaks = False
+
+    def __init__(
+        self,
+        name: str,
+        argv: Sequence[str],
+        directory: Path,
+        is_ready: Callable[[], Awaitable[bool]],
+        within_s: float = READY_TIMEOUT_S,
+    ) -> None:
+        super().__init__(name, argv, directory)
+        self.ready_timeout_s = within_s
+        self._is_ready = is_ready
+
+    async def stop(self, grace_s: float = STOP_GRACE_S) -> None:
+        below: list[psutil.Process] = []
+        with contextlib.suppress(psutil.Error):
+            below = [] if self._measured is None else self._measured.children(recursive=True)
+        await super().stop(grace_s)
+        for process in below:
+            with contextlib.suppress(psutil.Error):
+                process.kill()
+
+    async def _follow(self, process: asyncio.subprocess.Process, came_up: asyncio.Future[Ready]) -> None:
+        asking = asyncio.create_task(self._ask(came_up), name=f"ask {self.name}")
+        try:
+            await super()._follow(process, came_up)
+        finally:
+            asking.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await asking
+
+    async def _ask(self, came_up: asyncio.Future[Ready]) -> None:
+        while not came_up.done():  # `start` cancels it when the time is up
+            if await self._is_ready() and not came_up.done():
+                came_up.set_result({})
+            await asyncio.sleep(ASK_EVERY_S)
+
+    def _heard(self, line: bytes, came_up: asyncio.Future[Ready]) -> None:
+        if self.on_line is not None:
+            self.on_line(line)
 
 
 def die_with(parent: int) -> None:
@@ -214,14 +267,14 @@ class Supervisor:
     def __init__(self, directory: Path, report: Callable[[str, str], None]) -> None:
         self.children: dict[str, Child] = {}
         self.given_up: list[str] = []
-        self._directory = directory
+        self.directory = directory
         self._report = report  # (kind, text): what a person should see
         self._restarts: set[asyncio.Task[None]] = set()
         self._every_pid: list[psutil.Process] = []
         self._others = set(psutil.Process().children(recursive=True))  # there before us: not ours to end
 
     async def start(self, name: str, argv: Sequence[str], *, restart: bool = False) -> Child:
-        child = Child(name, argv, self._directory)
+        child = Child(name, argv, self.directory)
         await self.look_after(child, restart=restart)
         return child
 

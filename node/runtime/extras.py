@@ -10,6 +10,7 @@ from node.errors import Refused
 EXTRA_OF = {
     "boto3": "aws",
     "botocore": "aws",
+    "multiprocess": "sim",
     "pbk": "sim",
     "plotly": "sim",
     "psutil": "sim",

@@ -52,7 +52,8 @@ def explore(
     time, done, broken = TimeLeft(), 0, list[Tried]()
     if not json:
         typer.echo("the first seeds run", nl=False)
-    for tried in search(scenario, numbers, jobs, until_s, what_breaks):
+    searching = search(scenario, numbers, jobs, until_s, what_breaks)
+    for tried in searching:
         done += 1
         if tried.complaints:
             broken.append(tried)
@@ -64,6 +65,7 @@ def explore(
             share = max(done / seeds if seeds else 0.0, time.passed_s / until_s if until_s else 0.0)
             told = f"{done} seeds in {spoken(time.passed_s)}, {len(broken)} broken{time.told(share)}"
             typer.echo(f"\r{told:60}", nl=False)
+    searching.close()
     if not json:
         typer.echo()
     elapsed_s = time.passed_s

@@ -7,10 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from lnsim.peers.foreign.driver import BitcoindAt
-from lnsim.peers.foreign.process import Program
 from lnsim.process.api_client import CallFailed, ChainRpc
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import Supervisor
+from lnsim.process.process import Program, Supervisor
 
 START_S = 60.0
 MINER = "miner"  # the wallet that blocks pay

@@ -1,7 +1,7 @@
 """What is asked of a node of another implementation, whichever it is: each has a driver that knows its ways."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Protocol, runtime_checkable
 
@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from lnsim.process.api_client import ChainRpc
 from lnsim.process.ports import LOOPBACK, ReservedPort
+from lnsim.process.process import Child
 
 COINS = 10  # of a wallet, so that several channels can be funded from confirmed ones
 PAYMENT_S = 60
@@ -130,10 +131,8 @@ class Driver(ABC):
         self._listens.close()
         self._commanded.close()
 
-    @property
-    def environment(self) -> Mapping[str, str]:
-        """What its process needs there, beside ours."""
-        return {}
+    def adapt(self, child: Child) -> None:  # noqa: B027 - most need nothing
+        """Its process, before that starts: for an environment, or stdin and stdout."""
 
     @abstractmethod
     async def command(self) -> Sequence[str]:
@@ -212,16 +211,3 @@ class Holding(Protocol):
         ...
 
     async def cancel(self, payment_hash: str) -> None: ...
-
-
-class Speaking(Driver):
-    """Of a node that takes its commands as lines on stdin, and answers on stdout."""
-
-    say: Callable[[bytes], None]  # set by who starts it
-
-    @abstractmethod
-    def heard(self, line: bytes) -> None: ...
-
-    @abstractmethod
-    def ended(self) -> None:
-        """Nothing more will be heard."""

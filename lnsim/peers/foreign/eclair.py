@@ -1,7 +1,7 @@
 """Eclair, driven over its HTTP API; its coins are in a wallet of the chain's."""
 
 from base64 import b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import aiohttp
@@ -10,6 +10,7 @@ from lnsim.peers.foreign.driver import KnownEdge, Payment, PaymentFailed, PeerCh
 from lnsim.peers.foreign.wallet import ChainWallet
 from lnsim.process.api_client import CallFailed, Unreachable
 from lnsim.process.ports import LOOPBACK
+from lnsim.process.process import Child
 from lnsim.process.waiting import wait_until
 
 CALL_S = 90.0
@@ -31,9 +32,8 @@ class Eclair(ChainWallet):
 
     _http: aiohttp.ClientSession | None = None
 
-    @property
-    def environment(self) -> Mapping[str, str]:
-        return {"JAVA_OPTS": "-Xmx512m"}
+    def adapt(self, child: Child) -> None:
+        child.environment = {"JAVA_OPTS": "-Xmx512m"}
 
     async def command(self) -> Sequence[str]:
         if not (self.directory / "eclair.conf").exists():

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -22,6 +22,7 @@ from lnsim.peers.foreign.electrum_server import ElectrumServer
 from lnsim.peers.foreign.gossip_feed import NodeAt, feed
 from lnsim.peers.foreign.proxy import Proxy
 from lnsim.process.api_client import CallFailed, ChainRpc, Unreachable
+from lnsim.process.process import Child
 from lnsim.process.waiting import wait_until
 from node.errors import ErrorCode
 
@@ -54,9 +55,8 @@ class Electrum(Driver):
         self._feed: asyncio.Task[None] | None = None
         self._opening = asyncio.Lock()  # two opens at once would take the same coin
 
-    @property
-    def environment(self) -> Mapping[str, str]:
-        return {"HOME": str(self.directory)}
+    def adapt(self, child: Child) -> None:
+        child.environment = {"HOME": str(self.directory)}
 
     async def command(self) -> Sequence[str]:
         settings = {

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -16,10 +16,10 @@ from lnsim.peers.foreign.driver import (
     PaymentFailed,
     PeerChannel,
     Sent,
-    Speaking,
 )
 from lnsim.peers.foreign.wallet import ChainWallet
 from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.process import Child
 from lnsim.process.waiting import wait_until
 from node.crypto.hashes import sha256
 
@@ -39,10 +39,11 @@ class LdkFailed(CallFailed):
     """It answered a command with an error."""
 
 
-class Ldk(ChainWallet, Speaking):
+class Ldk(ChainWallet):
     """Options (fees, anchors, announced, port, ...) are those of peer.mjs, by their names there."""
 
     program = "node"
+    say: Callable[[bytes], None]  # a line to its stdin
 
     def __init__(
         self, path: str, name: str, directory: Path, bitcoind: BitcoindAt, **options: object
@@ -74,6 +75,10 @@ class Ldk(ChainWallet, Speaking):
         return bool(self.node_id)
 
     # what goes over its stdin and stdout
+
+    def adapt(self, child: Child) -> None:
+        child.speaks, child.on_line, self.say = True, self.heard, child.write
+        child.on_exit.append(lambda *_: self.ended())
 
     def heard(self, line: bytes) -> None:
         message = json.loads(line)

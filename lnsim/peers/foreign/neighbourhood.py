@@ -14,10 +14,10 @@ from lnsim.peers.foreign.electrum import Electrum
 from lnsim.peers.foreign.ldk import Ldk
 from lnsim.peers.foreign.lnd import Lnd
 from lnsim.peers.foreign.node import NeighbourNode
-from lnsim.peers.foreign.process import Program
 from lnsim.peers.foreign.programs import require
 from lnsim.peers.gauges import Measured
 from lnsim.peers.hub import Hub
+from lnsim.process.process import Program
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.model import OURS, Topology
 from lnsim.scenario.network import mortals, node_names, wallets
@@ -110,7 +110,9 @@ class Neighbourhood:
             await driver.leave()
 
     async def _start(self, driver: Driver, hub: Hub) -> None:
-        child = self._children[driver.name] = await Program.of(driver, hub.directory)
+        child = Program(driver.name, await driver.command(), hub.directory, driver.is_ready, driver.start_s)
+        self._children[driver.name] = child
+        driver.adapt(child)
         await hub.supervisor.look_after(child, restart=driver.name in self._mortals)
 
     async def _endow(self, hub: Hub) -> None:

@@ -8,9 +8,9 @@ from typing import Any, Protocol
 from lnsim.peers.gauges import Gauges, Measured, answered
 from lnsim.peers.generator import GeneratorGauge
 from lnsim.peers.hub import Purse
-from lnsim.peers.peer import LIGHT_WORKER_ARGV
 from lnsim.peers.worker.handles import Commanded
 from lnsim.peers.worker.pool import NodeConfig, SwarmConfig, crews, hosted, populate
+from lnsim.peers.worker.process import main
 from lnsim.process.json_lines import Remote
 from lnsim.process.process import Supervisor
 from lnsim.process.waiting import all_of
@@ -56,7 +56,7 @@ class Processes:
         return (os.cpu_count() or 1) + 1
 
     async def start(self, count: int) -> Sequence[Hired]:
-        self._workers = [Remote(f"worker{number}", LIGHT_WORKER_ARGV) for number in range(1, count + 1)]
+        self._workers = [Remote(f"worker{number}", main, False) for number in range(1, count + 1)]
         await all_of(*(worker.spawn(self._supervisor) for worker in self._workers))
         return self._workers
 

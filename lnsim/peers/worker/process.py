@@ -1,53 +1,32 @@
-"""A worker in its own process, commanded by JSON lines (`lnsim.process.json_lines`); `lnsim.peers.worker.worker.Worker` has the names.
+"""A worker in its own process, commanded by JSON lines; `lnsim.peers.worker.worker.Worker` has the names."""
 
-Load runs in here, so that a payment costs its maker no trip between processes. With `--light`, what its nodes promise is
-not synced to a disk (`lnsim.peers.worker.light_runtime`): so the generator leaves the disk to the node that it measures.
-"""
-
-import os
-import sys
+from multiprocess.connection import Connection
 
 from lnsim.peers.worker.light_runtime import LightRuntime, light_store
 from lnsim.peers.worker.many_hosts import ManyHosts
 from lnsim.peers.worker.pool import RUDE
 from lnsim.peers.worker.worker import Worker
-from lnsim.process.json_lines import Server
+from lnsim.process.json_lines import crash, serve
 from lnsim.process.loop import run
 from node.runtime import logs
 from node.runtime.config.model import LogConfig
 from node.runtime.files import raise_file_limit
 from node.runtime.runtime import SystemRuntime
 
-LIGHT = "--light"
 
-
-async def _serve() -> None:
-    worker = Worker(_light, store=light_store) if LIGHT in sys.argv else Worker(_whole)
-    try:
-        await Server(worker.call, _fail).run({"ready": "worker", "pid": os.getpid()})
-    finally:
-        await worker.stop()
-
-
-def _whole(name: str) -> SystemRuntime:
-    return ManyHosts(_fail) if name == RUDE else SystemRuntime(_fail)
-
-
-def _light(name: str) -> SystemRuntime:
-    return ManyHosts(_fail) if name == RUDE else LightRuntime(_fail)
-
-
-def _fail(task: str, error: BaseException) -> None:
-    """A fault of ours: end at once, so that nobody measures half a worker."""
-    logs.get("worker").error("task_failed", task=task, exc_info=error)
-    os._exit(1)
-
-
-def main() -> None:
+def main(connection: Connection, is_durable: bool) -> None:
+    """Unless `is_durable`, its nodes sync no disk: the generator leaves that to the node that it measures."""
     raise_file_limit()
     logs.configure(LogConfig(level="warning"), process="worker")
-    run(_serve())
+    run(_serve(connection, is_durable))
 
 
-if __name__ == "__main__":
-    main()
+async def _serve(connection: Connection, is_durable: bool) -> None:
+    def runtime(name: str) -> SystemRuntime:
+        return (ManyHosts if name == RUDE else SystemRuntime if is_durable else LightRuntime)(crash)
+
+    worker = Worker(runtime) if is_durable else Worker(runtime, store=light_store)
+    try:
+        await serve(connection, worker.call)
+    finally:
+        await worker.stop()

@@ -14,6 +14,7 @@ import psutil
 from lnsim.peers.worker.light_runtime import LightRuntime, light_store
 from lnsim.peers.worker.worker import WORKER, Worker
 from lnsim.process.api_client import CallFailed
+from lnsim.process.json_lines import crash
 from node.runtime import logs
 from node.runtime.config.model import LogConfig
 from node.runtime.files import raise_file_limit
@@ -33,7 +34,7 @@ class RayWorker:
     async def begin(self) -> int:
         """Its process's id."""
         self._place = Path(await asyncio.to_thread(tempfile.mkdtemp, prefix="lnsim-ray-"))
-        self._worker = Worker(lambda _name: LightRuntime(_fail), store=light_store)
+        self._worker = Worker(lambda _name: LightRuntime(crash), store=light_store)
         return os.getpid()
 
     async def call(self, target: str, name: str, arguments: bytes) -> tuple[bool, Any]:
@@ -64,9 +65,3 @@ class RayWorker:
     def _home(self, name: str) -> Path:
         assert self._place is not None
         return self._place / name
-
-
-def _fail(task: str, error: BaseException) -> None:
-    """A fault of ours: end at once, so that nobody measures half a worker."""
-    logs.get("worker").error("task_failed", task=task, exc_info=error)
-    os._exit(1)

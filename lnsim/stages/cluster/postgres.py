@@ -10,8 +10,7 @@ import tempfile
 from importlib.util import find_spec
 from pathlib import Path
 
-from lnsim.peers.foreign.process import Program
-from lnsim.process.process import ProcessFailed, Supervisor
+from lnsim.process.process import ProcessFailed, Program, Supervisor
 from node.backend.store.store import Store
 from node.errors import Refused
 

@@ -29,7 +29,7 @@ from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, node_settings, wallets
 from lnsim.scenario.stage import Chain, LinkState, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
-from lnsim.stages.cluster.link_proxy import ARGV as LINKS_ARGV
+from lnsim.stages.cluster import link_proxy
 from lnsim.stages.cluster.others import OtherClusters
 from lnsim.stages.cluster.postgres import Postgres
 from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
@@ -268,8 +268,8 @@ class ClusterStage(RealStage):
         return {} if port is None else {"admin": join_address(LOOPBACK, port.number)}
 
     def _link_proxy(self) -> Remote:
-        addresses = [f"{name}={self._link_address(name)}" for name in self.frontends]
-        return Remote(LINKS, [*LINKS_ARGV, ",".join(self._backend_links), *addresses])
+        addresses = {name: self._link_address(name) for name in self.frontends}
+        return Remote(LINKS, link_proxy.main, ",".join(self._backend_links), addresses)
 
     def _link_address(self, name: str) -> str:
         return f"unix:{self._place / name}.link"

@@ -13,13 +13,12 @@ from lnsim.peers.gauges import Measured
 from lnsim.peers.swarm.crowd import Place
 from lnsim.process.json_lines import Remote
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import Supervisor
+from lnsim.process.process import Program, Supervisor, command
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.model import TorSpec
 from lnsim.scenario.stage import LinkState
-from lnsim.stages.cluster.link_proxy import ARGV as PROXY_ARGV
+from lnsim.stages.cluster import link_proxy
 from lnsim.stages.onion.figures import Outages, Returns
-from lnsim.stages.onion.keeper import ARGV, NAME
 from lnsim.stages.onion.probe import Probe
 from lnsim.stages.onion.tors import DIRECTORIES, Tors
 from node.runtime.addresses import join_address
@@ -27,6 +26,7 @@ from node.runtime.runtime import SystemRuntime
 from tor import admin
 from tor.errors import Refused, Unavailable
 
+NAME = "lntor"
 CONTROL = "control"  # the proxy in front of tor's control socket, and the name of its one link
 TOR = "tor"  # all processes of the network, in figures
 LOOK_S = 0.1
@@ -37,6 +37,8 @@ Say = Callable[[str, str], None]
 
 class OnionSite:
     """Implements `lnsim.scenario.stage.Onion`. `open`, `watch`, use, `close`."""
+
+    _control: Remote  # from `open` on
 
     def __init__(
         self,
@@ -58,7 +60,6 @@ class OnionSite:
         self._recorder = recorder
         self._say = say
         self._ports = {name: ReservedPort(LOOPBACK) for name in frontends}
-        self._control = Remote(CONTROL, ())
         self._runtime = SystemRuntime(self._failed)
         self._outages = Outages(recorder.observe)
         self._returns = Returns(recorder.observe)
@@ -84,13 +85,12 @@ class OnionSite:
     async def open(self) -> None:
         """Returns once clients can find the service. Raises ProcessFailed, CallFailed."""
         await self.tors.start()
-        self._control = Remote(
-            CONTROL, [*PROXY_ARGV, self.tors.control, f"{CONTROL}={self._control_address}"]
-        )
+        self._control = Remote(CONTROL, link_proxy.main, self.tors.control, {CONTROL: self._control_address})
         await self._control.spawn(self._supervisor)
         path = self._directory / f"{NAME}.yaml"
         path.write_bytes(msgspec.yaml.encode(self._config()))
-        await self._supervisor.start(NAME, [*ARGV, str(path)], restart=True)
+        argv = [*command(NAME), "run", "--config", str(path)]
+        await self._supervisor.look_after(Program(NAME, argv, self._directory, self._look), restart=True)
         self._tasks.append(asyncio.create_task(self._look_again(), name="look at lntor"))
         await self._published(DIRECTORIES)
         self.address = str(self.picture["address"])
@@ -200,11 +200,12 @@ class OnionSite:
             await self._look()
             await asyncio.sleep(LOOK_S)
 
-    async def _look(self) -> None:
+    async def _look(self) -> bool:
+        """Whether lntor answered."""
         try:
             picture = await asyncio.to_thread(admin.call, self._admin, "GET", "/status")
         except (Unavailable, Refused):
-            return  # it is starting, or was killed: its last word stands
+            return False  # it is starting, or was killed: its last word stands
         with contextlib.suppress(KeyError):
             if self.picture and self.picture["address"] not in (None, picture["address"]):
                 self._recorder.count("onion.address_changes")
@@ -219,6 +220,7 @@ class OnionSite:
                 is_up=child is not None and child.is_up,
                 is_target=bool(up.get(self._target(name))) and picture["in_sync"],
             )
+        return True
 
     def sample(self) -> None:
         """Gauges; asked for once a second."""

@@ -11,11 +11,10 @@ import aiohttp
 from story.story_client import Client, Stream
 
 from lnsim.peers.foreign.bitcoind import Bitcoind
-from lnsim.peers.foreign.process import Program
 from lnsim.peers.hub import Hub, Purse
 from lnsim.peers.peer import bitcoind_config
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import command
+from lnsim.process.process import Program, command
 from lnsim.process.waiting import wait_until
 
 WAIT_S = 120

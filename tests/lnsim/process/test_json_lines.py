@@ -1,43 +1,117 @@
-"""Our end of a process of ours: whatever becomes of it, whoever asked it something hears so."""
+"""Functions of ours in processes of their own: whatever becomes of one, whoever asked it something hears so."""
 
 import asyncio
+import os
 import signal
+import subprocess
 import sys
-from pathlib import Path
 
+import psutil
 import pytest
 
 from lnsim.process.api_client import CallFailed
-from lnsim.process.json_lines import Remote
-from lnsim.process.process import Supervisor
+from lnsim.process.json_lines import Remote, serve
+from lnsim.process.process import ProcessFailed, Supervisor
 
 pytestmark = pytest.mark.e2e
 
-SILENT = [sys.executable, "-c", "import signal; print('{}', flush=True); signal.pause()"]
-LIMIT_S = 10
+LIMIT_S = 60
 
 
-async def asked(directory: Path) -> tuple[Supervisor, "asyncio.Task[object]"]:
-    """A process that never answers, and a question that is put to it."""
-    supervisor = Supervisor(directory, lambda *_: None)
-    remote = Remote("x", SILENT)
-    await remote.spawn(supervisor)
-    question = asyncio.create_task(remote.call("", "anything", {}))
-    await asyncio.sleep(0)  # it has been put
-    return supervisor, question
+def greeter(connection, greeting):
+    async def answer(target, name, arguments):
+        if name == "never":
+            await asyncio.Event().wait()
+        if name == "refuse":
+            raise CallFailed("not today", error_code="busy")
+        return f"{greeting} {target}" * arguments["times"]
+
+    asyncio.run(serve(connection, answer))
 
 
-async def test_one_that_dies_fails_what_it_was_asked(tmp_path: Path) -> None:
-    supervisor, question = await asked(tmp_path)
-    supervisor.children["x"].kill()
+@pytest.fixture
+async def supervisor(tmp_path):
+    made = Supervisor(tmp_path, lambda *_: None)
+    yield made
+    await made.stop()
+    assert made.left_over() == 0
+
+
+@pytest.fixture
+async def remote(supervisor):
+    made = Remote("x", greeter, "hello")
+    await made.spawn(supervisor)
+    return made
+
+
+async def test_each_question_gets_its_own_answer_and_a_stop_fails_what_is_left(supervisor, remote):
+    never = asyncio.create_task(remote.call("", "never", {}))
+    answers = await asyncio.gather(*(remote.call("you", "greet", {"times": times}) for times in (500_000, 1)))
+    assert answers == ["hello you" * 500_000, "hello you"]
+    with pytest.raises(CallFailed, match="not today") as refused:
+        await remote.call("", "refuse", {})
+    assert refused.value.error_code == "busy"
+    await supervisor.stop()
+    with pytest.raises(CallFailed, match="x ended with status 0"):
+        await never
+    assert not supervisor.given_up
+
+
+async def test_one_that_dies_with_a_question_unread_fails_it(supervisor, remote):
+    child = supervisor.children["x"]
+    os.kill(child.pid, signal.SIGSTOP)
+    question = asyncio.create_task(remote.call("", "never", {}))
+    for _ in range(2):  # until it has been written
+        await asyncio.sleep(0)
+    child.kill()
     with pytest.raises(CallFailed, match=f"x ended with status {-signal.SIGKILL}"):
-        await asyncio.wait_for(question, LIMIT_S)
+        await question
     assert supervisor.given_up == ["x"]
 
 
-async def test_one_that_is_stopped_does_so_too(tmp_path: Path) -> None:
-    supervisor, question = await asked(tmp_path)
-    await supervisor.stop()
-    with pytest.raises(CallFailed, match=f"x ended with status {-signal.SIGTERM}"):
-        await asyncio.wait_for(question, LIMIT_S)
-    assert not supervisor.given_up
+async def test_a_fault_of_ours_ends_it_and_is_in_its_log(supervisor, remote):
+    with pytest.raises(CallFailed, match="x ended with status 1"):
+        await remote.call("you", "greet", {})
+    assert "KeyError" in (supervisor.directory / "x.log").read_text()
+
+
+async def test_one_that_ends_early_is_told_with_its_own_words(supervisor):
+    with pytest.raises(ProcessFailed, match="missing 1 required positional argument"):
+        await Remote("x", greeter).spawn(supervisor)
+
+
+UNGUARDED = """
+import signal
+from lnsim.process.spawn import Process
+
+def busy(connection):
+    import signal
+    connection.send("up")
+    while True:
+        signal.pause()
+
+print("once", flush=True)
+signal.signal(signal.SIGINT, signal.default_int_handler)
+connection = Process(busy).open()
+try:
+    print(connection.recv(), flush=True)
+    connection.recv()
+except KeyboardInterrupt:
+    pass
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells a child of its parent's death")
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=["ctrl-c", "kill"])
+def test_a_script_without_a_guard_runs_once_and_leaves_no_process(tmp_path, number):
+    (tmp_path / "script.py").write_text(UNGUARDED)
+    argv = [sys.executable, tmp_path / "script.py"]
+    with subprocess.Popen(
+        argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True
+    ) as parent:
+        said = [parent.stdout.readline() for _ in range(2)]
+        children = psutil.Process(parent.pid).children(recursive=True)
+        os.killpg(parent.pid, number)
+        rest, _ = parent.communicate(timeout=LIMIT_S)  # its child holds the same pipe until it is gone
+    assert (said, rest) == (["once\n", "up\n"], "")
+    assert len(children) == 1

@@ -1,0 +1,75 @@
+"""A function of ours in a process of its own, started by `multiprocess`: the simulator's workers, and those of `explore`."""
+
+import io
+import os
+import signal
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from multiprocess import context, popen_spawn_posix, reduction, spawn, util
+from multiprocess.connection import Connection, Pipe
+
+from lnsim.process.process import die_with
+
+
+class _Launcher(popen_spawn_posix.Popen):  # type: ignore[misc]  # multiprocess has no types
+    """The start method "spawn", for a library that is called from other people's programs.
+
+    The stock one runs the caller's main script again in the child, and starts a resource tracker that stays as long as
+    the caller does. Our children need nothing from that script, and share no semaphores or memory.
+    """
+
+    def _launch(self, process: "Process") -> None:
+        pickled = io.BytesIO()
+        context.set_spawning_popen(self)
+        try:
+            reduction.dump({"sys_path": sys.path}, pickled)
+            reduction.dump(process, pickled)
+        finally:
+            context.set_spawning_popen(None)
+        self.sentinel, held_by_child = os.pipe()
+        read_by_child, to_child = os.pipe()
+        self.finalizer = util.Finalize(self, util.close_fds, (self.sentinel, to_child))
+        inherited = [*self._fds, read_by_child, held_by_child]
+        # Ctrl-C is for the parent, which stops its children in order. They inherit the mask.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        try:
+            argv = spawn.get_command_line(pipe_handle=read_by_child)
+            self.pid = util.spawnv_passfds(spawn.get_executable(), argv, inherited)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+            util.close_fds(read_by_child, held_by_child)
+        with os.fdopen(to_child, "wb", closefd=False) as file:
+            file.write(pickled.getbuffer())
+
+
+class Process(context.SpawnProcess):  # type: ignore[misc]  # multiprocess has no types
+    """Runs `main(connection, *arguments)` in a new interpreter. The kernel ends it with the thread that started it."""
+
+    _Popen = _Launcher
+
+    def __init__(self, main: Callable[..., None], *arguments: Any, log: Path | None = None) -> None:
+        """`log` gets its stdout and stderr; without one they are ours."""
+        super().__init__(daemon=True)
+        # Unpickling imports modules for a second: by then it has to have its log, and die with us.
+        self._work = bytes(reduction.ForkingPickler.dumps((main, arguments)))
+        self._log = log
+
+    def open(self) -> Connection:
+        """Start it. Returns our end of its connection, which reads end of file once it is gone."""
+        ours, self._connection = Pipe()
+        with self._connection:
+            self.start()
+        return ours
+
+    def run(self) -> None:
+        os.setsid()
+        die_with(self._parent_pid)
+        if self._log is not None:
+            with self._log.open("ab") as log:
+                os.dup2(log.fileno(), sys.stdout.fileno())
+                os.dup2(log.fileno(), sys.stderr.fileno())
+        main, arguments = reduction.ForkingPickler.loads(self._work)
+        main(self._connection, *arguments)
