@@ -143,7 +143,7 @@ class Frontend:
     def join(self, connection):
         """A session whose handshake has run."""
         self.connections[connection.number] = connection
-        session = self.link._new_session(connection.number, "")
+        session = self.link.new_session(connection.number, "")
         session.node_id, session.state = connection.node_id, SessionState.INIT
         connection.way.send(connection.other.frontend.up, frames.control(_ready(connection)))
 
