@@ -93,7 +93,7 @@ class Ledger:
 
     def forgive(self, mined: AbstractSet[str]) -> None:
         """Whose revoked commitment no block took, as a newer one of the same channel came first, has stolen nothing."""
-        for txid in self._thefts.keys() - mined:
+        for txid in sorted(self._thefts.keys() - mined):
             cheater, stake_msat = self._thefts.pop(txid)
             self.stakes_msat[cheater] -= stake_msat
         self.stakes_msat += Counter()  # without those that have nothing at stake
@@ -142,7 +142,7 @@ class Ledger:
                 lost_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=False)
                 self.moved_msat[HUB] += lost_msat
                 self.moved_msat[payee] -= lost_msat
-        for name in self.nodes.keys() - {HUB} if self.forced else ():
+        for name in sorted(self.nodes.keys() - {HUB}) if self.forced else ():
             await self._learn_returnable(name)
 
     async def _arrived_msat(self, payment_hash: str, payee: str, taken: Collection[Taken]) -> int:

@@ -34,13 +34,13 @@ async def read(nodes: Mapping[str, Node]) -> dict[str, Totals]:
 
 def attribute(before: Mapping[str, Totals], after: Mapping[str, Totals], ledger: Ledger) -> None:
     """In a network a payer does not know who took which part of its fee; who keeps books does."""
-    for name in before.keys() & after.keys() if not (ledger.hub_alone or ledger.forced) else ():
+    for name in sorted(before.keys() & after.keys()) if not (ledger.hub_alone or ledger.forced) else ():
         ledger.earned(name, after[name].since(before[name]).forward_fees_msat)
 
 
 def differences(before: Mapping[str, Totals], after: Mapping[str, Totals], ledger: Ledger) -> Iterator[str]:
     """Nothing is known of payments that were decided on the chain."""
-    for name in before.keys() & after.keys() if not ledger.forced else ():
+    for name in sorted(before.keys() & after.keys()) if not ledger.forced else ():
         told = after[name].since(before[name])
         for field, there in ledger.totals(name).items():
             if (here := getattr(told, field)) != there:

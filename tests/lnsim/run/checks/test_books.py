@@ -288,3 +288,22 @@ def test_in_a_network_a_node_has_what_its_own_books_say_that_it_earned():
         "hub: -1 msat that no payment explains",
         "b: +1 msat that no payment explains",
     ]
+
+
+async def test_payers_are_asked_in_an_order_that_no_hash_seed_changes():
+    """In a world each call is in the trace, which must be the same in every process."""
+    asked = []
+
+    class Payer:
+        def __init__(self, name):
+            self.name = name
+
+        async def call(self, _name, **_):
+            asked.append(self.name)
+            return []
+
+    names = [f"payers{number:02}" for number in range(20)]
+    ledger = Ledger({name: Payer(name) for name in names}, {}, hub_alone=True)
+    ledger.forced["a channel"] = names[0]
+    await ledger.learn_unclaimed()
+    assert asked == names
