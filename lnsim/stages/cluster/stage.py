@@ -85,7 +85,8 @@ class ClusterStage(RealStage):
         self.cluster.is_standalone = not topology.cluster.frontends
         self._pair = Pair(self.cluster, partial(note_takeover, recorder)) if self._postgres else None
         self._backend_links = self._pair.links if self._pair else [self.cluster.link]
-        self.hub = self._api = self._pair or self.cluster.api
+        self._direct = self.cluster.api
+        self.hub = self._api = self._pair or self._direct
         if bitcoind is not None:
             self.cluster.chain_program = Bitcoind(bitcoind, txindex=bool(self._neighbours.groups))
         if web:
@@ -100,6 +101,7 @@ class ClusterStage(RealStage):
         self._by_onion = {name for group, spec in by_onion for name in node_names(group, spec)}
 
     async def start(self) -> None:
+        await self._direct.keep_alive()
         opening = [] if self.onion is None else [self.onion.open()]
         await all_of(self._start_hub(), self.fleet.hire(), *opening)
         self.hub_id = self.cluster.node_id
@@ -122,6 +124,7 @@ class ClusterStage(RealStage):
                 await self.onion.close()
             standby = [self._pair.standby] if self._pair else []  # before the leader, or it would take over
             await self.cluster.stop([*self._neighbours.names, *self._others.processes, *standby])
+            await self._direct.close()
             self._others.close()
             if self._postgres is not None:
                 self._postgres.close()
