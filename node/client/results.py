@@ -97,7 +97,7 @@ class Peer(Struct, frozen=True):
     connected: bool
     frontend: str | None
     session: str | None
-    address: str | None
+    address: str
     channels: int
 
 
@@ -138,7 +138,7 @@ class Channel(Struct, frozen=True):
     depth: int
     funding_txid: str | None
     closing_txid: str | None
-    failure: str | None
+    failure: str
 
 
 class Opened(Struct, frozen=True):
@@ -177,10 +177,11 @@ class InvoiceHtlc(Struct, frozen=True):
     resolved_s: float | None
     state: str
     custom_records: dict[str, str]
+    accountable: int | None
 
 
 class Invoice(Struct, frozen=True):
-    """An invoice or a received keysend. Deliver once `paid` is true; `state` is `held` while a hold invoice waits."""
+    """An invoice or a received keysend. `state` is open, held, settled, cancelled, or stranded (on-chain claims pending)."""
 
     payment_hash: str
     bolt11: str
@@ -198,9 +199,9 @@ class Invoice(Struct, frozen=True):
     number: int
     paid_number: int
     created_s: float
-    received_s: float | None
+    received_s: float
     preimage: str | None
-    expires_at_s: float | None
+    expires_at_s: int | None
     expired: bool
     lost_msat: int
     custom_records: dict[str, str]
@@ -283,7 +284,7 @@ class Forward(Struct, frozen=True):
     in_msat: int
     out_msat: int
     fee_msat: int
-    took_ms: float
+    took_ms: int
     status: str
     reason: str
     in_htlc_id: int | None

@@ -1,14 +1,10 @@
 """The smaller references, and the generated blocks of hand-written pages."""
 
-import inspect
-import re
 import tomllib
 from itertools import zip_longest
 
 from markup import ROOT, codes, page, table
 
-from lnsim.run.cashier import Outcome
-from lnsim.run.script import User
 from node.backend.features import FEATURES
 from node.errors import ErrorCode
 from node.wire.features import Feature
@@ -21,36 +17,6 @@ def error_codes() -> str:
         "should match on the code and never on the message. Codes are added, but not renamed or removed.",
         table(("Code", "Meaning"), ((f"`{code.value}`", code.description) for code in ErrorCode)),
     )
-
-
-def python_api() -> str:
-    rows = [
-        (f"`{_usage(name, each)}`", inspect.getdoc(each))
-        for name, each in vars(User).items()
-        if name[0] != "_"
-    ]
-    return page(
-        "Python API",
-        "A [`python` workload](../simulate/tutorial.md#write-a-workload-in-python) defines `async def user(me: User)`.\n"
-        "This is the only supported Python interface; control a node through its [HTTP API](api.md).",
-        "```python\nfrom lnsim.run.script import User\n```",
-        "## User",
-        inspect.getdoc(User),
-        table(("Member", "Description"), rows),
-        "## Outcome",
-        inspect.getdoc(Outcome),
-        table(
-            ("Field", "Type"),
-            ((f"`{name}`", kind.__name__) for name, kind in Outcome.__annotations__.items()),
-        ),
-    )
-
-
-def _usage(name: str, member) -> str:
-    if isinstance(member, property):
-        return f"me.{name}"
-    signature = re.sub(r"self(, )?|\b(\w+\.)+(?=[A-Z])", "", str(inspect.signature(member)))
-    return f"{'await ' * inspect.iscoroutinefunction(member)}me.{name}{signature}"
 
 
 def feature_bits() -> str:

@@ -17,6 +17,7 @@ import cli_page
 import code_pages
 import field_pages
 import lnd_page
+import python_page
 import telemetry_pages
 from inline_numbers import with_current_numbers
 from markup import ROOT
@@ -31,7 +32,7 @@ PAGES = {
     "error-codes.md": code_pages.error_codes,
     "log-events.md": telemetry_pages.log_events,
     "lnd-api-calls.md": lnd_page.calls,
-    "python-api.md": code_pages.python_api,
+    "python-api.md": python_page.python_api,
     "scenario-fields.md": field_pages.scenario_fields,
 }
 BLOCKS = {

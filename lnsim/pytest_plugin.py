@@ -1,0 +1,36 @@
+"""The `lnsim_cluster` fixture. Every pytest run of the environment loads this module, so it imports little."""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+from node.errors import Refused
+from node.runtime.extras import needing_extras
+
+if TYPE_CHECKING:
+    from lnsim.testing import Cluster
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Keep pytest from rewriting the assertions of our whole distribution, which takes seconds. No public call does."""
+    marked: set[str] = getattr(early_config.pluginmanager.rewrite_hook, "_must_rewrite", set())
+    marked -= {"lnsim", "node", "lndapi", "tor"}
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "lnsim_cluster(**arguments): arguments of lnsim.testing.Cluster")
+
+
+@pytest.fixture
+def lnsim_cluster(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
+    """A new funded regtest cluster with peers. The marker of the same name takes the arguments of `Cluster`."""
+    marker = request.node.get_closest_marker("lnsim_cluster")
+    try:
+        with needing_extras():
+            from lnsim.testing import Cluster  # noqa: PLC0415 - needs the extra
+    except Refused as error:
+        raise pytest.fail.Exception(f"lnsim_cluster: {error}", pytrace=False) from None
+    with Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster:
+        yield cluster

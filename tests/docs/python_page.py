@@ -1,0 +1,216 @@
+"""The reference of the public Python API. Signatures, fields and descriptions come from the code."""
+
+import inspect
+import re
+import typing
+
+from markup import page, table
+from msgspec import Struct
+
+import lnsim
+from lnsim import client, testing
+from lnsim.run.cashier import Outcome
+from lnsim.run.script import User
+from node.client import events, results
+from node.client.calls import Calls, TypedCall
+from node.rpc import errors
+
+HEAD = """
+| Import | Use | Needs |
+|---|---|---|
+| [`lnsim.client`](#client) | Control a running node | the base install |
+| [`lnsim.run`](#run-a-scenario) | Run a scenario | `lnsim[sim]` |
+| [`lnsim_cluster`, `lnsim.testing`](#test-an-application) | Test an application against a regtest cluster | `lnsim[sim]` |
+| [`lnsim.run.script.User`](#user) | Write a workload | `lnsim[sim]` |
+
+The names on this page are typed (`py.typed`) and keep working in later releases. **Everything else in `lnsim`, `node`,
+`lndapi` and `tor` is internal,** and may change in any release.
+
+Three examples run as they are: [receive a payment](../../examples/receive_payment.py),
+[run a scenario](../../examples/run_scenario.py) and [test a shop](../../examples/test_shop.py).
+"""
+CLIENT = """
+```python
+from lnsim.client import Client, InvoiceEvent
+
+node = Client.from_config("~/.lnnode/standalone.yaml")  # or Client("HOST:PORT", "password")
+with node.events("invoice") as events:
+    print(node.invoice(21_000, "tea").bolt11)
+    for event in events:
+        if isinstance(event, InvoiceEvent) and event.paid:
+            print(event.description, event.received_msat)
+```
+"""
+CALLS = """
+Both clients have these. The [HTTP API](api.md) explains their arguments, and `call` reaches all its other calls. Note that
+`open` and `close` are about channels, not about the client.
+"""
+EVENTS = """
+`events` returns an `EventStream` for `with` and `for`, or an `AsyncEventStream` for `async with` and `async for`. The
+subscription is in place inside the `with` block, so start what you wait for there. Each entry is an `Event`, the union of
+the classes below. Ignore those that you do not know: later releases add more.
+
+When the backend stops, the stream raises `Unreachable`, and does not reconnect. Subscribe again, then catch up with
+`invoices`, `payments` or `forwards`, passing the last `number` as `after`. A stream that has timed out is closed too.
+"""
+ERRORS = """
+A failed call raises an `ApiError`. Its `code` is a string that equals a member of [`ErrorCode`](error-codes.md), or
+`unreachable`, or a code of a later release. The client never repeats a call by itself.
+"""
+RUN = """
+```python
+import lnsim
+
+result = lnsim.run("scenario.yaml", world=True, seed=1, overrides={"duration_s": 5})
+assert result.holds, result.command
+print(result.metrics["payments.settled"])
+```
+"""
+FIXTURE = """
+Installing lnsim gives pytest the fixture `lnsim_cluster`: a new `Cluster` for each test that asks for it. It needs no
+Docker and no bitcoind, and leaves no process or file behind. Without the `sim` extra, only those tests fail.
+
+```python
+@pytest.mark.lnsim_cluster(peers=1)  # optional: the arguments of Cluster
+def test_checkout(lnsim_cluster):
+    invoice = lnsim_cluster.node.invoice(50_000, "tea")
+    assert lnsim_cluster.peers[0].pay(invoice.bolt11).settled
+```
+
+To share one cluster between tests, write `with Cluster() as cluster: yield cluster` in a session fixture. All methods block;
+in an asynchronous test, use `asyncio.to_thread` where the application must go on meanwhile, as for a hold invoice.
+"""
+WORKLOAD = """
+A [`python` workload](../simulate/tutorial.md#write-a-workload-in-python) defines `async def user(me: User)`.
+
+```python
+from lnsim.run.script import User
+```
+"""
+
+
+def python_api() -> str:
+    return page("Python API", HEAD, *_client(), *_run(), *_testing(), *_workload())
+
+
+def _client() -> list[str]:
+    base = client.Client.__bases__[0]
+    made = [
+        (f"`Client{_signature(base.__init__).removesuffix(' -> None')}`", inspect.getdoc(base.__init__)),
+        (f"`Client.from_config{_signature(client.Client.from_config)}`", inspect.getdoc(base.from_config)),
+    ]
+    typed = {name: each.declared for name, each in vars(Calls).items() if isinstance(each, TypedCall)}
+    return [
+        "## Client",
+        CLIENT,
+        table(("Class", "Description"), _described([client.Client, client.AsyncClient])),
+        table(("Member", "Description"), [*made, *_members(vars(client.Client), "node")]),
+        "### Typed calls",
+        CALLS,
+        table(("Call", "Description"), _members(typed, "node")),
+        "### Results",
+        "Results are frozen. Fields that a later release adds are ignored, and states are strings.",
+        _structs(_classes(results)),
+        "### Events",
+        EVENTS,
+        _structs(_classes(events)),
+        "### Errors",
+        ERRORS,
+        table(("Class", "Meaning"), _described(_classes(errors))),
+    ]
+
+
+def _run() -> list[str]:
+    call = type(lnsim.run).__call__
+    signature = _signature(call).replace("'", "")
+    return [
+        "## Run a scenario",
+        RUN,
+        f"`lnsim.run{signature}`",
+        inspect.getdoc(call),
+        _structs([lnsim.RunResult, lnsim.Check]),
+        "The [scenario reference](../simulate/scenario-reference.md) lists the keys of `metrics`.",
+    ]
+
+
+def _testing() -> list[str]:
+    start = testing.Cluster.__init__
+    return [
+        "## Test an application",
+        FIXTURE,
+        "### Cluster",
+        f"`lnsim.testing.Cluster{_signature(start).removesuffix(' -> None')}`",
+        inspect.getdoc(start),
+        inspect.getdoc(testing.Cluster),
+        table(("Method", "Description"), _members(vars(testing.Cluster), "cluster")),
+        "### SimulatedPeer",
+        inspect.getdoc(testing.SimulatedPeer),
+    ]
+
+
+def _workload() -> list[str]:
+    return [
+        "## User",
+        WORKLOAD,
+        inspect.getdoc(User),
+        table(("Member", "Description"), _members(vars(User), "me")),
+        "### Outcome",
+        inspect.getdoc(Outcome),
+        table(
+            ("Field", "Type"), ((f"`{name}`", _type(kind)) for name, kind in Outcome.__annotations__.items())
+        ),
+    ]
+
+
+def _classes(module) -> list[type]:
+    found = [
+        each
+        for each in vars(module).values()
+        if isinstance(each, type) and each.__module__ == module.__name__
+    ]
+    assert {each.__name__ for each in found} <= set(client.__all__), "export it in node/client/__init__.py"
+    return found
+
+
+def _described(classes) -> list[tuple[str, str]]:
+    return [(f"`{each.__name__}`", inspect.getdoc(each)) for each in classes]
+
+
+def _structs(classes) -> str:
+    def fields(kind) -> str:
+        own = {name: typing.get_type_hints(kind)[name] for name in kind.__annotations__}
+        own |= {
+            n: typing.get_type_hints(p.fget)["return"]
+            for n, p in vars(kind).items()
+            if isinstance(p, property)
+        }
+        inherited = [f"those of `{base.__name__}`" for base in kind.__bases__ if base is not Struct]
+        return ", ".join([*inherited, *(f"`{name}: {_type(each)}`" for name, each in own.items())])
+
+    return table(
+        ("Class", "Description", "Fields"),
+        ((*row, fields(each)) for row, each in zip(_described(classes), classes, strict=True)),
+    )
+
+
+def _members(members, owner: str) -> list[tuple[str, str]]:
+    def usage(name: str, member) -> str:
+        if isinstance(member, property):
+            return f"{owner}.{name}"
+        return f"{'await ' * inspect.iscoroutinefunction(member)}{owner}.{name}{_signature(member)}"
+
+    return [
+        (f"`{usage(name, each)}`", inspect.getdoc(each)) for name, each in members.items() if name[0] != "_"
+    ]
+
+
+def _signature(function) -> str:
+    return _unqualified(re.sub(r"\(self(, )?", "(", str(inspect.signature(function))))
+
+
+def _type(kind) -> str:
+    return _unqualified(inspect.formatannotation(kind))
+
+
+def _unqualified(text: str) -> str:
+    return re.sub(r"\b([a-z_]+\.)+(?=[A-Z])", "", text)

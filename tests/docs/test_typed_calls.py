@@ -1,0 +1,83 @@
+"""The typed client declares what a real backend takes and answers. The calls are those made for the API reference."""
+
+import asyncio
+import inspect
+from collections import defaultdict
+
+import msgspec
+import pytest
+from api_page import busy_backend, responses
+
+from node.backend.api.commands import Commands
+from node.backend.books.events import KINDS
+from node.client.calls import Calls, TypedCall
+from node.client.events import BY_KIND
+
+TYPED = {name: each.declared for name, each in vars(Calls).items() if isinstance(each, TypedCall)}
+REMEDY = "make node/client/results.py match"
+
+
+def drift(answers: list, kind) -> set[str]:
+    """The fields that only the answers have, or only the type. Raises where a value has another type."""
+    answers = msgspec.json.decode(msgspec.json.encode(answers))
+    typed = [{} for _ in answers] if kind is None else msgspec.convert(answers, list[kind])
+    return paths(answers) ^ paths(msgspec.to_builtins(typed))
+
+
+def paths(value, prefix: str = "") -> set[str]:
+    if isinstance(value, dict):
+        return {
+            path for key, each in value.items() for path in (prefix + key, *paths(each, f"{prefix}{key}."))
+        }
+    return {path for each in value for path in paths(each, prefix)} if isinstance(value, list) else set()
+
+
+def test_drift_is_found_in_either_direction():
+    kind = msgspec.defstruct("Kind", [("both", int), ("typed", int, 0)])
+    assert drift([[{"both": 1, "answered": 2}]], list[kind]) == {"typed", "answered"}
+    with pytest.raises(msgspec.ValidationError):
+        drift([{"both": None}], kind)
+
+
+@pytest.mark.parametrize("name", TYPED)
+def test_a_typed_call_has_the_backends_arguments(name):
+    def defaults(function):
+        return {each.name: each.default for each in inspect.signature(function).parameters.values()}
+
+    assert defaults(TYPED[name]) == defaults(getattr(Commands, name)), "make node/client/calls.py match"
+
+
+async def test_typed_results_and_events_have_the_backends_fields():
+    answers, events = defaultdict(list), defaultdict(list)
+
+    async def listen(stream):
+        async for event in stream:
+            events[event.pop("kind")].append(event)
+
+    async with busy_backend() as road:
+        ask = road.ask
+
+        async def noted(name, **arguments):
+            answers[name].append(await ask(name, **arguments))
+            return answers[name][-1]
+
+        listening = asyncio.create_task(listen(await ask("events")))
+        road.ask = noted
+        await road.bench.settle()
+        await road.forward(b"b" * 32)
+        for name, answer in (await responses(road)).items():
+            answers[name].append(answer)
+        for name in ("channels", "peers", "invoices", "payments"):  # with closes, and nobody connected
+            await noted(name)
+        await noted("forwards", failed=True)
+        listening.cancel()
+        await asyncio.wait([listening])
+
+    for name, declared in TYPED.items():
+        assert any(answers[name]) or name == "disconnect", f"{name} answered nothing to compare"
+        assert drift(answers[name], inspect.signature(declared).return_annotation) == set(), (
+            f"{name}: {REMEDY}"
+        )
+    assert set(BY_KIND) == {*KINDS, "missed"} == set(events)
+    for kind, entries in events.items():
+        assert drift(entries, BY_KIND[kind]) == set(), f"{kind} event: {REMEDY}"
