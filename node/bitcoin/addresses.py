@@ -1,7 +1,5 @@
 """On-chain addresses and their networks."""
 
-from contextlib import suppress
-
 import wallycore
 
 from node.bitcoin.scripts import is_witness_program
@@ -19,17 +17,20 @@ def address_of(script: bytes, network: str) -> str | None:
         return None
 
 
+def script_of(address: str, network: str) -> bytes | None:
+    """None where it is no address of this network."""
+    prefix = PREFIXES[network]
+    try:
+        if address.lower().startswith(f"{prefix}1"):
+            return bytes(wallycore.addr_segwit_to_bytes(address, prefix, 0))
+        return bytes(wallycore.address_to_scriptpubkey(address, _base58(network)))
+    except ValueError:
+        return None
+
+
 def networks_of(address: str) -> list[str]:
     """Those on which it is valid."""
-    found = []
-    for network, prefix in PREFIXES.items():
-        with suppress(ValueError):
-            if address.lower().startswith(f"{prefix}1"):
-                wallycore.addr_segwit_to_bytes(address, prefix, 0)
-            else:
-                wallycore.address_to_scriptpubkey(address, _base58(network))
-            found.append(network)
-    return found
+    return [network for network in PREFIXES if script_of(address, network) is not None]
 
 
 def _base58(network: str) -> int:

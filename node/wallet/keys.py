@@ -43,6 +43,10 @@ class Descriptor(Struct, frozen=True):
     address_type: KeyType
     is_change: bool
 
+    @property
+    def branch(self) -> Branch:
+        return Branch(self.address_type, self.is_change)
+
 
 class Keychain:
     """Printing it shows no secret."""

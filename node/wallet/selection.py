@@ -1,0 +1,193 @@
+"""Coin selection for withdrawals and funding transactions. Fee bumps of closes have their own: `channel.onchain.fee_inputs`."""
+
+from collections.abc import Iterator, Sequence
+
+from msgspec import Struct
+
+from node.bitcoin.block import compact_size
+from node.bitcoin.fees import DUST_P2WPKH_SAT
+from node.bitcoin.scripts import is_witness_program
+from node.bitcoin.transaction import Output
+from node.channel.onchain.claim_fees import INCREMENT_PER_KW, fee_sat
+from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, MIN_SPLIT_SAT, P2WPKH_INPUT_WEIGHT, Utxo
+from node.errors import Refused
+
+BARE_WEIGHT = 34  # version, locktime and the segwit marker
+MAX_WEIGHT = 400_000  # of a standard transaction
+MAX_FEE_SAT = 10_000_000  # Bitcoin Core's default -maxtxfee
+MIN_RESERVE_UTXO_SAT = 10_000  # a smaller one pays for no fee bump by itself
+MIN_RESERVE_UTXOS = 2  # one for the commitment's CPFP child, one for an HTLC transaction
+DUST_RELAY_SAT_PER_VBYTE = 3
+
+
+class Order(Struct, frozen=True, kw_only=True):
+    outputs: tuple[Output, ...]
+    feerate_per_kw: int
+    less_fee: bool = False  # the fee comes out of the first output
+    required: tuple[Utxo, ...] = ()  # are spent in any case
+    replaced_fee_sat: int = 0  # of the transaction that this replaces by RBF
+    reserve_sat: int = 0  # the anchor reserve
+
+
+class Plan(Struct, frozen=True):
+    inputs: tuple[Utxo, ...]
+    outputs: tuple[Output, ...]  # the order's, after any fee
+    change_sat: tuple[int, ...]
+    fee_sat: int
+
+
+def reserve_utxos(reserve_sat: int) -> int:
+    """In how many confirmed UTXOs the anchor reserve is kept, since concurrent fee bumps cannot share one."""
+    return max(MIN_RESERVE_UTXOS, -(-reserve_sat // MIN_SPLIT_SAT)) if reserve_sat else 0
+
+
+def is_economical(utxo: Utxo, feerate_per_kw: int) -> bool:
+    """Whether it is worth more than spending it costs."""
+    return _value_sat(utxo, feerate_per_kw) > 0
+
+
+def dust_limit_sat(script: bytes) -> int:
+    """The smallest output to it that Bitcoin Core relays."""
+    return DUST_RELAY_SAT_PER_VBYTE * (_size(script) + (67 if is_witness_program(script) else 148))
+
+
+def select(order: Order, free: Sequence[Utxo], others: Sequence[Utxo] = ()) -> Plan:
+    """Pay the order from `free`. `others` stay in the wallet, and count towards the reserve. Raises Refused.
+
+    Confirmed UTXOs come first, and those that make up the anchor reserve last. Where too few of those are left, the
+    change is split into new ones.
+    """
+    usable = sorted(
+        (each for each in free if is_economical(each, order.feerate_per_kw)), key=lambda each: each.sat
+    )
+    for pool in _pools(usable, order.reserve_sat):
+        if (inputs := _gather(order, pool)) is not None:
+            taken = {each.outpoint for each in inputs}
+            return _checked(_split(order, inputs, [u for u in (*usable, *others) if u.outpoint not in taken]))
+    held_sat = sum(each.sat for each in (*order.required, *usable))
+    raise Refused(
+        f"insufficient funds: {sum(each.sat for each in order.outputs)} sat and the fee at {order.feerate_per_kw} "
+        f"sat/kw are more than the {held_sat} sat in the UTXOs that can be used; see `coins`"
+    )
+
+
+def _pools(usable: Sequence[Utxo], reserve_sat: int) -> Iterator[Sequence[Utxo]]:
+    """Ascending by amount, as `usable` is."""
+    kept, kept_sat = set[tuple[bytes, int]](), 0
+    for each in usable:
+        if len(kept) >= reserve_utxos(reserve_sat) and kept_sat >= reserve_sat:
+            break
+        if not each.ancestor_weight and each.sat >= MIN_RESERVE_UTXO_SAT:
+            kept.add(each.outpoint)
+            kept_sat += each.sat
+    spare = [each for each in usable if each.outpoint not in kept]
+    yield [each for each in spare if not each.ancestor_weight]
+    yield spare
+    if kept:
+        yield usable
+
+
+def _gather(order: Order, pool: Sequence[Utxo]) -> tuple[Utxo, ...] | None:
+    """The largest UTXOs until one more suffices, and then the smallest that does."""
+    rate = 0 if order.less_fee else order.feerate_per_kw
+    inputs, left = list(order.required), list(pool)
+    while (lacking_sat := _lacking_sat(order, inputs)) > 0 or not inputs:
+        if not left:
+            return None
+        while lacking_sat > 0 and left:  # by an estimate, which the loop around it corrects
+            is_last = _value_sat(left[-1], rate) >= lacking_sat
+            at = next(n for n, u in enumerate(left) if _value_sat(u, rate) >= lacking_sat) if is_last else -1
+            inputs.append(left.pop(at))
+            lacking_sat -= _value_sat(inputs[-1], rate)
+        if not inputs:
+            inputs.append(left.pop(0))
+    return tuple(inputs)
+
+
+def _lacking_sat(order: Order, inputs: Sequence[Utxo]) -> int:
+    lacking_sat = sum(each.sat for each in order.outputs) - sum(each.sat for each in inputs)
+    if not order.outputs:  # it needs change, then
+        return lacking_sat + _fee_sat(order, inputs, 1) + _least_change_sat(order)
+    return lacking_sat if order.less_fee else lacking_sat + _fee_sat(order, inputs, 0)
+
+
+def _split(order: Order, inputs: tuple[Utxo, ...], left: Sequence[Utxo]) -> Plan:
+    """With as many change outputs as the reserve lacks and the change allows."""
+    over_sat = sum(each.sat for each in inputs) - sum(each.sat for each in order.outputs)
+    lacking = reserve_utxos(order.reserve_sat) - sum(each.sat >= MIN_RESERVE_UTXO_SAT for each in left)
+    left_sat = sum(each.sat for each in left)
+    for count in range(max(0, lacking) + 1, 0, -1):
+        paid_sat = _fee_sat(order, inputs, count)
+        change_sat = over_sat if order.less_fee else over_sat - paid_sat
+        is_ample = change_sat >= count * MIN_SPLIT_SAT and left_sat + change_sat >= order.reserve_sat
+        if is_ample or (count == 1 and change_sat >= _least_change_sat(order)):
+            parts = (*[MIN_SPLIT_SAT] * (count - 1), change_sat - MIN_SPLIT_SAT * (count - 1))
+            return Plan(inputs, _less(order, paid_sat), parts, paid_sat)
+    paid_sat = max(over_sat, _fee_sat(order, inputs, 0))
+    return Plan(inputs, _less(order, paid_sat - over_sat), (), paid_sat)
+
+
+def _less(order: Order, sat: int) -> tuple[Output, ...]:
+    if not order.less_fee:
+        return order.outputs
+    first, *others = order.outputs
+    return (Output(first.sat - sat, first.script), *others)
+
+
+def _checked(plan: Plan) -> Plan:
+    for output in plan.outputs:
+        if output.sat < (least_sat := dust_limit_sat(output.script)):
+            raise Refused(
+                f"an output of {max(0, output.sat)} sat is dust, which no node relays; pay at least {least_sat} sat, "
+                f"besides the fee of {plan.fee_sat} sat"
+            )
+    if _weight(plan.inputs, plan.outputs, len(plan.change_sat)) > MAX_WEIGHT:
+        raise Refused(
+            f"a transaction with {len(plan.inputs)} inputs is above the standard weight of {MAX_WEIGHT}; "
+            "send the amount in parts"
+        )
+    if plan.fee_sat > MAX_FEE_SAT:
+        raise Refused(f"a fee of {plan.fee_sat} sat is above the limit of {MAX_FEE_SAT}; use a lower feerate")
+    assert (
+        sum(u.sat for u in plan.inputs)
+        == sum(o.sat for o in plan.outputs) + sum(plan.change_sat) + plan.fee_sat
+    )
+    return plan
+
+
+def _least_change_sat(order: Order) -> int:
+    """Less is left to the miner: spending it would cost as much."""
+    return max(DUST_P2WPKH_SAT, fee_sat(order.feerate_per_kw, P2WPKH_INPUT_WEIGHT))
+
+
+def _value_sat(utxo: Utxo, feerate_per_kw: int) -> int:
+    """Less the fee for its input, and for ancestors that pay too little."""
+    return utxo.sat - fee_sat(feerate_per_kw, utxo.weight) - _ancestors_lack_sat(utxo, feerate_per_kw)
+
+
+def _ancestors_lack_sat(utxo: Utxo, feerate_per_kw: int) -> int:
+    return utxo.ancestor_weight and max(
+        0, fee_sat(feerate_per_kw, utxo.ancestor_weight) - utxo.ancestor_fee_sat
+    )
+
+
+def _fee_sat(order: Order, inputs: Sequence[Utxo], change_outputs: int) -> int:
+    rate, weight = order.feerate_per_kw, _weight(inputs, order.outputs, change_outputs)
+    parents = {each.outpoint[0]: each for each in inputs if each.ancestor_weight}.values()
+    wanted_sat = fee_sat(rate, weight) + sum(_ancestors_lack_sat(each, rate) for each in parents)
+    return max(
+        wanted_sat, order.replaced_fee_sat and order.replaced_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
+    )
+
+
+def _weight(inputs: Sequence[Utxo], outputs: Sequence[Output], change_outputs: int) -> int:
+    """In whole vbytes, as mempools count."""
+    counts = compact_size(len(inputs)) + compact_size(len(outputs) + change_outputs)
+    size = len(counts) + sum(_size(each.script) for each in outputs)
+    weight = BARE_WEIGHT + 4 * size + sum(each.weight for each in inputs) + change_outputs * CHANGE_WEIGHT
+    return -(-weight // 4) * 4
+
+
+def _size(script: bytes) -> int:
+    """Of an output."""
+    return 8 + len(compact_size(len(script))) + len(script)

@@ -1,0 +1,72 @@
+"""From a plan to a signed transaction."""
+
+from collections.abc import Callable, Mapping, Sequence
+
+import wallycore as wally
+from msgspec.structs import replace
+
+from node.bitcoin.block import serialize_transaction
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output, parse, script_signature
+from node.crypto.keys import sign as sign_ecdsa
+from node.errors import Refused
+from node.wallet.addresses import Addresses
+from node.wallet.selection import Plan
+from node.wallet.tracker import Outpoint
+
+VERSION = 2
+BACKDATED_ONE_IN, MAX_BACKDATED_BLOCKS = 10, 100
+SIGHASH_CACHE_ENTRIES = 16
+
+Draw = Callable[[int], int]  # a random number below its argument
+
+
+def locktime_for(height: int, draw: Draw) -> int:
+    """Anti-fee-sniping as Bitcoin Core does it: no miner gains this fee by mining the tip anew."""
+    return height if draw(BACKDATED_ONE_IN) else max(0, height - draw(MAX_BACKDATED_BLOCKS))
+
+
+def unsigned(plan: Plan, change_scripts: Sequence[bytes], locktime: int, draw: Draw) -> bytes:
+    """It signals RBF, and its change is at random places."""
+    outputs = list(plan.outputs)
+    for sat, script in zip(plan.change_sat, change_scripts, strict=True):
+        outputs.insert(draw(len(outputs) + 1), Output(sat, script))
+    inputs = [Input(*each.outpoint, REPLACEABLE_SEQUENCE) for each in plan.inputs]
+    return serialize_transaction(VERSION, inputs, outputs, locktime)
+
+
+def sign(addresses: Addresses, raw: bytes, previous: Mapping[Outpoint, Output]) -> bytes:
+    """With a witness for each input whose `previous` output is ours; the others stay as they are. Raises Refused."""
+    tx, keys = parse(raw), addresses.keys
+    spent = [previous.get(each.outpoint) for each in tx.inputs]
+    loaded = wally.tx_from_bytes(raw, wally.WALLY_TX_FLAG_USE_WITNESS)
+    scripts, values = wally.map_init(len(spent), None), wally.map_init(len(spent), None)
+    for n, output in enumerate(spent):
+        if output is not None:
+            wally.map_add_integer(scripts, n, output.script)
+            wally.map_add_integer(values, n, output.sat.to_bytes(8, "little"))
+    cache = wally.map_init(SIGHASH_CACHE_ENTRIES, None)  # else the time is quadratic in the inputs
+
+    def digest(n: int, script_code: bytes | None, sighash: int, version: int) -> bytes:
+        found = wally.tx_get_input_signature_hash(
+            loaded, n, scripts, None, values, script_code, 0, wally.WALLY_NO_CODESEPARATOR, None, None, sighash, version, cache
+        )  # fmt: skip
+        return bytes(found)
+
+    inputs = list(tx.inputs)
+    for n, output in enumerate(spent):
+        if output is None or (path := addresses.paths.get(output.script)) is None:
+            continue
+        if path.address_type == "bech32":
+            code = bytes(wally.scriptpubkey_p2pkh_from_bytes(output.script[2:], 0))
+            signed = digest(n, code, wally.WALLY_SIGHASH_ALL, wally.WALLY_SIGTYPE_SW_V0)
+            witness: tuple[bytes, ...] = (
+                script_signature(sign_ecdsa(keys.secret(path), signed)),
+                keys.point(path),
+            )
+        elif None in spent:
+            raise Refused("a Taproot input cannot be signed without the outputs that all other inputs spend")
+        else:
+            signed = digest(n, None, wally.WALLY_SIGHASH_DEFAULT, wally.WALLY_SIGTYPE_SW_V1)
+            witness = (bytes(wally.ec_sig_from_bytes(keys.secret(path), signed, wally.EC_FLAG_SCHNORR)),)
+        inputs[n] = replace(inputs[n], witness=witness)
+    return serialize_transaction(tx.version, inputs, tx.outputs, tx.locktime)

@@ -1,0 +1,356 @@
+"""The wallet's transactions, and the UTXOs that follow from them.
+
+Only facts are kept: a transaction, its block, whether the mempool has it, and whether we still want it to confirm.
+Coins and balances are derived from those, so a reorg, a replacement, an eviction and a restart need no code of their own.
+"""
+
+from collections.abc import Collection, Iterable, Iterator
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.bitcoin.block import Block, ChainTransaction
+from node.bitcoin.transaction import Output
+from node.wallet.addresses import Addresses
+
+Outpoint = tuple[bytes, int]
+
+MATURITY = 101  # confirmations of a coinbase, as Bitcoin Core's wallet counts them
+MAX_INACTIVE = 500  # replaced and evicted transactions that are kept for the history
+NO_TXID = bytes(32)
+
+
+class Known(Struct, frozen=True, gc=False):
+    """A transaction that pays us, spends from us, or conflicts with one that does. Stored as it is."""
+
+    tx: ChainTransaction
+    time_s: int  # when we first saw it
+    height: int = 0  # 0: in no block
+    block_hash: bytes = b""
+    is_sent: bool = False  # by us: it is rebroadcast, and keeps its inputs while no mempool has it
+
+    @property
+    def is_coinbase(self) -> bool:
+        return self.tx.inputs[0].txid == NO_TXID
+
+
+class Coin(Struct, frozen=True, gc=False):
+    outpoint: Outpoint
+    sat: int
+    script: bytes
+    height: int  # 0: unconfirmed
+    is_coinbase: bool = False
+    is_ours: bool = False  # made from our coins alone, and so are its unconfirmed ancestors
+    is_contested: bool = False  # another version of its transaction or of an ancestor may confirm instead
+
+    @property
+    def is_safe(self) -> bool:
+        """Whether a funding transaction can build on it."""
+        return bool(self.height) or (self.is_ours and not self.is_contested)
+
+    def confirmations(self, tip_height: int) -> int:
+        return self.height and tip_height - self.height + 1
+
+
+class Unconfirmed(Struct):
+    """What the transactions outside of blocks do to the confirmed UTXOs."""
+
+    active: dict[bytes, Known]  # in the mempool, or wanted and unopposed; parents first
+    conflicted: set[bytes]  # by a block
+    spent: set[Outpoint]
+    coins: list[Coin]  # of transactions in the mempool
+    waiting: list[Coin]  # of wanted ones that it lacks
+
+
+class Tracker:
+    """Mutable. `changed` collects the txids whose rows are to be written or deleted."""
+
+    def __init__(self, addresses: Addresses, known: Iterable[Known] = ()) -> None:
+        self.addresses = addresses
+        self.known: dict[bytes, Known] = {}
+        self.changed: dict[bytes, None] = {}
+        self.unverified = set[Outpoint]()  # may be spent in a block that is not scanned yet
+        self._mempool = set[bytes]()
+        self._held = set[bytes]()  # fundings: they keep their inputs as what `is_sent` does
+        self._spenders: dict[Outpoint, list[bytes]] = {}
+        self._utxos: dict[Outpoint, Coin] = {}  # as the blocks have them
+        self._outside: dict[bytes, None] = {}  # txids in no block
+        self._derived: Unconfirmed | None = None
+        for each in known:
+            self._insert(each)
+        self._rebuild()
+
+    # what happens
+
+    def concerns(self, tx: ChainTransaction) -> bool:
+        paths, spenders = self.addresses.paths, self._spenders
+        for output in tx.outputs:
+            if output.script in paths:
+                return True
+        for each in tx.inputs:
+            if (each.txid, each.vout) in spenders or (each.txid in self.known and self.ours(each.outpoint)):
+                return True
+        return False
+
+    def connect(self, block: Block, height: int, now_s: int) -> list[Outpoint]:
+        """A block of the active chain, in any order and any number of times. Returns the UTXOs that are new."""
+        new, watched = [], -1
+        while watched != len(self.addresses.paths):  # a payment near the gap limit shows more addresses
+            watched = len(self.addresses.paths)
+            for tx in filter(self.concerns, block.transactions):
+                before = self.known.get(tx.txid) or Known(tx, min(now_s, block.time_s))
+                # with the witness that was mined
+                self._put(known := replace(before, tx=tx, height=height, block_hash=block.hash))
+                new += self._confirm(known)
+        return new
+
+    def disconnect(self, height: int) -> None:
+        """The blocks above this height are gone. Their transactions count again once the mempool is seen to have them."""
+        gone = [each for each in self.known.values() if each.height > height]
+        for known in gone:
+            self._put(replace(known, height=0, block_hash=b""))
+        if gone:
+            self._rebuild()
+
+    def add(self, tx: ChainTransaction, now_s: int) -> bool:
+        """One that may be in the mempool. Whether it concerns us."""
+        if tx.txid not in self.known and self.concerns(tx):
+            self._put(Known(tx, now_s))
+        return tx.txid in self.known
+
+    def set_mempool(self, txids: Iterable[bytes]) -> None:
+        """All of ours that it has."""
+        if (now := set(txids)) != self._mempool:
+            self._mempool, self._derived = now, None
+
+    def set_sent(self, txid: bytes, *, is_sent: bool) -> None:
+        self._put(replace(self.known[txid], is_sent=is_sent))
+
+    def set_held(self, txid: bytes, *, is_held: bool) -> None:
+        (self._held.add if is_held else self._held.discard)(txid)
+        self._derived = None
+
+    def forget(self, txid: bytes) -> None:
+        """An unconfirmed one without children."""
+        for each in self.known.pop(txid).tx.inputs:
+            if txid in (spenders := self._spenders.get(each.outpoint, [])):
+                spenders.remove(txid)
+                if not spenders:
+                    del self._spenders[each.outpoint]
+        del self._outside[txid]
+        self.changed[txid] = self._derived = None
+
+    def prune(self) -> None:
+        """Anybody can send us transactions and replace them. Children go first: their parents show why they are dead."""
+        derived = self.unconfirmed
+        inactive = [
+            txid
+            for txid in self._outside
+            if txid in derived.conflicted or not (txid in derived.active or self._is_wanted(txid))
+        ]
+        inactive.sort(key=lambda txid: self.known[txid].time_s)
+        for txid in inactive[:-MAX_INACTIVE]:
+            if not self.children(txid):
+                self.forget(txid)
+
+    # what follows
+
+    def ours(self, outpoint: Outpoint) -> Output | None:
+        """The output, if it pays us; spent or not."""
+        known = self.known.get(outpoint[0])
+        if known is None or outpoint[1] >= len(known.tx.outputs):
+            return None
+        output = known.tx.outputs[outpoint[1]]
+        return output if output.script in self.addresses.paths else None
+
+    def our_inputs(self, tx: ChainTransaction) -> dict[int, int]:
+        """The amount of each, by position."""
+        return {n: found.sat for n, each in enumerate(tx.inputs) if (found := self.ours(each.outpoint))}
+
+    def our_outputs(self, tx: ChainTransaction) -> frozenset[int]:
+        return frozenset(n for n, each in enumerate(tx.outputs) if each.script in self.addresses.paths)
+
+    def moves_funds(self, tx: ChainTransaction) -> bool:
+        """Else it only conflicts with one that does."""
+        return bool(self.our_outputs(tx) or self.our_inputs(tx))
+
+    def fee_sat(self, tx: ChainTransaction) -> int | None:
+        """None unless every input is ours."""
+        inputs = self.our_inputs(tx)
+        return (
+            sum(inputs.values()) - sum(o.sat for o in tx.outputs) if len(inputs) == len(tx.inputs) else None
+        )
+
+    def children(self, txid: bytes) -> list[bytes]:
+        outputs = range(len(self.known[txid].tx.outputs))
+        return [child for n in outputs for child in self._spenders.get((txid, n), ())]
+
+    def descendants(self, txid: bytes) -> list[bytes]:
+        """With the transaction itself."""
+        found = [txid]
+        for each in found:
+            found += [child for child in dict.fromkeys(self.children(each)) if child not in found]
+        return found
+
+    def rivals(self, tx: ChainTransaction) -> list[bytes]:
+        return [
+            other for each in tx.inputs for other in self._spenders.get(each.outpoint, ()) if other != tx.txid
+        ]
+
+    def ancestors(self, txid: bytes) -> list[Known]:
+        """An unconfirmed transaction, with those that have to confirm before it."""
+        found, waiting = dict[bytes, Known](), [txid]
+        while waiting:
+            if (name := waiting.pop()) in self._outside and name not in found:
+                found[name] = self.known[name]
+                waiting += [each.txid for each in found[name].tx.inputs]
+        return list(found.values())
+
+    def is_in_mempool(self, txid: bytes) -> bool:
+        return txid in self._mempool and txid in self.unconfirmed.active
+
+    def is_replaced(self, txid: bytes) -> bool:
+        """Whether it lost to another, or is gone and not wanted. One that may be sent again is not."""
+        known, derived = self.known[txid], self.unconfirmed
+        if known.height or txid in derived.active:
+            return False
+        is_outbid = any(other in derived.active for other in self.rivals(known.tx))
+        return is_outbid or txid in derived.conflicted or not self._is_wanted(txid)
+
+    def is_held(self, txid: bytes) -> bool:
+        return txid in self._held
+
+    def open(self) -> list[Known]:
+        """Those that may yet confirm."""
+        conflicted = self.unconfirmed.conflicted
+        return [self.known[txid] for txid in self._outside if txid not in conflicted]
+
+    def to_rebroadcast(self) -> list[Known]:
+        """What we sent and the mempool lacks, unless we sent a better one since. Parents first."""
+        sent = {each.tx.txid: each for each in self._sorted() if each.is_sent}
+        sent = {txid: each for txid, each in sent.items() if txid not in self.unconfirmed.conflicted}
+        return [
+            known
+            for txid, known in sent.items()
+            if txid not in self._mempool
+            and not any(
+                self._bid(other) > self._bid(txid) for other in self.rivals(known.tx) if other in sent
+            )
+        ]
+
+    @property
+    def confirmed_outpoints(self) -> Collection[Outpoint]:
+        return self._utxos.keys()
+
+    def coins(self) -> list[Coin]:
+        """Unspent outputs in blocks and in the mempool, immature ones included."""
+        derived = self.unconfirmed
+        gone = derived.spent | self.unverified
+        return [coin for coin in (*self._utxos.values(), *derived.coins) if coin.outpoint not in gone]
+
+    @property
+    def unconfirmed(self) -> Unconfirmed:
+        if self._derived is None:
+            self._derived = self._derive()
+        return self._derived
+
+    def _derive(self) -> Unconfirmed:
+        found, ordered = Unconfirmed({}, set(), set(), [], []), self._sorted()
+        for known in ordered:
+            is_beaten = any(self.known[other].height for other in self.rivals(known.tx))
+            if is_beaten or any(each.txid in found.conflicted for each in known.tx.inputs):
+                found.conflicted.add(known.tx.txid)
+        possible = [each for each in ordered if each.tx.txid not in found.conflicted]
+        wanted = [each for each in possible if self._is_wanted(each.tx.txid)]
+        for known in (*(each for each in possible if each.tx.txid in self._mempool), *wanted):
+            inputs = [each.outpoint for each in known.tx.inputs]
+            is_orphan = any(txid in self._outside and txid not in found.active for txid, _ in inputs)
+            if found.spent.isdisjoint(inputs) and (known.tx.txid in self._mempool or not is_orphan):
+                found.active[known.tx.txid] = known
+                found.spent.update(inputs)
+        found.spent.update(each.outpoint for known in wanted for each in known.tx.inputs)
+        self._derive_coins(found)
+        return found
+
+    def _derive_coins(self, found: Unconfirmed) -> None:
+        ours, contested = set[bytes](), set[bytes]()
+        for txid, known in found.active.items():
+            parents = {each.txid for each in known.tx.inputs if each.txid in self._outside}
+            if self.fee_sat(known.tx) is not None and parents <= ours:
+                ours.add(txid)
+            if parents & contested or any(other not in found.conflicted for other in self.rivals(known.tx)):
+                contested.add(txid)
+            (found.coins if txid in self._mempool else found.waiting).extend(
+                replace(coin, is_ours=txid in ours, is_contested=txid in contested)
+                for coin in self._coins_of(known)
+                if coin.outpoint not in found.spent
+            )
+
+    def _sorted(self) -> list[Known]:
+        """Those in no block, parents first."""
+        done = dict[bytes, Known]()
+        waiting = list(reversed(self._outside))
+        while waiting:
+            known = self.known[waiting[-1]]
+            parents = [
+                each.txid for each in known.tx.inputs if each.txid in self._outside and each.txid not in done
+            ]
+            if parents:
+                waiting += parents
+            else:
+                done[waiting.pop()] = known
+        return list(done.values())
+
+    def _is_wanted(self, txid: bytes) -> bool:
+        return self.known[txid].is_sent or txid in self._held
+
+    def _bid(self, txid: bytes) -> int:
+        return self.fee_sat(self.known[txid].tx) or 0
+
+    def _coins_of(self, known: Known) -> Iterator[Coin]:
+        tx, paths = known.tx, self.addresses.paths
+        is_ours = all(self.ours(each.outpoint) for each in tx.inputs)
+        for n, output in enumerate(tx.outputs):
+            if output.script in paths:
+                yield Coin((tx.txid, n), output.sat, output.script, known.height, known.is_coinbase, is_ours)
+
+    # indexes
+
+    def _put(self, known: Known) -> None:
+        if self.known.get(known.tx.txid) != known:
+            self._insert(known)
+            self.changed[known.tx.txid] = None
+
+    def _insert(self, known: Known) -> None:
+        txid = known.tx.txid
+        if txid not in self.known and not known.is_coinbase:
+            for each in known.tx.inputs:
+                self._spenders.setdefault(each.outpoint, []).append(txid)
+        self.known[txid], self._derived = known, None
+        if known.height:
+            self._outside.pop(txid, None)
+            self._mempool.discard(txid)
+        else:
+            self._outside[txid] = None
+        for output in known.tx.outputs:
+            if output.script in self.addresses.paths:
+                self.addresses.paid(output.script, is_confirmed=False)
+
+    def _confirm(self, known: Known) -> list[Outpoint]:
+        for each in known.tx.inputs:
+            self._utxos.pop(each.outpoint, None)
+            self.unverified.discard(each.outpoint)
+        new = []
+        for coin in self._coins_of(known):
+            self.addresses.paid(coin.script, is_confirmed=True)
+            if not any(self.known[each].height for each in self._spenders.get(coin.outpoint, ())):
+                new += [] if coin.outpoint in self._utxos else [coin.outpoint]
+                self._utxos[coin.outpoint] = coin
+        return new
+
+    def _rebuild(self) -> None:
+        self._utxos.clear()
+        self.addresses.unconfirmed()
+        for known in self.known.values():
+            if known.height:
+                self._confirm(known)
