@@ -13,6 +13,8 @@ from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.chain_start import ChainStart, outlook_of
 from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.wallet.choice import Wallets, note_new_seed
+from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher, Hints
 from node.backend.channels.arrears import Arrears
@@ -79,6 +81,8 @@ log = logs.get("backend")
 class Backend:
     """Also the `Identity` of links."""
 
+    wallets: Wallets
+
     def __init__(
         self,
         runtime: Runtime,
@@ -100,6 +104,7 @@ class Backend:
         self._hints = hints
         self.stop_requested = asyncio.Event()
         known = store.meta("node_id")
+        had_seed = (config.directory / identity.SEED_FILE).exists()
         seed = identity.load_seed(config.directory, runtime.entropy(identity.SEED_SIZE), first=known is None)
         self._secret = node_secret(seed)
         self.node_id = NodeId(public_key(self._secret))
@@ -131,6 +136,9 @@ class Backend:
         self._is_silent = False  # because the lease ran out
         self.waits_for = ""  # before it has started
         self._build(identity.channel_seed(seed), identity.backup_secret(seed))
+        self.wallets = Wallets(runtime, self.journal, config, client, store, seed)
+        if not had_seed and self.wallets.kind == "builtin":
+            note_new_seed(store, self.node_id)
         self.membership = Membership(
             runtime, self.journal, config, seed, self.node_id, self.switchboard.links
         )
@@ -143,6 +151,10 @@ class Backend:
     @property
     def tls(self) -> Tls | None:
         return self.membership.tls
+
+    @property
+    def wallet(self) -> Wallet:
+        return self.wallets.current
 
     def _build(self, channel_seed: bytes, backup_secret: bytes) -> None:
         """Who needs whom; nothing runs yet.
@@ -236,7 +248,10 @@ class Backend:
         """Take up where the store left off, then let frontends in. Raises Refused."""
         await self._start_bitcoinds()
         waits = partial(setattr, self, "waits_for")
-        found = await ChainStart(self.client, self.config, waits, self._has_channels).run()
+        needs_wallet = self.wallets.kind == "bitcoind"
+        found = await ChainStart(
+            self.client, self.config, waits, self._has_channels, needs_wallet=needs_wallet
+        ).run()
         tip = found.state.tip
         poll_s = self.config.bitcoind.poll_interval_s
         watcher = ChainWatcher(self.client, tip, poll_s, self._hints)
@@ -250,12 +265,14 @@ class Backend:
             ChainNews(self.books.events, self.htlcs, self.keeper),
             outlook,
             self.store,
-            self.config.bitcoind.wallet,
+            self.wallets,
             found.wallet_script,
             self.config.channels.feerate_per_kw,
             self.htlcs.tied_to,
         )
+        self.wallets.create(self.store, tip, self.node_id)
         with loading("database" if self.config.database else self.config.directory):
+            self.wallets.load(self.store, tip, is_older=self._restored)
             self._load()
             self.chain.fundings.load(self.store, is_older=self._restored)
         if self._restored:
@@ -267,6 +284,7 @@ class Backend:
         spawn = self.runtime.spawn
         self._tasks = [
             spawn(self.journal.run(), "journal"),
+            spawn(self.wallets.run(), "wallet"),
             spawn(self.chain.run(), "chain"),
             spawn(self._sweep(), "sweep"),
         ]

@@ -10,7 +10,7 @@ REVERTS = (
     Bug(
         "the UTXO of a CPFP child whose commitment lost stays spent",
         "backend/chain/wallet/fee_wallet.py",
-        "await self._client.abandon(name)",
+        "await self._wallet.abandon(name)",
         "pass",
         needs="stuck_htlcs:race",
     ),
@@ -49,7 +49,7 @@ REVERTS = (
     Bug(
         "UTXOs stay locked after a refused funding or withdrawal",
         "backend/chain/wallet/fundings.py",
-        "refused = await self._client.unlock_coins(free)",
+        "refused = await self._wallet.unlock_coins(free)",
         "refused = []",
         needs="withdraw",
     ),

@@ -100,6 +100,7 @@ class ClusterNode:
             "alias": self.name,
             "flush_interval_s": 0.5,
             "bitcoind": {**bitcoind, "poll_interval_s": 0.2},
+            "wallet": {"kind": "bitcoind"},  # the chain's default wallet has coins
             "log": {"level": "debug", "format": "text"},
             **self.settings,
         }

@@ -42,6 +42,7 @@ class Ledger:
     """`wallet` is the wallet that the next backend gets. `failing` maps RPC methods to the error code they return."""
 
     miner, wallet, sat_per_vbyte = "", "node", 1
+    builtin = None  # a `wallets.Watcher`, where the node has the built-in wallet
 
     def __init__(self):
         self.chain = self  # the bench reads `chain.chain.height`
@@ -100,14 +101,21 @@ class Ledger:
     def moved(self):
         self.height = self.rpc("getblockcount")
 
+    def address(self):
+        """A new one of the node's wallet."""
+        if self.builtin:
+            return self.builtin.address()
+        return self.rpc("getnewaddress", "", "bech32", wallet=self.wallet)
+
     def give(self, *amounts_sat):
         """One confirmed UTXO of the node's wallet for each amount."""
         for amount in amounts_sat:
-            address = self.rpc("getnewaddress", "", "bech32", wallet=self.wallet)
-            self.rpc("sendtoaddress", address, amount / 1e8)
+            self.rpc("sendtoaddress", self.address(), amount / 1e8)
         self.mine()
 
     def balance(self, wallet=None):
+        if self.builtin and wallet is None:
+            return self.builtin.sat_on(self)
         mine = self.rpc("getbalances", wallet=wallet or self.wallet)["mine"]
         return sat(mine["trusted"]) + sat(mine["untrusted_pending"]) + sat(mine.get("nonmempool", 0))
 

@@ -7,6 +7,8 @@ from node.backend.books.books import Books
 from node.backend.books.idempotency import Once
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.interface import Wallet
 from node.backend.channels.channels import Channels
 from node.backend.channels.openings import Openings
 from node.backend.graph.announcer import Announcer
@@ -40,6 +42,7 @@ class Node(Protocol):
     invoice_network: str
     stop_requested: Event
     client: ChainClient
+    wallets: Wallets
     store: Store
     journal: Journal
     chain: ChannelsOnChain
@@ -59,6 +62,9 @@ class Node(Protocol):
     announcer: Announcer
     recovery: Recovery
     membership: Membership
+
+    @property
+    def wallet(self) -> Wallet: ...
 
     def sign_text(self, text: str | bytes, *, single_hash: bool = False) -> str: ...
 

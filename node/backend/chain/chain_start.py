@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from node.backend.chain.bitcoind.bitcoind_wallet import wallet_of
 from node.backend.chain.bitcoind.chain_client import (
     ChainClient,
     ChainState,
@@ -92,8 +93,11 @@ class ChainStart:
         config: BackendConfig,
         waits: Callable[[str], None],
         has_channels: Callable[[], bool] = bool,
+        *,
+        needs_wallet: bool = True,
     ) -> None:
-        """`waits` hears what is waited for, for the health report."""
+        """`waits` hears what is waited for, for the health report. `needs_wallet`: the node's wallet is bitcoind's."""
+        self._needs_wallet = needs_wallet
         self._has_channels = has_channels
         self._client = client
         self._config = config
@@ -174,17 +178,19 @@ class ChainStart:
 
     async def _wallet_script(self) -> bytes:
         """Also shows whether the wallet is there. A locked one does for channels that exist."""
-        name = self._config.bitcoind.wallet
+        if not self._needs_wallet:
+            return b""
+        name, wallet = self._config.bitcoind.wallet, wallet_of(self._client)
         try:
-            if await self._client.is_wallet_locked():
+            if await wallet.is_wallet_locked():
                 log.warning("wallet", name=name, why=LOCKED_WALLET)
-            return await self._client.new_script()
+            return await wallet.new_script()
         except RpcError as error:
             if self._has_channels():  # they have to be defended all the same; an alarm names the remedy
                 return b""
             remedy = f"`bitcoin-cli createwallet {name}`"
             if error.code == WHICH_WALLET:
-                loaded = ", ".join(each or '""' for each in sorted(await self._client.wallets()))
+                loaded = ", ".join(each or '""' for each in sorted(await wallet.wallets()))
                 remedy = (
                     f"loaded are {loaded}: name one, or make another with `bitcoin-cli createwallet NAME`"
                 )

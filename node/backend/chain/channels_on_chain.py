@@ -12,6 +12,7 @@ from node.backend.chain.outlook import STALLED, Outlook
 from node.backend.chain.public_channels import PUBLIC, PublicChannels
 from node.backend.chain.publisher import MUTUAL_CLOSE, Publisher
 from node.backend.chain.sweep.sweeper import Sweeper
+from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.health import WalletHealth
 from node.backend.chain.wallet.manual_spends import ManualSpends
@@ -75,7 +76,7 @@ class ChannelsOnChain:
         handler: ChainHandler,
         outlook: Outlook,
         store: Store,
-        wallet: str,
+        wallets: Wallets,
         shutdown_script: bytes,
         default_feerate_per_kw: int,
         tied_to: Callable[[HtlcKey], HtlcKey | None],
@@ -87,15 +88,26 @@ class ChannelsOnChain:
         self._watcher = watcher
         self._handler = handler
         self.outlook = outlook
-        self.reserve = Reserve(channels, client)
-        self.fundings = Fundings(runtime, journal, channels, client, self.reserve, wallet)
-        self.publisher = Publisher(runtime, journal, channels, client)
-        self.wallet = WalletHealth(journal, channels, client, wallet, shutdown_script)
+        self._wallets = watcher.listener = wallets
+        self.reserve = Reserve(channels, wallets)
+        wallets.reserve_sat = self.reserve.wanted_sat
+        self.fundings = Fundings(runtime, journal, channels, client, self.reserve, wallets)
+        self.publisher = Publisher(runtime, journal, channels, client, wallets)
+        self.wallet = WalletHealth(journal, channels, wallets, shutdown_script)
         self.sweeper = Sweeper(
-            *(runtime, journal, channels, store, client),
-            *(self.fundings, self.publisher, self.wallet, tied_to, watcher.tip.height),
+            runtime,
+            journal,
+            channels,
+            store,
+            client,
+            self.fundings,
+            self.publisher,
+            wallets,
+            self.wallet,
+            tied_to,
+            watcher.tip.height,
         )
-        self.manual = ManualSpends(channels, client, self.fundings, self.publisher)
+        self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
         self.unused_addresses: dict[
             AddressType, str
         ] = {}  # the last of each type that was asked for as unused
@@ -215,6 +227,21 @@ class ChannelsOnChain:
         if before is not self.wallet.trouble:
             self.sweeper.look()
 
+    async def use_builtin_wallet(self) -> None:
+        """From now on, and after a restart. The coins of bitcoind's wallet stay there. Raises Refused."""
+
+        def switch() -> None:
+            self._wallets.switch()
+            self.wallet.use_builtin()
+            self.unused_addresses.clear()
+
+        await self._wallets.prepare_builtin()
+        async with self.wallet.looking:
+            if self._wallets.kind == "bitcoind":
+                await self.fundings.leave_wallet(switch)
+        await self._journal.stored()
+        await self.reserve.look()
+
     # news
 
     async def _news(self, news: News | Trail) -> None:
@@ -290,7 +317,7 @@ class ChannelsOnChain:
             purse.coins,
             less_fee=less_fee,
             min_confirmations=purse.min_confirmations,
-            change_address=self.wallet.address or await self._client.new_address(),
+            change_address=self.wallet.address or await self._wallets.current.new_address(),
         )
 
     def release_funding(self, tx: bytes) -> None:

@@ -17,6 +17,7 @@ from node.backend.chain.bitcoind.chain_client import (
     RpcError,
     disputes_as_rejections,
 )
+from node.backend.chain.wallet.choice import Wallets
 from node.backend.channels.channels import Channels
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -34,7 +35,7 @@ MAX_PAUSE_BLOCKS = 144  # between two tries of what spends nothing that exists
 MAX_CLOSES = 4  # of one channel: a peer can have us sign thousands, and one is enough
 MISSING_INPUTS = -25
 
-MUTUAL_CLOSE, CLAIM, COMMITMENT = "mutual close", "claim", "commitment"
+FUNDING, MUTUAL_CLOSE, CLAIM, COMMITMENT = "funding", "mutual close", "claim", "commitment"
 
 log = logs.get("publish")
 
@@ -74,11 +75,14 @@ class _Waiting:
 
 
 class Publisher:
-    def __init__(self, runtime: Runtime, journal: Journal, channels: Channels, client: ChainClient) -> None:
+    def __init__(
+        self, runtime: Runtime, journal: Journal, channels: Channels, client: ChainClient, wallets: Wallets
+    ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
         self._client = client
+        self._wallets = wallets
         self._waiting: dict[bytes, _Waiting] = {}  # by txid
         self._spenders: dict[Outpoint, set[bytes]] = {}  # txids of those that wait
         self._due: dict[bytes, None] = {}  # txids, to be tried again in this order
@@ -92,6 +96,7 @@ class Publisher:
 
     def _keep(self, name: bytes, waiting: _Waiting) -> None:
         self._waiting[name] = waiting
+        self._wallets.published(waiting.tx, is_funding=waiting.why == FUNDING)
         for outpoint in waiting.spends:
             self._spenders.setdefault(outpoint, set()).add(name)
 
@@ -198,6 +203,7 @@ class Publisher:
             if waiting is None:
                 continue
             self._journal.write(PUBLISHES.delete, name)
+            self._wallets.dropped(name)
             for outpoint in waiting.spends:
                 self._spenders[outpoint].discard(name)
                 if not self._spenders[outpoint]:

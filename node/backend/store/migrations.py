@@ -171,6 +171,10 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "ALTER TABLE invoices ADD COLUMN secret_tag INTEGER NOT NULL DEFAULT 0",
         _tag_invoices,
         "CREATE INDEX invoices_secret ON invoices (secret_tag) WHERE secret_tag > 0",
+        (
+            "CREATE TABLE wallet_transactions (txid BLOB PRIMARY KEY, tx BLOB NOT NULL, time_s INTEGER NOT NULL, "
+            "height INTEGER NOT NULL, block_hash BLOB NOT NULL, is_sent INTEGER NOT NULL)"
+        ),
     ),
 }
 

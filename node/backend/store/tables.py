@@ -146,6 +146,17 @@ class PublishRow(NamedTuple):
     why: str
 
 
+class WalletTransactionRow(NamedTuple):
+    """Of the built-in wallet, whose UTXOs are the outputs of these that pay it and that none of these spends."""
+
+    txid: bytes
+    tx: bytes
+    time_s: int
+    height: int  # 0: in no block
+    block_hash: bytes
+    is_sent: int  # 1: rebroadcast until it confirms, and its inputs are reserved
+
+
 class LabelRow(NamedTuple):
     txid: bytes
     label: str
@@ -331,6 +342,7 @@ INVOICES = Table("invoices", InvoiceRow)
 PAYMENTS = Table("payments", PaymentRow)
 PARTS = Table("payment_parts", PartRow, keys=2)
 PUBLISHES = Table("publishes", PublishRow)
+WALLET_TRANSACTIONS = Table("wallet_transactions", WalletTransactionRow)
 LABELS = Table("labels", LabelRow)
 PEERS = Table("peers", PeerRow)
 GOSSIP = Table("gossip", GossipRow, keys=2)
@@ -355,6 +367,7 @@ TABLES: dict[str, Table[Any]] = {
             PAYMENTS,
             PARTS,
             PUBLISHES,
+            WALLET_TRANSACTIONS,
             LABELS,
             PEERS,
             GOSSIP,

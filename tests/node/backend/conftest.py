@@ -4,6 +4,8 @@ import gc
 import warnings
 
 import pytest
+import wallets
+from backend_bench import Bench
 from chain_rig import Rig
 from core_node import CoreNode
 from databases import PostgresPlace, SqlitePlace
@@ -11,6 +13,44 @@ from ledgers import CoreLedger, EmbeddedLedger
 
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.peers.foreign.programs import find
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "wallets(*kinds, only=False): see tests/support/wallets.py")
+
+
+def pytest_generate_tests(metafunc):
+    if "wallet_kind" in metafunc.fixturenames and (
+        marker := metafunc.definition.get_closest_marker("wallets")
+    ):
+        metafunc.parametrize("wallet_kind", wallets.kinds_of(*marker.args, **marker.kwargs))
+
+
+@pytest.fixture
+def wallet_kind():
+    """Of tests without a `wallets` marker."""
+    return "bitcoind"
+
+
+@pytest.fixture
+async def start_bench(tmp_path, wallet_kind, request):
+    """Starts a `Bench` whose wallet has coins; its balance is checked against the chain in the end."""
+    started = []
+
+    async def start(chain, store=None, **changes):
+        bench = Bench(tmp_path / "node", chain, **wallets.setting(wallet_kind), **changes)
+        bench.runtime.random.seed(request.node.nodeid)  # tests share the chain, and must not share keys
+        started.append(await bench.start(store))
+        if wallet_kind == "builtin":
+            await wallets.endow(bench)
+        return bench
+
+    yield start
+    for bench in started:
+        if wallet_kind == "builtin":  # else the wallet is the miner's
+            await wallets.audit(bench)
+        await bench.drop()
+        assert not bench.runtime.failures, "no task of the backend died"
 
 
 def started_core(directory):
@@ -79,10 +119,15 @@ def shared_ledger(module_ledger):
 
 
 @pytest.fixture
-async def rig(ledger, tmp_path):
+async def rig(ledger, tmp_path, wallet_kind, request):
     """On both chains. For one of them: `@pytest.mark.parametrize("ledger", ["core"], indirect=True)`."""
-    made = await Rig.start(ledger, tmp_path / "node")
+    made = await Rig.start(ledger, tmp_path / "node", **wallets.setting(wallet_kind))
+    if wallet_kind == "builtin":
+        ledger.builtin = wallets.Watcher(made.bench)
     yield made
+    if request.node.get_closest_marker("wallets"):
+        ledger.failing.clear()
+        await wallets.audit(made.bench)
     await made.bench.drop()
     assert not made.bench.runtime.failures
 

@@ -111,7 +111,7 @@ class ChannelCalls(Calls):
         """Raises Refused for what is wrong with it, before any peer is asked."""
         given.channel_type(wanted.channel_type, scid_alias=wanted.scid_alias)
         options = wanted.options or Options()
-        script = await self._node.client.script_of(options.close_address) if options.close_address else b""
+        script = await self._node.wallet.script_of(options.close_address) if options.close_address else b""
         setting = self._node.announcer.own_terms.setting
         return options.choices(script, setting(given.node_id(wanted.node_id)), setting(None))
 
@@ -121,8 +121,10 @@ class ChannelCalls(Calls):
         if not self._session(wanted).features.supports(Feature.OPTION_SUPPORT_LARGE_CHANNEL):
             most_sat = min(most_sat, LARGE_FUNDING_SAT - 1)
         kept_sat, rate = chain.reserve.wanted_sat(1), purse.feerate_per_kw or chain.feerate_per_kw
-        free_sat = await self._node.client.wallet_balance() - chain.reserve.promised_sat - kept_sat
-        all_sat = min(free_sat, await chain.fundings.selectable_sat(purse.min_confirmations, purse.coins))
+        free_sat = await chain.reserve.balance_sat() - chain.reserve.promised_sat - kept_sat
+        all_sat = min(
+            free_sat, await chain.fundings.selectable_sat(purse.min_confirmations, purse.coins, rate)
+        )
         if all_sat < self._node.channels.policy.min_funding_sat:
             raise Refused(
                 f"funding_sat: {max(0, all_sat)} sat are spendable beyond the anchor reserve of {kept_sat} sat, "
@@ -259,12 +261,12 @@ class ChannelCalls(Calls):
                     f"feerate; use at least {least}"
                 )
             feerates = feerates.capped(max_feerate_per_kw)
-        script, client = record.channel.local.upfront_shutdown_script, self._node.client
+        script, wallet = record.channel.local.upfront_shutdown_script, self._node.wallet
         is_agreed = record.channel.closing is not None and record.channel.closing.local_script
         if address is not None:
-            script = await client.script_of(onchain_address(address))
+            script = await wallet.script_of(onchain_address(address))
         elif not script and not is_agreed:
-            script = await client.new_script()
+            script = await wallet.new_script()
         await self._command(record, lambda command: ev.Shutdown(command, script, feerates))
         return {"channel_id": channel_id}
 
@@ -311,9 +313,9 @@ class ChannelCalls(Calls):
         reserve, cost_sat = self._node.chain.reserve, bump_cost_sat(record, feerate_per_kw)
         if not cost_sat or not (kept_sat := reserve.others_sat()):
             return
-        client = self._node.client
+        wallet = self._node.wallet
         # the change of an earlier child counts as unconfirmed
-        wallet_sat = await client.wallet_balance() + await client.unconfirmed_balance()
+        wallet_sat = await wallet.wallet_balance() + await wallet.unconfirmed_balance()
         if cost_sat > wallet_sat - kept_sat:
             raise Refused(
                 f"feerate_per_kw: {feerate_per_kw} would take about {cost_sat} sat of the wallet's {wallet_sat}, and "

@@ -39,23 +39,23 @@ class CoinCalls(Calls):
                 "replaced": entry.is_replaced,
                 "label": labels.get(entry.txid, ""),
             }
-            for entry in await self._node.client.wallet_history(count)
+            for entry in await self._node.wallet.wallet_history(count)
         ]
 
     async def transactiondetails(self, *, txids: list[str]) -> list[View]:
         """Return those of these transactions that the wallet knows, raw and with their inputs and outputs."""
         if len(txids) > MAX_DETAILED:
             raise Invalid(f"txids: {len(txids)} entries given; use at most {MAX_DETAILED}")
-        client, network = self._node.client, self._node.config.network
-        known = await client.raw_wallet_transactions([given.hexed(each, "txids")[::-1] for each in txids])
+        wallet, network = self._node.wallet, self._node.config.network
+        known = await wallet.raw_wallet_transactions([given.hexed(each, "txids")[::-1] for each in txids])
         return await listed(
-            _details(each, network) for each in await client.wallet_details(list(known.values()), network)
+            _details(each, network) for each in await wallet.wallet_details(list(known.values()), network)
         )
 
     async def label(self, *, txid: str, label: str, overwrite: bool = False) -> View:
         """Label a wallet transaction. Replacing a label needs `overwrite`."""
         name, label = given.hexed(txid, "txid")[::-1], checked_label(label)
-        if not await self._node.client.raw_wallet_transactions([name]):
+        if not await self._node.wallet.raw_wallet_transactions([name]):
             raise Missing(f"txid: the wallet has no such transaction: {txid}; see `transactions`")
         known = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
         if known and not overwrite:
@@ -79,7 +79,7 @@ class CoinCalls(Calls):
                 if (lease := leases.get(coin.outpoint))
                 else None,
             }
-            for coin in await self._node.client.wallet_coins()
+            for coin in await self._node.wallet.wallet_coins()
         ]
 
     async def lease(self, *, coin: str, holder: str, for_s: int = 600) -> View:
@@ -93,7 +93,7 @@ class CoinCalls(Calls):
         if not 0 < for_s <= MAX_LEASE_S:
             raise Invalid(f"for_s: {for_s} is out of range; use 1 to {MAX_LEASE_S}")
         async with fundings.exclusive():
-            if outpoint not in {each.outpoint for each in await self._node.client.wallet_coins()}:
+            if outpoint not in {each.outpoint for each in await self._node.wallet.wallet_coins()}:
                 raise Missing(f"coin: {named(outpoint)} is not a UTXO that the wallet can spend; see `coins`")
             if fundings.is_reserved(outpoint):
                 raise Refused(f"coin: {named(outpoint)} is needed by another transaction")
@@ -109,10 +109,10 @@ class CoinCalls(Calls):
 
     async def addresses(self) -> list[View]:
         """List the receive addresses that the wallet has handed out, and the change addresses that hold funds."""
-        client = self._node.client
-        receiving = await client.receive_addresses()
+        wallet = self._node.wallet
+        receiving = await wallet.receive_addresses()
         held_sat = dict.fromkeys(receiving, 0)
-        for coin in await client.wallet_coins():
+        for coin in await wallet.wallet_coins():
             held_sat[coin.address] = held_sat.get(coin.address, 0) + coin.output.sat
         return [
             {"address": each, "change": each not in receiving, "sat": sat} for each, sat in held_sat.items()
@@ -120,7 +120,7 @@ class CoinCalls(Calls):
 
     async def accounts(self) -> list[View]:
         """List the wallet's extended public keys, one for each address type."""
-        return [asdict(each) for each in await self._node.client.wallet_accounts()]
+        return [asdict(each) for each in await self._node.wallet.wallet_accounts()]
 
 
 def _details(found: WalletDetails, network: str) -> View:

@@ -31,7 +31,7 @@ class LedgerCalls(Calls):
         live = {name: (record.channel, record.key_index) for name, record in node.channels.by_id.items()}
         stranded = [row for row in node.receiving.unsettled() if row.state.awaits_chain]
         channels = await self._closed() | live
-        wallet = await node.client.wallet_transactions()
+        wallet = await node.wallet.wallet_transactions()
         ledger = Ledger(wallet)
         async for some in in_turns(channels.values(), CHANNELS_A_TURN):
             for ch, key_index in some:

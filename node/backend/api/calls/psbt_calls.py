@@ -94,7 +94,7 @@ class PsbtCalls(ChannelCalls):
     async def _check_anchor_reserve(self, count: int) -> None:
         self._node.chain.outlook.check_channels()
         wanted_sat = self._node.chain.reserve.wanted_sat(count)
-        if (wallet_sat := await self._node.client.wallet_balance()) < wanted_sat:
+        if (wallet_sat := await self._node.wallet.wallet_balance()) < wanted_sat:
             raise Refused(
                 f"the node's own wallet has {wallet_sat} sat, and needs an anchor reserve of {wanted_sat} sat to bump "
                 "force closes; send funds to `lnnode address` first"

@@ -24,15 +24,17 @@ MAX_BLOCKS = 1_008  # a week: bitcoind looks no further ahead
 
 class WalletCalls(Calls):
     async def wallet(self) -> View:
-        """Return the on-chain balance. `free_sat` excludes the anchor reserve and channels being opened."""
-        client, reserve = self._node.client, self._node.chain.reserve
+        """Return the on-chain balance. `free_sat` excludes the anchor reserve, dust and channels being opened."""
+        wallet, reserve = self._node.wallet, self._node.chain.reserve
         kept_sat = reserve.wanted_sat()
-        sat = await client.wallet_balance()
+        sat = await wallet.wallet_balance()
+        dust_sat = sum((await wallet.dust_coins(MIN_FEERATE_PER_KW)).values())
         return {
             "confirmed_sat": sat,
-            "unconfirmed_sat": await client.unconfirmed_balance(),
+            "unconfirmed_sat": await wallet.unconfirmed_balance(),
             "kept_for_closes_sat": kept_sat,
-            "free_sat": max(0, sat - kept_sat - reserve.promised_sat),
+            "free_sat": max(0, sat - dust_sat - kept_sat - reserve.promised_sat),
+            "immature_sat": await wallet.immature_balance(),
         }
 
     async def newaddress(
@@ -42,13 +44,13 @@ class WalletCalls(Calls):
 
         With `unused`, the same address is returned until a transaction pays it or the backend restarts.
         """
-        client, known = self._node.client, self._node.chain.unused_addresses
+        wallet, known = self._node.wallet, self._node.chain.unused_addresses
         if not unused:
-            return {"address": await client.new_address(address_type, change=change)}
+            return {"address": await wallet.new_address(address_type, change=change)}
         if change:
             raise Invalid("unused: cannot be combined with change; leave one out")
-        if address_type not in known or (await client.receive_addresses()).get(known[address_type], True):
-            known[address_type] = await client.new_address(address_type)
+        if address_type not in known or (await wallet.receive_addresses()).get(known[address_type], True):
+            known[address_type] = await wallet.new_address(address_type)
         return {"address": known[address_type]}
 
     async def feerate(self, *, blocks: int = 6) -> View:
@@ -125,7 +127,7 @@ class WalletCalls(Calls):
 
     async def _outputs(self, amounts_sat: dict[str, int]) -> Sequence[Output]:
         return [
-            Output(sat, await self._node.client.script_of(onchain_address(address, sat)))
+            Output(sat, await self._node.wallet.script_of(onchain_address(address, sat)))
             for address, sat in amounts_sat.items()
         ]
 
@@ -154,7 +156,9 @@ class WalletCalls(Calls):
             return self._labelled(await _sent(sending), label)
 
     async def _all_sat(self, purse: Purse, free_sat: int) -> int:
-        held_sat = await self._node.chain.fundings.selectable_sat(purse.min_confirmations, purse.coins)
+        chain = self._node.chain
+        rate = purse.feerate_per_kw or chain.feerate_per_kw
+        held_sat = await chain.fundings.selectable_sat(purse.min_confirmations, purse.coins, rate)
         if free_sat and not held_sat:
             raise Refused(
                 f"the wallet has no UTXO with {purse.min_confirmations} confirmations that is free; see `coins`"

@@ -3,13 +3,14 @@
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import (
     AddressType,
     BlockId,
+    ChainClient,
     FundedTransaction,
     MempoolEntry,
     Outpoint,
@@ -87,16 +88,13 @@ class BitcoindWallet:
         """Through the wallet's own bitcoind, which stores and rebroadcasts it."""
         return await self.send_raw_transaction(tx, is_child=is_child)
 
-    async def sweep_address(self) -> str:
-        return await self.new_address()
-
     async def immature_balance(self) -> int:
         return sat_of((await self.rpc.call("getbalances"))["mine"]["immature"])
 
-    async def dust_sat(self, feerate_per_kw: int) -> int:
+    async def dust_coins(self, feerate_per_kw: int) -> dict[Outpoint, int]:
         """Bitcoind's coin selection is its own, and may spend any UTXO."""
         del feerate_per_kw
-        return 0
+        return {}
 
     async def descriptors(self) -> list[WalletDescriptor]:
         return [
@@ -376,6 +374,18 @@ class BitcoindWallet:
 
     async def _look(self, method: str, *params: Any) -> Any:
         return found_in((await self.rpc.batch([(method, list(params))]))[0])
+
+
+def wallet_of(client: ChainClient) -> BitcoindWallet:
+    """A client written for a release before 0.3.0 is its own wallet."""
+    found = getattr(client, "bitcoind_wallet", None)
+    return found if isinstance(found, BitcoindWallet) else cast(BitcoindWallet, client)
+
+
+def names_wallet(client: ChainClient) -> bool:
+    """Whether the program has made it for one of bitcoind's wallets."""
+    wallet = wallet_of(client)
+    return not isinstance(wallet, BitcoindWallet) or wallet.rpc.wallet is not None
 
 
 def _spent(coins: Sequence[Outpoint]) -> list[Input]:

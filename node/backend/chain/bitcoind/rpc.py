@@ -93,6 +93,11 @@ class BitcoindRpc:
         made._is_quiet = True
         return made
 
+    @property
+    def wallet(self) -> str | None:
+        """The one that it was made for."""
+        return self._wallet
+
     async def call(self, method: str, *params: Any) -> Any:
         """The result; raises RpcError, ChainUnavailable."""
         (reply,) = await self.batch([(method, list(params))])

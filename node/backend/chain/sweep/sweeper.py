@@ -20,6 +20,7 @@ from node.backend.chain.sweep.anchor_cpfp import Pusher, Stuck, is_waiting, stuc
 from node.backend.chain.sweep.bids import Bids, Due
 from node.backend.chain.sweep.fee_bumper import Bidder, batches
 from node.backend.chain.sweep.htlc_fee_bumper import Batch, HtlcBidder
+from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.fee_wallet import FeeWallet
 from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.health import WalletHealth
@@ -69,6 +70,7 @@ class Sweeper:
         client: ChainClient,
         fundings: Fundings,
         publisher: Publisher,
+        wallets: Wallets,
         wallet: WalletHealth,
         tied_to: Callable[[HtlcKey], HtlcKey | None],
         height: int,
@@ -85,7 +87,7 @@ class Sweeper:
         self._wallet = wallet
         self._tied_to = tied_to
         self._bids = Bids(client, publisher)
-        self._fee_wallet = FeeWallet(client, fundings, publisher, wallet, self._coins_in_use)
+        self._fee_wallet = FeeWallet(client, wallets, fundings, publisher, wallet, self._coins_in_use)
         self._bidder = Bidder(self._bids, wallet)
         self._htlc_bidder = HtlcBidder(self._bids, self._fee_wallet)
         self._pusher = Pusher(journal, client, self._bids, self._fee_wallet)

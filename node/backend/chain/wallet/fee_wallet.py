@@ -1,4 +1,4 @@
-"""The wallet's UTXOs for fee bumping: chosen by us, signed by bitcoind, and never locked.
+"""The wallet's UTXOs for fee bumping: chosen here, signed by the wallet, and never locked.
 
 `fundrawtransaction` is of no use here. It locks inputs that are spent or foreign, which `lockunspent` then refuses to
 release, and it fails outright where the wallet could pay a little less.
@@ -10,8 +10,10 @@ from msgspec import Struct
 
 from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint, RpcError, UnspentOutput
 from node.backend.chain.publisher import Publisher
+from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.health import WalletHealth
+from node.backend.chain.wallet.interface import Wallet
 from node.bitcoin.scripts import is_anchor_or_htlc, p2wsh
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output, parse
 from node.channel.onchain.claims import Claim
@@ -41,6 +43,7 @@ class FeeWallet:
     def __init__(
         self,
         client: ChainClient,
+        wallets: Wallets,
         fundings: Fundings,
         publisher: Publisher,
         health: WalletHealth,
@@ -48,6 +51,7 @@ class FeeWallet:
     ) -> None:
         """`in_use`: what the sweeps and CPFP children that are out spend."""
         self._client = client
+        self._wallets = wallets
         self._fundings = fundings
         self._publisher = publisher
         self._health = health
@@ -59,6 +63,10 @@ class FeeWallet:
         self._demand = 0
         self._is_tidy = False
         self.lacking_sat = 0  # the fees of this round's transactions that the wallet could not pay in full
+
+    @property
+    def _wallet(self) -> Wallet:
+        return self._wallets.current
 
     def begin(self, demand: int) -> None:
         """A round of the sweeper. `demand`: how many transactions the closing channels may yet need a UTXO for."""
@@ -110,7 +118,7 @@ class FeeWallet:
         kept = () if replaced is None else await self._inputs_of(replaced, claimed)
         taken = reserved | self._in_use() | self._foreign | {each.outpoint for each in kept}
         try:
-            listed = await self._client.wallet_coins()
+            listed = await self._wallet.wallet_coins()
         except Refused:
             if not kept:
                 raise
@@ -158,7 +166,7 @@ class FeeWallet:
         """With the wallet's signatures. Raises Refused."""
         previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 0) for claim in claims}
         previous |= {each.outpoint: UnspentOutput(each.sat, each.script, 0) for each in chosen.inputs}
-        signed = await self._client.sign(tx, previous)
+        signed = await self._wallet.sign(tx, previous)
         self._signed = list(chosen.inputs)
         ours = {each.outpoint for each in chosen.inputs}
         if unsigned := ours - {i.outpoint for i in parse(signed).inputs if i.witness or i.script_sig}:
@@ -174,7 +182,7 @@ class FeeWallet:
         """
         self._is_tidy = True
         try:
-            unconfirmed = await self._client.unconfirmed_txids()
+            unconfirmed = await self._wallet.unconfirmed_txids()
             self._others &= set(unconfirmed)
             for name in unconfirmed:
                 if name not in self._others and self._publisher.claim(name) is None:
@@ -185,12 +193,12 @@ class FeeWallet:
     async def _abandon_if_dead(self, name: bytes) -> None:
         if await self._client.mempool_entry(name) is not None:
             return
-        inputs = parse(await self._client.wallet_transaction(name)).inputs
+        inputs = parse(await self._wallet.wallet_transaction(name)).inputs
         if not any(each.witness and is_anchor_or_htlc(each.witness[-1]) for each in inputs):
             self._others.add(name)
             return
         try:
-            await self._client.abandon(name)
+            await self._wallet.abandon(name)
         except RpcError as error:  # it has just confirmed, or the wallet has yet to hear that it was evicted
             log.debug("not_abandoned", txid=name[::-1].hex(), error=str(error))
         else:

@@ -1,12 +1,12 @@
 """The wallet's coins for channels. None stays locked for a channel that never came to be, wherever we are killed.
 
-bitcoind locks the coins of a funding transaction until they are spent or unlocked. What is locked before the wallet is
-asked is written down first, and what it locked for us with the answer. So at every moment the notes and bitcoind's list
+A wallet locks the coins of a funding transaction until they are spent or unlocked. What is locked before the wallet is
+asked is written down first, and what it locked for us with the answer. So at every moment the notes and the wallet's list
 tell which locks are ours, and those of its user are left alone. One funding at a time: else neither could be told.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
 import msgspec
@@ -20,6 +20,8 @@ from node.backend.chain.bitcoind.chain_client import (
     WalletCoin,
 )
 from node.backend.chain.publisher import CLAIM
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.leases import Leases
 from node.backend.chain.wallet.reserve import Reserve
 from node.backend.channels.batch import Wants
@@ -30,6 +32,7 @@ from node.backend.store.tables import META, PUBLISHES
 from node.bitcoin.transaction import Output, parse
 from node.channel import events as ev
 from node.channel.model import OPENING, Phase
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
@@ -61,15 +64,16 @@ class Fundings:
         channels: Channels,
         client: ChainClient,
         reserve: Reserve,
-        wallet: str,
+        wallets: Wallets,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
         self._client = client
         self._reserve = reserve
+        self._wallets = wallets
         self.leases = Leases(runtime.now, journal)
-        self._notes = Notes(wallet=wallet)
+        self._notes = Notes(wallet=wallets.name)
         self._unpublished: dict[
             bytes, int
         ] = {}  # fundings that are being signed, and what each takes of the wallet
@@ -79,6 +83,10 @@ class Fundings:
         self._needed: frozenset[Outpoint] = frozenset()  # by what will be published
         self._claiming: frozenset[Outpoint] = frozenset()  # by what is out for a closed channel's outputs
         self._one = asyncio.Lock()
+
+    @property
+    def _wallet(self) -> Wallet:
+        return self._wallets.current
 
     def load(self, store: Store, *, is_older: bool) -> None:
         """`is_older`: the database is a copy: what was locked since is not known."""
@@ -126,7 +134,7 @@ class Fundings:
         async with self._one:
             try:
                 relocked = await self._prepare(coins, min_confirmations)
-                made = await self._client.fund(
+                made = await self._wallet.fund(
                     first.script, first.amount_sat, feerate_per_kw, more, coins, min_confirmations
                 )
                 _check_fee(made.fee_sat, amount_sat)
@@ -170,7 +178,7 @@ class Fundings:
         async with self._one:
             try:
                 await self._prepare(coins, min_confirmations)
-                made = await self._client.draft_payment(
+                made = await self._wallet.draft_payment(
                     output,
                     feerate_per_kw,
                     coins,
@@ -184,7 +192,24 @@ class Fundings:
                 raise Refused(f"{error}; nothing was sent") from error
             finally:
                 await self._try_to_unlock()
-            return await self._client.send_raw_transaction(made.tx)
+            return await self._wallet.send(made.tx)
+
+    async def transfer(self, outputs: Sequence[Output], feerate_per_kw: int) -> tuple[bytes, int]:
+        """Txid and fee of a payment to the wallet's own scripts, from confirmed UTXOs. Raises as `withdraw`."""
+        first, *more = outputs
+        async with self._one:
+            try:
+                await self._prepare((), 1)
+                height = (await self._client.best_block()).height
+                made = await self._wallet.draft_payment(
+                    first, feerate_per_kw, (), less_fee=False, locktime=height, more=more, min_confirmations=1
+                )
+                await self.check_reserve(0, made.fee_sat)
+            except ChainUnavailable as error:
+                raise Refused(f"{error}; nothing was sent") from error
+            finally:
+                await self._try_to_unlock()
+            return await self._wallet.send(made.tx), made.fee_sat
 
     async def quote(
         self,
@@ -200,7 +225,7 @@ class Fundings:
         async with self._one:
             try:
                 await self._prepare(coins, min_confirmations)
-                return await self._client.quote_payment(
+                return await self._wallet.quote_payment(
                     outputs,
                     feerate_per_kw,
                     coins,
@@ -211,14 +236,18 @@ class Fundings:
             finally:
                 await self._try_to_unlock()
 
-    async def selectable_sat(self, min_confirmations: int, chosen: Sequence[Outpoint]) -> int:
+    async def selectable_sat(
+        self, min_confirmations: int, chosen: Sequence[Outpoint], feerate_per_kw: int = MIN_FEERATE_PER_KW
+    ) -> int:
         """In the chosen UTXOs, or else in all that the wallet may select for an open or a withdrawal. Raises Refused."""
-        listed = {coin.outpoint: coin for coin in await self._client.wallet_coins()}
+        listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         if missing := [each for each in chosen if each not in listed]:
             raise Refused(f"coins: {named(missing[0])} is not a UTXO that the wallet can spend; see `coins`")
         if chosen:
             return sum(listed[each].output.sat for each in chosen)
-        taken = self._reserved | self.leases.held.keys()
+        taken = (
+            self._reserved | self.leases.held.keys() | (await self._wallet.dust_coins(feerate_per_kw)).keys()
+        )
         coins = [coin for coin in listed.values() if coin.outpoint not in taken]
         return sum(
             c.output.sat for c in coins if c.is_trusted and c.output.confirmations >= min_confirmations
@@ -235,18 +264,18 @@ class Fundings:
         """
         if self._is_due:
             await self._unlock_ours()
-        locked = await self._client.locked()
+        locked = await self._wallet.locked()
         await self._note(replace(self._notes, before=locked))
         if not chosen and not self._reserved and not self.leases.held:
             return frozenset()
-        listed = {coin.outpoint: coin for coin in await self._client.wallet_coins()}
+        listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         self._unaccepted &= frozenset(listed) | locked
         for outpoint in chosen:
             if outpoint in self._reserved | locked:
                 raise Refused(f"coins: {named(outpoint)} is needed by another transaction")
             await self._check_chosen(outpoint, listed.get(outpoint), min_confirmations)
         withheld = (self._reserved | frozenset(self.leases.held)) & frozenset(listed)
-        await self._client.lock_coins(sorted(withheld))
+        await self._wallet.lock_coins(sorted(withheld))
         return withheld
 
     async def _check_chosen(
@@ -268,7 +297,7 @@ class Fundings:
     async def check_reserve(self, amount_sat: int, fee_sat: int) -> None:
         """Only now is the fee known. Raises Refused."""
         wanted_sat = self._reserve.wanted_sat()
-        free_sat = await self._client.wallet_balance() - sum(self._unpublished.values()) - wanted_sat
+        free_sat = await self._reserve.balance_sat() - sum(self._unpublished.values()) - wanted_sat
         if amount_sat + fee_sat > free_sat:
             raise Refused(
                 f"{amount_sat} sat and a fee of {fee_sat} sat would cut into the anchor reserve of {wanted_sat} sat; "
@@ -285,6 +314,18 @@ class Fundings:
         """No funding or withdrawal selects coins meanwhile. Yields those that fundings need."""
         async with self._one:
             yield self._needed | self._unaccepted
+
+    async def leave_wallet(self, switch: Callable[[], None]) -> None:
+        """Call `switch` at a moment when nothing needs a signature of the present wallet. Raises Refused."""
+        async with self._one:
+            if self._is_due:
+                await self._unlock_ours()
+            if self._needed or self._claiming:
+                raise Refused(
+                    "a channel is being funded or its outputs are being claimed; try again once that has confirmed"
+                )
+            switch()
+            self._write(Notes(wallet=self._wallets.name))
 
     def claiming(self, coins: frozenset[Outpoint]) -> None:
         """What bids for closed channels' outputs use now; coins of those that were replaced or mined are free."""
@@ -319,11 +360,11 @@ class Fundings:
     async def _unlock_ours(self) -> None:
         """Raises Refused where bitcoind does not answer; the notes stay as they are."""
         notes = self._notes
-        locked = await self._client.locked()
+        locked = await self._wallet.locked()
         ours = notes.ours if notes.before is None else notes.ours | (locked - notes.before)
         reserved = self._reserved
         free = (ours & locked) - reserved
-        refused = await self._client.unlock_coins(free)
+        refused = await self._wallet.unlock_coins(free)
         if len(free) > len(refused):
             log.info("coins_unlocked", coins=len(free) - len(refused))
         # Release 0.2.0 locked coins that a fee bump had spent. They can be unlocked once that is abandoned.

@@ -1,13 +1,16 @@
-"""Whether bitcoind's wallet can pay and be paid, and where sweeps pay while it cannot be asked."""
+"""Whether the wallet can pay and be paid, and where sweeps pay while it cannot be asked."""
 
+import asyncio
 from collections.abc import Collection
 from enum import Enum
 
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, Outpoint, RpcError
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable, Outpoint, RpcError
 from node.backend.chain.bitcoind.rpc import NO_SUCH_WALLET
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.interface import Wallet
 from node.backend.channels.channels import Channels
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -40,18 +43,15 @@ class KnownAddress(Struct, frozen=True):
 
 
 class WalletHealth:
-    def __init__(
-        self, journal: Journal, channels: Channels, client: ChainClient, name: str, script: bytes
-    ) -> None:
+    def __init__(self, journal: Journal, channels: Channels, wallets: Wallets, script: bytes) -> None:
         """`script`: of the wallet; empty where it gave none at the start."""
         self._journal = journal
         self._channels = channels
-        self._client = client
-        self.name = name
+        self._wallets = wallets
         self._known: KnownAddress | None = None
         self._scripts: dict[Outpoint, bytes] = {}  # a sweep pays to the same one at every bump
         self._gives_addresses = True
-        self._is_looking = False
+        self.looking = asyncio.Lock()
         self._is_other = False  # the wallet does not own the known address
         self.trouble: Trouble | None = None
         self.replaced_height: int | None = None
@@ -59,9 +59,19 @@ class WalletHealth:
         self._pay_to(script)
         self._is_stale = not script
 
+    @property
+    def _wallet(self) -> Wallet:
+        return self._wallets.current
+
+    @property
+    def name(self) -> str:
+        return self._wallets.name
+
     def load(self, store: Store) -> None:
-        """After the channels."""
-        if (data := store.meta(KEY)) is not None:
+        """After the channels and the wallet."""
+        if self._wallets.kind == "builtin":
+            self.use_builtin()
+        elif (data := store.meta(KEY)) is not None:
             self._known = msgpack.decode(data, type=KnownAddress)
         if not self.script:
             channels = (record.channel for record in reversed(self._channels.by_id.values()))
@@ -69,6 +79,17 @@ class WalletHealth:
             older = (each.shutdown_script for each in channels if not each.local.upfront_shutdown_script)
             self._pay_to(self._known.script if self._known else next(filter(None, older), b""))
             self._doubt(may_be_lost=True)  # until the first look
+
+    def use_builtin(self) -> None:
+        """It is always there, and always the same."""
+        assert self._wallets.builtin is not None
+        script = self._wallets.builtin.change_script()
+        self._known = KnownAddress(self._wallets.builtin.address(script), script)
+        self._scripts.clear()
+        self._pay_to(script)
+        self._is_stale = self._is_other = False
+        self.trouble = self.replaced_height = None
+        self._gives_addresses = True
 
     def _pay_to(self, script: bytes) -> None:
         self.script = script
@@ -83,15 +104,17 @@ class WalletHealth:
     async def _is_gone(self) -> bool:
         """After bitcoind said that it is not loaded. A named one is loaded on demand, so it is not on the disk."""
         try:
-            return bool(self.name) or not await self._client.has_wallets()
+            return bool(self.name) or not await self._wallets.bitcoind.has_wallets()
         except Refused:
             return True
 
     async def look(self, height: int) -> None:
         """While bitcoind is unreachable nothing changes: another alarm says that."""
-        if self._is_looking:
-            return
-        self._is_looking = True
+        if self._wallets.kind == "bitcoind" and not self.looking.locked():
+            async with self.looking:
+                await self._look(height)
+
+    async def _look(self, height: int) -> None:
         try:
             trouble = await self._ask(height)
         except RpcError as error:
@@ -102,8 +125,6 @@ class WalletHealth:
             self._doubt(may_be_lost=is_gone or self._is_other)
         except Refused:
             return
-        finally:
-            self._is_looking = False
         if trouble is not self.trouble:
             if trouble is None:
                 log.info("wallet_usable", name=self.name)
@@ -114,16 +135,16 @@ class WalletHealth:
             self.replaced_height = None
 
     async def _ask(self, height: int) -> Trouble | None:
-        status = await self._client.wallet_status()
-        is_other = self._known is not None and not await self._client.is_mine(self._known.address)
+        status = await self._wallet.wallet_status()
+        is_other = self._known is not None and not await self._wallet.is_mine(self._known.address)
         if is_other and not self._is_other:
             log.error("wallet_replaced", name=self.name)
             self.replaced_height, self.generation = height, self.generation + 1
             self._scripts.clear()
         self._is_other = is_other
         if is_other or self._is_stale or self._known is None:
-            address = await self._client.new_address()
-            self._known = KnownAddress(address, await self._client.script_of(address))
+            address = await self._wallet.new_address()
+            self._known = KnownAddress(address, await self._wallet.script_of(address))
             self._journal.write(META.put, KEY, msgpack.encode(self._known))
             self._pay_to(self._known.script)
             self._is_stale = self._is_other = False
@@ -147,7 +168,7 @@ class WalletHealth:
         """
         if outpoint not in self._scripts and self._gives_addresses:
             try:
-                self._scripts[outpoint] = await self._client.new_script()
+                self._scripts[outpoint] = await self._wallet.new_script()
             except (RpcError, ChainUnavailable) as error:  # once: each try may take a timeout
                 log.warning("no_new_address", name=self.name, error=str(error))
                 self._gives_addresses = False

@@ -143,16 +143,12 @@ class Wallet(Protocol):
         """
         ...
 
-    async def sweep_address(self) -> str:
-        """For closes and sweeps, which may never pay it."""
-        ...
-
     async def immature_balance(self) -> int:
         """Satoshi in coinbase outputs that cannot be spent yet."""
         ...
 
-    async def dust_sat(self, feerate_per_kw: int) -> int:
-        """The part of the balance that coin selection leaves alone at this feerate."""
+    async def dust_coins(self, feerate_per_kw: int) -> dict[Outpoint, int]:
+        """The UTXOs in the balance that coin selection leaves alone at this feerate, with their amounts."""
         ...
 
     async def descriptors(self) -> list[WalletDescriptor]: ...

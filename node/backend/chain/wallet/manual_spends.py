@@ -1,7 +1,7 @@
-"""CPFP and broadcasts that the operator asks for, checked against what channels need.
+"""RBF, CPFP and broadcasts that the operator asks for, checked against what channels need.
 
-Nothing is stored: the broadcast is the only effect, and bitcoind's wallet remembers it. While one runs, no funding,
-withdrawal or fee bump selects UTXOs.
+The broadcast is the only effect, and the wallet remembers it. While one runs, no funding, withdrawal or fee bump selects
+UTXOs.
 """
 
 from collections.abc import Iterator
@@ -16,26 +16,77 @@ from node.backend.chain.bitcoind.chain_client import (
     WalletCoin,
 )
 from node.backend.chain.publisher import Publisher
-from node.backend.chain.sweep.fee_bumper import VERSION
+from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.fee_wallet import added
 from node.backend.chain.wallet.fundings import Fundings, named
+from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.replacement import Replacement
+from node.backend.chain.wallet.reserve import Reserve
 from node.backend.channels.channels import Channels
 from node.bitcoin.scripts import is_anchor_or_htlc
-from node.bitcoin.transaction import Transaction, parse, txid
+from node.bitcoin.transaction import Output, Transaction, parse, txid
 from node.channel.onchain.claim_fees import BARE_WEIGHT, BUDGET_PERCENT, INCREMENT_PER_KW
-from node.channel.onchain.fee_inputs import Need, Selection, Utxo, is_usable, select
+from node.channel.onchain.fee_inputs import MIN_SPLIT_SAT, Need, Selection, Utxo, is_usable, select
 from node.channel.opening import channel_id_of
-from node.errors import Missing, Refused
+from node.errors import Already, Missing, Refused
+from node.wallet.selection import MIN_RESERVE_UTXO_SAT
+from node.wallet.signing import VERSION
 
 
 class ManualSpends:
     def __init__(
-        self, channels: Channels, client: ChainClient, fundings: Fundings, publisher: Publisher
+        self,
+        channels: Channels,
+        client: ChainClient,
+        wallets: Wallets,
+        reserve: Reserve,
+        fundings: Fundings,
+        publisher: Publisher,
     ) -> None:
         self._channels = channels
         self._client = client
+        self._wallets = wallets
+        self._reserve = reserve
         self._fundings = fundings
         self._publisher = publisher
+
+    @property
+    def _wallet(self) -> Wallet:
+        return self._wallets.current
+
+    async def rbf(
+        self, name: bytes, feerate_per_kw: int, max_fee_sat: int | None, *, less_fee: bool = False
+    ) -> tuple[bytes, int]:
+        """Txid and fee of a withdrawal's replacement. `less_fee`: the payee pays the difference, instead of the change.
+
+        Raises Refused; ChainUnavailable alone means that it may have been sent.
+        """
+        async with self._fundings.exclusive():
+            with _nothing_sent():
+                replacement = Replacement(
+                    self._channels, self._client, self._wallets, self._fundings, self._publisher
+                )
+                tx, fee_sat = await replacement.build(
+                    name, feerate_per_kw, self._reserve.wanted_sat(), less_fee=less_fee
+                )
+            if max_fee_sat is not None and fee_sat > max_fee_sat:
+                raise Refused(
+                    f"max_fee_sat: this feerate costs {fee_sat} sat, and the limit is {max_fee_sat}"
+                )
+            return await self._wallet.send(tx), fee_sat
+
+    async def split_reserve(self, feerate_per_kw: int) -> tuple[bytes, int]:
+        """Txid and fee of a payment to ourselves that makes the UTXOs which the anchor reserve lacks. Raises as `rbf`."""
+        with _nothing_sent():
+            coins = [each.output for each in await self._wallet.wallet_coins() if each.is_trusted]
+            held, wanted = (
+                sum(each.sat >= MIN_RESERVE_UTXO_SAT for each in coins),
+                self._reserve.wanted_utxos(),
+            )
+            if held >= wanted:
+                raise Already(f"the anchor reserve needs {wanted} UTXOs, and the wallet has {held}")
+            parts = [Output(MIN_SPLIT_SAT, await self._wallet.new_script()) for _ in range(wanted - held)]
+        return await self._fundings.transfer(parts, feerate_per_kw)
 
     async def cpfp(
         self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
@@ -47,12 +98,12 @@ class ManualSpends:
         async with self._fundings.exclusive():
             with _nothing_sent():
                 child, fee_sat = await self._child(outpoint, feerate_per_kw, max_fee_sat)
-            return await self._client.send_raw_transaction(child, is_child=True), fee_sat
+            return await self._wallet.send(child, is_child=True), fee_sat
 
     async def _child(
         self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
     ) -> tuple[bytes, int]:
-        listed = {coin.outpoint: coin for coin in await self._client.wallet_coins()}
+        listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         coin, replaced = listed.get(outpoint), None
         if coin is None:
             coin, replaced = await self._earlier_child(outpoint, listed)
@@ -66,11 +117,14 @@ class ManualSpends:
         output = parse(parent).outputs[outpoint[1]]
         utxo = Utxo(outpoint, output.sat, output.script, entry.ancestor_weight, entry.ancestor_fee_sat)
         chosen = _selected(utxo, feerate_per_kw, max_fee_sat, replaced)
-        if coin.is_trusted:  # else the balance does not count it yet
+        (details,) = await self._wallet.wallet_details([parent], self._wallets.network)
+        if coin.is_trusted or len(details.our_inputs) == len(
+            parse(parent).inputs
+        ):  # else the balance does not count it yet
             await self._fundings.check_reserve(0, chosen.fee_sat - (replaced.fee_sat if replaced else 0))
-        inputs, change = added(chosen, await self._client.new_script())
+        inputs, change = added(chosen, await self._wallet.new_script())
         bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
-        signed = await self._client.sign(bare, {outpoint: UnspentOutput(output.sat, output.script, 0)})
+        signed = await self._wallet.sign(bare, {outpoint: UnspentOutput(output.sat, output.script, 0)})
         return signed, chosen.fee_sat
 
     async def _earlier_child(
@@ -95,7 +149,7 @@ class ManualSpends:
         async with self._fundings.exclusive():
             with _nothing_sent():
                 await self._check_foreign(tx, network)
-            return await self._client.send_raw_transaction(tx)
+            return await self._wallet.send(tx)
 
     async def _check_foreign(self, tx: bytes, network: str) -> None:
         name, parsed = txid(tx), parse(tx)
@@ -106,15 +160,15 @@ class ManualSpends:
             self._check_not_close(outpoint, name)
             if name not in self._publisher.spenders_of(outpoint):
                 self._check_free(outpoint)
-        (details,) = await self._client.wallet_details([tx], network)
+        (details,) = await self._wallet.wallet_details([tx], network)
         ours = [outpoints[position] for position in details.our_inputs]
         for outpoint, spender in zip(ours, await self._client.mempool_spenders(ours), strict=True):
             if spender is not None:  # a funding or a fee bump may descend from it
                 raise Refused(f"tx: it would replace {spender[::-1].hex()} of the wallet; use `cpfp` instead")
             if await self._client.mempool_entry(outpoint[0]) is not None:
-                self._check_not_sweep(outpoint, await self._client.wallet_transaction(outpoint[0]))
-        listed = {coin.outpoint for coin in await self._client.wallet_coins()}
-        locked = await self._client.locked()
+                self._check_not_sweep(outpoint, await self._wallet.wallet_transaction(outpoint[0]))
+        listed = {coin.outpoint for coin in await self._wallet.wallet_coins()}
+        locked = await self._wallet.locked()
         spent_sat = sum(sat for n, sat in details.our_inputs.items() if outpoints[n] in listed | locked)
         back_sat = sum(parsed.outputs[position].sat for position in details.our_outputs)
         if spent_sat > back_sat:

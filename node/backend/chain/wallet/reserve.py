@@ -5,10 +5,13 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import islice
 
-from node.backend.chain.bitcoind.chain_client import ChainClient
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.interface import Wallet
 from node.backend.channels.channels import Channels
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.runtime import logs
+from node.wallet.selection import MIN_RESERVE_UTXO_SAT, reserve_utxos
 
 SAT_PER_CHANNEL = 10_000  # a child and a claim at 25 sat a virtual byte
 MAX_SAT = 100_000  # they seldom close together, and coins that come back pay for the next
@@ -19,12 +22,19 @@ log = logs.get("reserve")
 class Reserve:
     """Ours to keep, not to enforce: whoever has the wallet may spend it, and then an alarm says so."""
 
-    def __init__(self, channels: Channels, client: ChainClient) -> None:
+    def __init__(self, channels: Channels, wallets: Wallets) -> None:
         self._channels = channels
-        self._client = client
+        self._wallets = wallets
         self.wallet_sat: int | None = None  # when it was last asked
+        self.utxos: int | None = (
+            None  # then: confirmed ones that can pay for a fee bump; None while none is wanted
+        )
         self.spending = asyncio.Lock()  # for who looks at what is free, and then takes it
         self.promised_sat = 0  # to channels that are being opened: the wallet still has it
+
+    @property
+    def _wallet(self) -> Wallet:
+        return self._wallets.current
 
     def wanted_sat(self, more: int = 0) -> int:
         """With so many channels more than there are."""
@@ -36,9 +46,23 @@ class Reserve:
         """What the channels need besides one of them that has anchors."""
         return self.wanted_sat(-1)
 
+    def wanted_utxos(self) -> int:
+        return reserve_utxos(self.wanted_sat())
+
+    async def balance_sat(self) -> int:
+        """Without dust, which anybody can send and no fee bump can use."""
+        wallet = self._wallet
+        return await wallet.wallet_balance() - sum((await wallet.dust_coins(MIN_FEERATE_PER_KW)).values())
+
     async def look(self) -> None:
         try:
-            self.wallet_sat = await self._client.wallet_balance()
+            self.wallet_sat = await self.balance_sat()
+            coins = [each.output for each in await self._wallet.wallet_coins()] if self.wanted_sat() else None
+            self.utxos = (
+                None
+                if coins is None
+                else sum(bool(c.confirmations) and c.sat >= MIN_RESERVE_UTXO_SAT for c in coins)
+            )
         except Refused as error:
             log.debug("not_seen", error=str(error))
 
@@ -46,7 +70,7 @@ class Reserve:
     async def promise(self, funding_sat: int, channels: int = 1) -> AsyncIterator[None]:
         """While channels are opened with it. Raises Refused where that would leave too little."""
         async with self.spending:
-            wallet_sat, kept_sat = await self._client.wallet_balance(), self.wanted_sat(channels)
+            wallet_sat, kept_sat = await self.balance_sat(), self.wanted_sat(channels)
             free_sat = wallet_sat - self.promised_sat - kept_sat
             if funding_sat > free_sat:
                 others = f", {self.promised_sat} go into other channels now" if self.promised_sat else ""

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient, ChainUnavailable, Outpoint
 from node.backend.chain.outlook import Lag
 from node.backend.chain.watch.block_follower import (
+    BlockConnected,
     BlockDisconnected,
     BlockFollower,
     BlockSkipped,
@@ -30,7 +31,7 @@ from node.backend.chain.watch.watches import (
     Watches,
     step,
 )
-from node.bitcoin.block import parse_transaction
+from node.bitcoin.block import Block, ChainTransaction, parse_transaction
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.in_turns import in_turns
@@ -44,6 +45,14 @@ class Hints(Protocol):
     async def next(self) -> bytes | None:
         """A mempool transaction, or None for 'look at the tip'."""
         ...
+
+
+class Listener(Protocol):
+    """Gets what the watcher reads anyway. It may miss any of it."""
+
+    def block(self, block: Block) -> None: ...
+
+    def transaction(self, tx: ChainTransaction) -> None: ...
 
 
 class ChainWatcher:
@@ -62,6 +71,7 @@ class ChainWatcher:
     ) -> None:
         self.failure: str | None = None  # why the chain could not be asked, for the health report
         self.mempool_failure: str | None = None  # why the mempool could not be asked the last time
+        self.listener: Listener | None = None
         self._client = client
         self._follower = BlockFollower(client, start)
         self._watches = Watches(start)
@@ -210,6 +220,9 @@ class ChainWatcher:
                 self._skipped = (event.id.height if self._skipped is None else self._skipped[0], event.id)
             else:
                 self._search_skipped()
+            if isinstance(event, BlockConnected) and self.listener is not None:
+                self.listener.block(event.block)
+                await asyncio.sleep(0)
             if isinstance(event, BlockDisconnected):
                 self._ask_due = True
                 self._searches.disconnected(event.tip)
@@ -297,9 +310,12 @@ class ChainWatcher:
 
     def _see(self, raw: bytes) -> list[News]:
         try:
-            return self._step(TransactionSeen(parse_transaction(raw)))
+            tx = parse_transaction(raw)
         except MalformedMessage:
             return []
+        if self.listener is not None:
+            self.listener.transaction(tx)
+        return self._step(TransactionSeen(tx))
 
     def _step(self, event: Event) -> list[News]:
         return list(step(self._watches, event)[1])

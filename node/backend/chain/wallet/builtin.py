@@ -1,0 +1,393 @@
+"""The built-in wallet: keys from the seed, transactions in the journal, and any bitcoind for the chain."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from node.backend.chain.bitcoind.chain_client import (
+    AddressType,
+    BlockId,
+    ChainClient,
+    FundedTransaction,
+    Outpoint,
+    RpcError,
+    UnspentOutput,
+    WalletAccount,
+    WalletCoin,
+    WalletDescriptor,
+    WalletDetails,
+    WalletEntry,
+    WalletStatus,
+)
+from node.backend.chain.wallet.scanner import Progress, Scanner
+from node.backend.chain.wallet.stored import State
+from node.backend.chain.wallet.sync import Sync
+from node.backend.store.journal import Journal
+from node.bitcoin.addresses import address_of, script_of
+from node.bitcoin.block import parse_transaction
+from node.bitcoin.transaction import Output, parse
+from node.bitcoin.wallet_transaction import WalletTransaction
+from node.errors import Invalid, Missing, Refused
+from node.runtime import logs
+from node.runtime.runtime import Runtime
+from node.wallet import funds, signing
+from node.wallet.addresses import GAP_LIMIT, Addresses
+from node.wallet.keys import PURPOSES, Branch, Keychain
+from node.wallet.selection import Order, Plan
+from node.wallet.tracker import Known, Tracker
+
+log = logs.get("wallet")
+
+
+class BuiltinWallet:
+    """A Wallet; see the protocol for each contract. It answers once `run` runs.
+
+    Locks are in memory. What has to outlive the process has a row: a withdrawal here, a funding transaction with its
+    channel, a lease in `leases`.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        client: ChainClient,
+        keys: Keychain,
+        state: State,
+        known: Iterable[Known],
+        reserve_sat: Callable[[], int],
+    ) -> None:
+        self._runtime = runtime
+        self._journal = journal
+        self._client = client
+        self._keys = keys
+        self._reserve_sat = reserve_sat
+        self._addresses = Addresses(keys, state.issued, is_wide=state.is_wide)
+        self.tracker = Tracker(self._addresses, known)
+        self.scanner = Scanner(runtime, journal, client, self.tracker, state)
+        self.sync = Sync(runtime, client, self.tracker, self.scanner)
+        self._locked = set[Outpoint]()
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.sync.run())
+            group.create_task(self.scanner.run_rescans())
+
+    @property
+    def progress(self) -> Progress:
+        return self.scanner.progress
+
+    @property
+    def address_gap(self) -> int:
+        """Unpaid receive addresses in a row. Beyond 20, another wallet needs a higher gap limit to find all coins."""
+        return max(self._addresses.gap(each) for each in PURPOSES)
+
+    @property
+    def _height(self) -> int:
+        return self.scanner.state.tip.height
+
+    async def rescan(self, from_height: int | None = None) -> None:
+        """Returns once it is stored, so that it goes on after a crash. Raises Invalid."""
+        await self.sync.fresh()
+        birthday_height = min(self.scanner.state.birthday_height, self._height)
+        self.scanner.rescan(birthday_height if from_height is None else from_height)
+        await self._journal.stored()
+
+    # addresses
+
+    async def new_address(self, address_type: AddressType = "bech32", *, change: bool = False) -> str:
+        if address_type == "p2sh-segwit":
+            raise Invalid(
+                "address_type: the built-in wallet has no p2sh-segwit addresses; use bech32 or bech32m"
+            )
+        if self.scanner.state.is_restoring:
+            await self.sync.fresh()
+        if self.scanner.state.is_restoring:
+            at = self.progress.rescan_next or self._height
+            raise Refused(
+                f"the wallet is scanning for the addresses that were used before, and is at block {at} of "
+                f"{self._height}; ask again once it is done"
+            )
+        path = self._addresses.change(address_type) if change else self._addresses.receive(address_type)
+        if not change and self._addresses.gap(address_type) == GAP_LIMIT + 1:
+            log.warning("address_gap", address_type=address_type, gap_limit=GAP_LIMIT)
+        self.scanner.save()
+        await self._journal.stored()
+        return self._keys.address(path)
+
+    def change_script(self) -> bytes:
+        """It is watched even if the journal's open transaction is lost: the window is within the lookahead."""
+        path = self._addresses.change()
+        self.scanner.save()
+        return self._keys.script(path)
+
+    async def new_script(self) -> bytes:
+        return self.change_script()
+
+    async def script_of(self, address: str) -> bytes:
+        if (script := script_of(address, self._keys.network)) is None:
+            raise Refused(f"address: {address!r:.100} is not a valid address on {self._keys.network}")
+        return script
+
+    async def is_mine(self, address: str) -> bool:
+        return script_of(address, self._keys.network) in self._addresses.paths
+
+    async def receive_addresses(self) -> dict[str, bool]:
+        await self.sync.fresh(lists=True)
+        return {self.address(script): is_paid for script, is_paid in self._addresses.received()}
+
+    async def wallet_accounts(self) -> list[WalletAccount]:
+        return [
+            WalletAccount(
+                address_type=kind,
+                xpub=self._keys.xpub(kind),
+                fingerprint=self._keys.fingerprint,
+                path=self._keys.account_path(kind),
+                receive_keys=self._addresses.next_index(Branch(kind, False)),
+                change_keys=self._addresses.next_index(Branch(kind, True)),
+            )
+            for kind in PURPOSES
+        ]
+
+    async def descriptors(self) -> list[WalletDescriptor]:
+        return [
+            WalletDescriptor(each.text, each.is_change, self._addresses.next_index(each.branch))
+            for each in self._keys.descriptors()
+        ]
+
+    async def wallet_status(self) -> WalletStatus:
+        return WalletStatus(is_locked=False, has_private_keys=True)
+
+    def address(self, script: bytes) -> str:
+        return address_of(script, self._keys.network) or ""
+
+    # balances and history
+
+    async def wallet_balance(self) -> int:
+        await self.sync.fresh()
+        return self._balance().spendable_sat
+
+    async def unconfirmed_balance(self) -> int:
+        await self.sync.fresh(lists=True)
+        return self._balance().unconfirmed_sat
+
+    async def immature_balance(self) -> int:
+        await self.sync.fresh()
+        return self._balance().immature_sat
+
+    def _balance(self) -> funds.Balance:
+        return funds.balance(self.tracker, self._height, self.sync.on_way)
+
+    async def dust_coins(self, feerate_per_kw: int) -> dict[Outpoint, int]:
+        return {each.outpoint: each.sat for each in funds.dust(self.tracker, self._height, feerate_per_kw)}
+
+    async def wallet_coins(self) -> list[WalletCoin]:
+        await self.sync.fresh(lists=True)
+        return [
+            WalletCoin(
+                coin.outpoint,
+                self.address(coin.script),
+                UnspentOutput(coin.sat, coin.script, coin.confirmations(self._height)),
+                coin.is_safe,
+            )
+            for coin in funds.mature(self.tracker, self._height)
+            if coin.outpoint not in self._locked
+        ]
+
+    async def wallet_history(self, outputs: int) -> list[WalletEntry]:
+        await self.sync.fresh(lists=True)
+        entries = list[WalletEntry]()
+        for known in funds.history(self.tracker):
+            entry = self._entry(known)
+            outputs -= max(1, len(entry.addresses))
+            if entries and outputs < 0:
+                break
+            entries.append(entry)
+        return entries
+
+    def _entry(self, known: Known) -> WalletEntry:
+        tracker, tx = self.tracker, known.tx
+        received_sat = sum(tx.outputs[n].sat for n in tracker.our_outputs(tx))
+        unconfirmed = -1 if tx.txid in tracker.unconfirmed.conflicted else 0
+        return WalletEntry(
+            txid=tx.txid,
+            sat=received_sat - sum(tracker.our_inputs(tx).values()),
+            fee_sat=tracker.fee_sat(tx) or 0,
+            addresses=tuple(dict.fromkeys(filter(None, map(self.address, funds.payees(tracker, tx))))),
+            time_s=known.time_s,
+            confirmations=self._height - known.height + 1 if known.height else unconfirmed,
+            block=BlockId(known.height, known.block_hash) if known.height else None,
+            is_replaced=tracker.is_replaced(tx.txid),
+        )
+
+    async def wallet_transactions(self) -> list[WalletTransaction]:
+        await self.sync.fresh(lists=True)
+        return [
+            WalletTransaction(known.tx, known.time_s, known.height, self.tracker.our_outputs(known.tx))
+            for known in reversed(funds.history(self.tracker))
+            if funds.counts(self.tracker, known, self._height)
+        ]
+
+    async def raw_wallet_transactions(self, txids: Iterable[bytes]) -> dict[bytes, bytes]:
+        await self.sync.fresh(lists=True)
+        found = (self.tracker.known.get(txid) for txid in txids)
+        return {each.tx.txid: each.tx.raw for each in found if each and self.tracker.moves_funds(each.tx)}
+
+    async def wallet_transaction(self, txid: bytes) -> bytes:
+        return self._known(txid).tx.raw
+
+    async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[WalletDetails]:
+        del network  # the keys have it
+        await self.sync.fresh()
+        return [
+            WalletDetails(tx.raw, self.tracker.our_inputs(tx), self.tracker.our_outputs(tx))
+            for tx in map(parse_transaction, txs)
+        ]
+
+    async def unconfirmed_txids(self) -> list[bytes]:
+        """Only those that keep their inputs: an evicted fee bump frees its own."""
+        return [each.tx.txid for each in self.tracker.open() if each.is_sent]
+
+    def _known(self, txid: bytes) -> Known:
+        if (known := self.tracker.known.get(txid)) is None:
+            raise Missing(f"txid: the wallet has no such transaction: {txid[::-1].hex()}; see `transactions`")
+        return known
+
+    # spending
+
+    async def fund(
+        self,
+        script: bytes,
+        amount_sat: int,
+        feerate_per_kw: int,
+        more: Sequence[Output] = (),
+        coins: Sequence[Outpoint] = (),
+        min_confirmations: int = 0,
+    ) -> FundedTransaction:
+        order = Order(outputs=(Output(amount_sat, script), *more), feerate_per_kw=feerate_per_kw)
+        made = await self._build(order, coins, min_confirmations)
+        self._locked.update(each.outpoint for each in parse(made.tx).inputs)
+        return made
+
+    async def draft_payment(
+        self,
+        output: Output,
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        locktime: int,
+        more: Sequence[Output] = (),
+        min_confirmations: int = 0,
+    ) -> FundedTransaction:
+        del locktime  # the wallet's own tip is at least as recent
+        order = Order(outputs=(output, *more), feerate_per_kw=feerate_per_kw, less_fee=less_fee)
+        return await self._build(order, coins, min_confirmations)
+
+    async def quote_payment(
+        self,
+        outputs: Sequence[Output],
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        *,
+        less_fee: bool,
+        min_confirmations: int,
+        change_address: str,
+    ) -> FundedTransaction:
+        order = Order(outputs=tuple(outputs), feerate_per_kw=feerate_per_kw, less_fee=less_fee)
+        plan = await self._plan(order, coins, min_confirmations)
+        scripts = [await self.script_of(change_address)] * len(plan.change_sat)
+        return FundedTransaction(
+            signing.unsigned(plan, scripts, 0, lambda places: places - 1), 0, plan.fee_sat
+        )
+
+    async def _plan(self, order: Order, coins: Sequence[Outpoint], min_confirmations: int) -> Plan:
+        await self.sync.fresh(is_strict=True)
+        limits = funds.Limits(tuple(coins), frozenset(self._locked), min_confirmations, self._reserve_sat())
+        return funds.plan(self.tracker, self._height, order, limits)
+
+    async def _build(
+        self, order: Order, coins: Sequence[Outpoint], min_confirmations: int
+    ) -> FundedTransaction:
+        plan, draw = await self._plan(order, coins, min_confirmations), self._runtime.random.randrange
+        scripts = [self.change_script() for _ in plan.change_sat]
+        bare = signing.unsigned(plan, scripts, signing.locktime_for(self._height, draw), draw)
+        signed = signing.sign(
+            self._addresses, bare, {u.outpoint: Output(u.sat, u.script) for u in plan.inputs}
+        )
+        return FundedTransaction(signed, parse(signed).outputs.index(plan.outputs[0]), plan.fee_sat)
+
+    async def sign(self, tx: bytes, previous: Mapping[Outpoint, UnspentOutput]) -> bytes:
+        parsed = parse_transaction(tx)
+        spent = {outpoint: Output(each.sat, each.script) for outpoint, each in previous.items()}
+        spent |= {
+            each.outpoint: found for each in parsed.inputs if (found := self.tracker.ours(each.outpoint))
+        }
+        self.sync.expect(parsed)
+        return signing.sign(self._addresses, tx, spent)
+
+    async def send(self, tx: bytes, *, is_child: bool = False) -> bytes:
+        parsed = parse_transaction(tx)
+        txid, before = parsed.txid, self.tracker.known.get(parsed.txid)
+        if not self.tracker.our_inputs(parsed) or (before is not None and (before.is_sent or before.height)):
+            self.sync.expect(parsed)
+            return await self._client.send_raw_transaction(tx, is_child=is_child)
+        self.sync.sending.add(txid)
+        self.sync.on_way.add(txid)
+        self.tracker.add(parsed, int(self._runtime.now()))
+        self.tracker.set_sent(txid, is_sent=not self.tracker.is_held(txid))
+        self.scanner.save()
+        try:
+            await self._journal.stored()
+            return await self._client.send_raw_transaction(tx, is_child=is_child)
+        except RpcError:
+            if self.tracker.known[txid].height or self.tracker.is_in_mempool(txid):
+                return txid
+            self.tracker.set_sent(txid, is_sent=False)
+            if before is None and not self.tracker.children(txid):
+                self.tracker.forget(txid)
+            self.scanner.save()
+            await self._journal.stored()  # else a restart would send what the caller was told has failed
+            raise
+        finally:
+            self.sync.sending.discard(txid)
+            self.sync.wake()
+
+    async def abandon(self, txid: bytes) -> None:
+        await self.sync.fresh(is_strict=True)
+        known, name = self._known(txid), txid[::-1].hex()
+        if known.height or self.tracker.is_in_mempool(txid) or txid in self.sync.sending:
+            raise Refused(f"txid: {name} is in a block or in the mempool, and cannot be abandoned")
+        family = self.tracker.descendants(txid)
+        if any(map(self.tracker.is_held, family)):
+            raise Refused(f"txid: a channel's funding transaction needs {name}")
+        for each in family:
+            self.tracker.set_sent(each, is_sent=False)
+        self.scanner.save()
+        await self._journal.stored()
+
+    async def locked(self) -> frozenset[Outpoint]:
+        return frozenset(self._locked)
+
+    async def lock_coins(self, outpoints: Iterable[Outpoint]) -> None:
+        self._locked.update(outpoints)
+
+    async def unlock_coins(self, outpoints: Iterable[Outpoint]) -> list[Outpoint]:
+        self._locked.difference_update(outpoints)
+        return []
+
+    # transactions of channels
+
+    def published(self, tx: bytes, *, is_funding: bool) -> None:
+        """Stored with its channel, which has it broadcast. A funding keeps its inputs even while no mempool has it."""
+        parsed = parse_transaction(tx)
+        if not is_funding:
+            self.sync.expect(parsed)
+        elif self.tracker.add(parsed, int(self._runtime.now())):
+            self.tracker.set_held(parsed.txid, is_held=True)
+            self.sync.on_way.add(parsed.txid)
+            self._locked.difference_update(each.outpoint for each in parsed.inputs)
+            self.scanner.save()
+
+    def dropped(self, txid: bytes) -> None:
+        """Its channel has no more use for it."""
+        if self.tracker.is_held(txid):
+            self.tracker.set_held(txid, is_held=False)

@@ -1,0 +1,201 @@
+"""Which wallet a node has. The database says, so a standby follows, and no edit of a file moves the funds out of sight."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Literal
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind.bitcoind_wallet import names_wallet, wallet_of
+from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient
+from node.backend.chain.wallet import stored
+from node.backend.chain.wallet.builtin import BuiltinWallet
+from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.stored import State
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META, Parameters
+from node.bitcoin.block import Block, ChainTransaction
+from node.errors import Misconfigured
+from node.runtime import logs
+from node.runtime.config.model import BackendConfig
+from node.runtime.runtime import Runtime
+from node.wallet.keys import Keychain
+from node.wallet.tracker import Known
+
+Kind = Literal["builtin", "bitcoind"]
+
+KEY = "wallet_kind"
+MOVED = b"moved"  # built-in, and bitcoind's before
+NEW_SEED_KEY = "new_seed"  # the id of a node whose seed a backend has made: it has no coins from before
+# No seed of ours has coins below: the built-in wallet is younger than these blocks.
+EARLIEST_HEIGHTS = {"mainnet": 900_000, "testnet": 4_000_000, "testnet4": 80_000, "signet": 0, "regtest": 0}
+
+log = logs.get("wallet")
+
+
+def stored_kind(store: Store) -> Kind | None:
+    """None in a new database. Releases before 0.3.0 stored none, and had bitcoind's wallet."""
+    if (kind := store.meta(KEY)) is None:
+        return None if store.meta("node_id") is None else "bitcoind"
+    return "bitcoind" if kind == b"bitcoind" else "builtin"
+
+
+def kind_of(config: BackendConfig, stored_as: Kind | None, *, is_named: bool = False) -> Kind:
+    """`is_named`: the program has made its chain client for one of bitcoind's wallets."""
+    if stored_as is not None:
+        return stored_as
+    if config.wallet.kind:
+        return "builtin" if config.wallet.kind == "builtin" else "bitcoind"
+    return "bitcoind" if config.bitcoind.wallet or is_named else "builtin"
+
+
+def note_new_seed(store: Store, node_id: bytes) -> None:
+    """At once: the first start may fail before there is a tip to call the birthday."""
+    store.commit([(META.put, [(NEW_SEED_KEY, node_id)])])
+
+
+class Wallets:
+    """`current` may change while the node runs, so it is not kept across a wait."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        config: BackendConfig,
+        client: ChainClient,
+        store: Store,
+        seed: bytes,
+    ) -> None:
+        """Raises Misconfigured where the configuration names another wallet than the database."""
+        self._runtime = runtime
+        self._journal = journal
+        self._config = config
+        self._client = client
+        self._seed = seed
+        self.network = config.network
+        self.bitcoind = wallet_of(client)
+        self.builtin: BuiltinWallet | None = None
+        self._opened = asyncio.Event()
+        self.reserve_sat: Callable[[], int] = int
+        self.kind = kind_of(config, stored_kind(store), is_named=names_wallet(client))
+        self.was_moved = store.meta(KEY) == MOVED
+        if config.wallet.kind not in ("", self.kind):
+            self._contradicted()
+
+    def _contradicted(self) -> None:
+        if self.was_moved:  # a node that does not start defends no channel
+            log.warning("wallet_kind_outdated", remedy="remove wallet.kind from the configuration")
+            return
+        remedy = "; `lnnode migrate-wallet` moves its funds" if self.kind == "bitcoind" else ""
+        raise Misconfigured(
+            f"wallet.kind: is {self._config.wallet.kind}, and the database says that this node's wallet is "
+            f"{self.kind}; remove the setting{remedy}"
+        )
+
+    @property
+    def current(self) -> Wallet:
+        if self.kind == "bitcoind":
+            return self.bitcoind
+        assert self.builtin is not None, "the backend has started"
+        return self.builtin
+
+    @property
+    def name(self) -> str:
+        """For people."""
+        return self._config.bitcoind.wallet if self.kind == "bitcoind" else "built-in"
+
+    def create(self, store: Store, tip: BlockId, node_id: bytes) -> None:
+        """In a new database, before it has the node's id: without a kind, that would mean bitcoind's wallet."""
+        if stored_kind(store) is not None:
+            return
+        rows: list[Parameters] = [(KEY, self.kind.encode())]
+        if self.kind == "builtin":
+            state = self._first_state(tip, is_new_seed=store.meta(NEW_SEED_KEY) == node_id)
+            rows.append((stored.KEY, msgpack.encode(state)))
+        store.commit([(META.delete, [(NEW_SEED_KEY,)]), (META.put, rows)])
+        log.info("wallet_created", kind=self.kind)
+
+    def _first_state(self, tip: BlockId, *, is_new_seed: bool) -> State:
+        if is_new_seed:
+            return State(birthday_height=tip.height, tip=tip)
+        earliest = EARLIEST_HEIGHTS[self._config.network]
+        height = self._config.wallet.birthday_height
+        if height is None:
+            height = earliest if earliest <= tip.height else 0
+        elif not 0 <= height <= tip.height + 1:
+            raise Misconfigured(
+                f"wallet.birthday_height: {height} is out of range; use 0 to {tip.height}, the tip of the chain"
+            )
+        return State(
+            birthday_height=height,
+            tip=tip,
+            is_wide=True,
+            is_restoring=True,
+            rescan_from=height,
+            rescan_next=height,
+        )
+
+    def load(self, store: Store, tip: BlockId, *, is_older: bool) -> None:
+        """`is_older`: the database is a copy, and does not know the addresses handed out since."""
+        if (state := stored.stored_state(store)) is None:
+            return
+        if is_older:
+            state = replace(state, is_wide=True, is_restoring=True)
+            store.commit([(META.put, [(stored.KEY, msgpack.encode(state))])])
+        self._open(state, stored.stored_transactions(store)).scanner.started_at(tip)
+
+    def _open(self, state: State, known: list[Known]) -> BuiltinWallet:
+        keys = Keychain(self._seed, self._config.network)
+        self.builtin = BuiltinWallet(
+            self._runtime,
+            self._journal,
+            self._client,
+            keys,
+            state,
+            known,
+            lambda: self.reserve_sat(),  # noqa: PLW0108 - it is set later
+        )
+        self._opened.set()
+        return self.builtin
+
+    async def run(self) -> None:
+        await self._opened.wait()
+        assert self.builtin is not None
+        await self.builtin.run()
+
+    async def prepare_builtin(self) -> BuiltinWallet:
+        """The built-in wallet, beside bitcoind's until the node moves to it. Raises Refused."""
+        if self.builtin is None:
+            tip = await self._client.best_block()
+            if self.builtin is None:
+                state = self._first_state(tip, is_new_seed=self._config.wallet.birthday_height is None)
+                stored.write_state(self._journal, state)
+                return self._open(state, [])
+        return self.builtin
+
+    def switch(self) -> None:
+        """After `prepare_builtin`; the caller waits for the journal."""
+        assert self.builtin is not None
+        self.kind, self.was_moved = "builtin", True
+        self._journal.write(META.put, KEY, MOVED)
+        log.info("wallet_switched")
+
+    # what the built-in wallet has to hear of
+
+    def block(self, block: Block) -> None:
+        if self.builtin is not None:
+            self.builtin.sync.block(block)
+
+    def transaction(self, tx: ChainTransaction) -> None:
+        if self.builtin is not None:
+            self.builtin.sync.transaction(tx)
+
+    def published(self, tx: bytes, *, is_funding: bool) -> None:
+        if self.builtin is not None:
+            self.builtin.published(tx, is_funding=is_funding)
+
+    def dropped(self, txid: bytes) -> None:
+        if self.builtin is not None:
+            self.builtin.dropped(txid)

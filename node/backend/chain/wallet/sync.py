@@ -1,0 +1,209 @@
+"""Keeps the built-in wallet in step with the chain and the mempool, and rebroadcasts what it has sent.
+
+Notices only save time. Whoever reads the wallet waits for a round that asks bitcoind, so an answer reflects every block
+and broadcast before the question, as an answer of bitcoind's own wallet does.
+"""
+
+import asyncio
+from contextlib import suppress
+
+from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, Outpoint
+from node.backend.chain.wallet.scanner import Scanner
+from node.bitcoin.block import Block, ChainTransaction, parse_transaction
+from node.errors import MalformedMessage, Refused
+from node.runtime import logs
+from node.runtime.in_turns import in_turns
+from node.runtime.runtime import Runtime
+from node.wallet.tracker import Tracker
+
+WAIT_S = 5.0  # for a round; then the last view has to do, since a fee bump cannot wait
+STRICT_WAIT_S = 30.0
+RETRY_S = 5.0  # after a failed round, and while something that we sent is not in the mempool
+MAX_ROUNDS = 3  # in a row that new blocks overtake
+MAX_LISTED = 2_000  # transactions; in a larger mempool, deposits are noticed through ZMQ or once they confirm
+FETCHED_A_TURN = 100
+MAX_EXPECTED = 5_000
+EXPECTED_BLOCKS = 2
+
+log = logs.get("wallet")
+
+
+class Sync:
+    def __init__(self, runtime: Runtime, client: ChainClient, tracker: Tracker, scanner: Scanner) -> None:
+        self._runtime = runtime
+        self._client = client
+        self._tracker = tracker
+        self._scanner = scanner
+        self.sending = set[bytes]()  # txids that a caller is broadcasting
+        self.on_way = set[bytes]()  # wanted since the last block, and not yet seen in the mempool
+        self._expected: dict[bytes, tuple[Outpoint, int]] = {}  # by txid: an input, and the height then
+        self._listed = set[bytes]()  # of the mempool, looked at already
+        self._tried: dict[bytes, bytes] = {}  # by txid: the tip at which its rebroadcast was rejected
+        self._searched = -1  # rescans before the last search for spends of all our coins
+        self._wake = asyncio.Event()
+        self._waiters: list[asyncio.Future[Refused | None]] = []
+        self._lists = False
+        self._is_busy = self._is_rebroadcasting = False
+
+    def block(self, block: Block) -> None:
+        """One that the chain watcher has read, which saves reading it twice."""
+        if self._is_busy or not self._scanner.extend(block) or self._tracker.to_rebroadcast():
+            self._wake.set()
+        self.on_way.clear()
+
+    def transaction(self, tx: ChainTransaction) -> None:
+        """One that may be in the mempool."""
+        if tx.txid not in self._tracker.known and self._tracker.add(tx, int(self._runtime.now())):
+            self._tracker.prune()
+            self._scanner.save()
+
+    def expect(self, tx: ChainTransaction) -> None:
+        """One that another part of the node is about to broadcast; only its txid has to be final."""
+        if tx.txid not in self._tracker.known and self._tracker.concerns(tx):
+            self._expected[tx.txid] = (tx.inputs[0].outpoint, self._scanner.state.tip.height)
+            if len(self._expected) > MAX_EXPECTED:
+                del self._expected[next(iter(self._expected))]
+
+    def wake(self) -> None:
+        self._wake.set()
+
+    async def fresh(self, *, lists: bool = False, is_strict: bool = False) -> None:
+        """`lists`: look for new deposits in the mempool too. `is_strict`: raise ChainUnavailable where it fails."""
+        await self._scanner.quick_rescan()
+        rescans = self._scanner.state.rescan_next
+        failure = await self._next_round(lists=lists, wait_s=STRICT_WAIT_S if is_strict else WAIT_S)
+        if failure is None and rescans is None and self._scanner.state.rescan_next is not None:
+            await self.fresh(lists=lists, is_strict=is_strict)  # that round has begun a rescan
+        elif failure is not None and is_strict:
+            raise ChainUnavailable(f"the wallet cannot follow the chain: {failure}")
+
+    async def _next_round(self, *, lists: bool, wait_s: float) -> Refused | None:
+        done: asyncio.Future[Refused | None] = asyncio.get_running_loop().create_future()
+        self._waiters.append(done)
+        self._lists |= lists
+        self._wake.set()
+        try:
+            async with asyncio.timeout(wait_s):
+                return await done
+        except TimeoutError:
+            return ChainUnavailable(
+                f"it is at block {self._scanner.state.tip.height}, and still waits for bitcoind"
+            )
+
+    async def run(self) -> None:
+        while True:
+            self._wake.clear()
+            waiters, self._waiters, lists, self._lists = self._waiters, [], self._lists, False
+            failure = None
+            self._is_busy = True
+            try:
+                await self._round(lists=lists)
+            except Refused as error:
+                log.debug("not_seen", error=str(error))
+                failure = error
+            self._is_busy = False
+            self._scanner.save()
+            for done in waiters:
+                if not done.done():
+                    done.set_result(failure)
+            is_due = failure is not None or self._rebroadcast()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_S if is_due else None):
+                    await self._wake.wait()
+
+    async def _round(self, *, lists: bool) -> None:
+        """The mempool first: what it lacks then is in a block that is read after it, or nowhere."""
+        for _ in range(MAX_ROUNDS):
+            tip = self._scanner.state.tip
+            try:
+                present = await self._in_mempool(lists=lists)
+            finally:
+                await self._scanner.follow()
+            if self._scanner.state.tip == tip:
+                self._tracker.set_mempool(present)
+                self.on_way -= present
+                await self._scanner.verify()
+                return
+        raise ChainUnavailable("new blocks came faster than the wallet read them")
+
+    async def _in_mempool(self, *, lists: bool) -> set[bytes]:
+        """Those of our transactions that it holds; new ones are added. Raises Refused."""
+        tracker, rescans = self._tracker, self._scanner.rescans
+        if rescans != self._searched:
+            self._listed = set()
+        if lists:
+            with suppress(Refused):
+                await self._list()
+        oldest = self._scanner.state.tip.height - EXPECTED_BLOCKS
+        self._expected = {
+            k: v for k, v in self._expected.items() if v[1] >= oldest and k not in tracker.known
+        }
+        asked = [outpoint for outpoint, _ in self._expected.values()]
+        asked += [each for known in tracker.open() if not known.is_coinbase for each in self._links(known.tx)]
+        if rescans != self._searched:  # a fee bump of an earlier run, or another wallet with our keys
+            asked += tracker.confirmed_outpoints
+        present = set[bytes]()
+        while asked:
+            spenders = dict.fromkeys(
+                filter(None, await self._client.mempool_spenders(list(dict.fromkeys(asked))))
+            )
+            new = await self._fetch([txid for txid in spenders if txid not in tracker.known])
+            present.update(spenders)
+            asked = [each for tx in new for each in self._links(tx)[1:]]
+        self._searched = rescans
+        return present
+
+    def _links(self, tx: ChainTransaction) -> list[Outpoint]:
+        """What the mempool is asked about: an input, which shows the transaction or its replacement, and our outputs."""
+        return [tx.inputs[0].outpoint, *((tx.txid, n) for n in sorted(self._tracker.our_outputs(tx)))]
+
+    async def _list(self) -> None:
+        txids = await self._client.mempool_txids(MAX_LISTED) or []
+        await self._fetch(
+            [each for each in txids if each not in self._listed and each not in self._tracker.known]
+        )
+        self._listed = set(txids)
+
+    async def _fetch(self, txids: list[bytes]) -> list[ChainTransaction]:
+        """Returns those that concern us."""
+        added = []
+        async for part in in_turns(txids, FETCHED_A_TURN):
+            for raw in filter(None, await self._client.raw_transactions(part)):
+                try:
+                    tx = parse_transaction(raw)
+                except MalformedMessage as error:
+                    raise ChainUnavailable(f"bitcoind served a {error}") from error
+                if tx.txid not in self._tracker.known and self._tracker.add(tx, int(self._runtime.now())):
+                    added.append(tx)
+        return added
+
+    def _rebroadcast(self) -> bool:
+        """Whether any is due. One that the mempool rejects is tried again with the next block."""
+        tip = self._scanner.state.tip.hash
+        self._tried = {txid: at for txid, at in self._tried.items() if at == tip}
+        due = [each.tx for each in self._tracker.to_rebroadcast() if each.tx.txid not in self._tried]
+        if due and not self._is_rebroadcasting:
+            self._is_rebroadcasting = True
+            self._runtime.spawn(self._send_again(due, tip), "rebroadcast")
+        return bool(due)
+
+    async def _send_again(self, txs: list[ChainTransaction], tip: bytes) -> None:
+        try:
+            for tx in txs:
+                known = self._tracker.known.get(tx.txid)
+                if known is not None and known.is_sent and tx.txid not in self.sending:
+                    await self._send(tx, tip)
+        finally:
+            self._is_rebroadcasting = False
+
+    async def _send(self, tx: ChainTransaction, tip: bytes) -> None:
+        try:
+            is_child = len(self._tracker.ancestors(tx.txid)) > 1
+            await self._client.send_raw_transaction(tx.raw, is_child=is_child)
+        except ChainUnavailable as error:
+            log.debug("not_seen", error=str(error))
+        except Refused as error:
+            self._tried[tx.txid] = tip
+            log.warning("not_rebroadcast", txid=tx.txid[::-1].hex(), error=str(error))
+        else:
+            log.info("rebroadcast", txid=tx.txid[::-1].hex())
