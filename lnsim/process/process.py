@@ -103,6 +103,7 @@ class Child:
         parent = os.getpid()
         # These are for the user's own node, and would override the files that we write.
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("LNNODE_")}
+        user: dict[str, Any] = {} if self.user is None else {"user": self.user}  # uvloop has no such option
         with self._log.open("ab") as log:
             return await asyncio.create_subprocess_exec(
                 *self._argv,
@@ -110,10 +111,10 @@ class Child:
                 stdout=asyncio.subprocess.PIPE if self.speaks else log,
                 stderr=log,
                 limit=MAX_LINE_BYTES,
-                user=self.user,
                 env={**inherited, **self.environment},
                 start_new_session=True,  # Ctrl-C is for us: we stop them in order
                 preexec_fn=lambda: die_with(parent),
+                **user,
             )
 
     def write(self, line: bytes) -> None:
