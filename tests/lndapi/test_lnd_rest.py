@@ -21,6 +21,8 @@ from lndapi.fields import Rule
 from lndapi.gate import MAX_SUBSCRIPTIONS
 from lndapi.table import CALLS
 from lnsim.process.waiting import wait_until
+from node.bitcoin.addresses import address_of
+from node.bitcoin.scripts import p2wpkh
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -233,6 +235,21 @@ async def test_a_channel_takes_no_forwards_for_a_while(stage):
         assert await stage.post("/v2/router/updatechanstatus", chan_point=place, action=action) == {}
         (terms,) = (await stage.cluster.api.call("fees"))["channels"]
         assert terms["disabled"] is disabled
+
+
+async def test_an_address_is_listed_with_its_path_and_key(stage):
+    address = (await stage.get("/v1/newaddress"))["address"]
+    accounts = (await stage.get("/v2/wallet/addresses"))["account_with_addresses"]
+    ((account, found),) = (
+        (a, each) for a in accounts for each in a["addresses"] if each["address"] == address
+    )
+    assert found["derivation_path"].startswith(f"{account['derivation_path']}/0/")
+    assert address_of(p2wpkh(base64.b64decode(found["public_key"])), "regtest") == address
+
+
+async def test_a_bad_fallback_address_is_refused_in_lnds_words(stage):
+    refusal = await stage.post("/v1/invoices", fallback_addr="hello")
+    assert refusal["message"] == "invalid fallback address: decoded address is of unknown format"
 
 
 async def test_what_a_transaction_costs(stage):

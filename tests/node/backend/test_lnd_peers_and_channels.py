@@ -4,7 +4,7 @@ import asyncio
 from contextlib import aclosing
 
 import pytest
-from msgspec.structs import replace
+from chain_rig import Rig
 
 from lndapi.backend import Backend
 from lndapi.handlers import channel_events, channels, invoices, peers
@@ -14,8 +14,6 @@ from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
 from node.backend.api.api import Api
 from node.backend.peers.dialler import MAX_PAUSE_S
-from node.channel import normal
-from node.channel.normal import add_message
 from node.link.messages import Dial, DialFailed, Status, Traffic
 from node.runtime.http.server import HttpServer
 from node.wire.bolt2 import ACCOUNTABLE_TYPE
@@ -37,6 +35,14 @@ class Recording(Backend):
 
 
 @pytest.fixture
+async def rig(ledger, tmp_path):
+    made = await Rig.start(ledger, tmp_path / "node", reconnect=True)
+    yield made
+    await made.bench.drop()
+    assert not made.bench.runtime.failures
+
+
+@pytest.fixture
 async def node(rig, tmp_path):
     server = HttpServer(Api(rig.bench.backend.commands, "").application, f"unix:{tmp_path / 'api'}", None)
     await server.start()
@@ -53,9 +59,8 @@ async def done(rig, work):
 
 
 @pytest.mark.parametrize("perm", [True, False])
-async def test_only_a_permanent_peer_is_redialled_until_it_is_disconnected(rig, node, perm, monkeypatch):
+async def test_only_a_permanent_peer_is_redialled_until_it_is_disconnected(rig, node, perm):
     carol, dialler, frontends = rig.bench.peer("carol"), rig.bench.backend.dialler, rig.bench.frontends
-    monkeypatch.setattr(dialler, "_enabled", lambda: True)
 
     def dials():
         return [(each, dial) for each in frontends for dial in each.heard(Dial)]
@@ -154,18 +159,15 @@ async def test_a_channel_opens_with_lnds_defaults_where_nothing_else_is_set(
     assert (agreed.to_self_delay, agreed.max_htlc_value_in_flight_msat, terms.htlc_minimum_msat) == expected
 
 
-@pytest.mark.parametrize(
-    ("signal", "shown"), [(b"\7", {ACCOUNTABLE_TYPE: b"\7"}), (None, {}), (b"too long", {})]
-)
-async def test_an_invoice_shows_the_payers_accountable_signal(rig, node, signal, shown, monkeypatch):
+async def test_an_invoice_shows_the_payers_accountable_signal(rig, node):
     await rig.bench.open_from(rig.alice)
-    monkeypatch.setattr(
-        normal, "add_message", lambda *given: replace(add_message(*given), accountable=signal)
-    )
     made = await done(rig, invoices.add_invoice(node, ln.Invoice(value=5_000)))
     await rig.pay_us(rig.alice, made.payment_request)
     found = await done(rig, invoices.lookup_invoice(node, ln.PaymentHash(r_hash=made.r_hash)))
-    assert (found.state, dict(found.htlcs[0].custom_records)) == (ln.Invoice.SETTLED, shown)
+    assert (found.state, dict(found.htlcs[0].custom_records)) == (
+        ln.Invoice.SETTLED,
+        {ACCOUNTABLE_TYPE: b"\0"},
+    )
 
 
 async def test_a_forward_is_unaccountable_like_a_payment_of_ours(rig):

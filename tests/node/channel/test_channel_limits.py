@@ -12,6 +12,7 @@ from node.channel.commitments import published
 from node.channel.events import Add, Fail, FailMalformed, Fulfill, Received, Sign, UpdateFee
 from node.channel.feerates import follow_chain
 from node.channel.model import Phase, RevokedHtlc, State
+from node.channel.normal import receive_add
 from node.channel.onchain.revoked import held_by
 from node.channel.parameters import Policy, format_of
 from node.crypto.hashes import ripemd160, sha256
@@ -154,6 +155,13 @@ def add_message(pair, **changes):
     channel_id = pair.bob.channel.channel_id
     good = bolt2.UpdateAddHtlc(channel_id, 0, 1_000_000, sha256(preimage(1)), HEIGHT + 100, ONION)
     return replace(good, **changes)
+
+
+@pytest.mark.parametrize(("signal", "kept"), [(b"\7", 7), (None, None), (b"", None), (b"too long", None)])
+def test_an_accountable_signal_of_the_wrong_length_is_ignored(signal, kept):
+    pair = Pair().ready()
+    channel, _ = receive_add(pair.bob.channel, add_message(pair, accountable=signal), Policy())
+    assert channel.received[0].accountable == kept
 
 
 @pytest.mark.parametrize(
