@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -37,6 +37,7 @@ from node.runtime.runtime import Runtime
 MAX_HINTS = 10_000  # what does not fit is lost, and asking makes up for it
 
 T = TypeVar("T")
+IsWanted = Callable[[failover.Pool], bool]
 
 log = logs.get("bitcoind")
 
@@ -76,7 +77,7 @@ class Bitcoinds:
         self._broadcaster = Broadcaster(runtime, self._monitor)
         self._wallet = _FirstWallet(self._first.rpc, self._broadcaster)
         self._hints = asyncio.Queue[bytes | None](MAX_HINTS)
-        self._waiters: list[asyncio.Future[None]] = []  # for a change in the pool
+        self._calls: dict[asyncio.Future[Any], IsWanted] = {}
         self._last_used = 0
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -130,9 +131,9 @@ class Bitcoinds:
             self._hints.put_nowait(hint)
 
     def _tell(self, effect: failover.Effect) -> None:
-        waiters, self._waiters = self._waiters, []
-        for waiter in waiters:
-            waiter.set_result(None)
+        for task, is_wanted in self._calls.items():
+            if not is_wanted(self._monitor.pool):
+                task.cancel()
         if isinstance(effect, failover.Switched) and effect.index != self._last_used:
             self._last_used, self.switches = effect.index, self.switches + 1
             log.warning("bitcoind_switched", url=self._monitor.sources[effect.index].server.name)
@@ -308,46 +309,47 @@ class Bitcoinds:
         """The answer of the one that is in use when this returns, so `is_trusted` then says whose it is."""
         for _ in range(len(self._monitor.sources) + 1):
             source = self._in_use()
-            task = await self._run(call(source), lambda pool, source=source: pool.in_use == source.index)
-            if task.done() and self._monitor.pool.in_use == source.index:
+            task = await self._run(call(source), partial(_is_in_use, source.index))
+            if not task.cancelled() and _is_in_use(source.index, self._monitor.pool):
                 return task.result()
         raise ChainUnavailable("the bitcoinds keep replacing each other")
 
     async def _from_any(self, ask: Callable[[Source, Bitcoind], Awaitable[T | None]]) -> T | None:
         """The one in use may be pruned, or lack a stale block."""
-        pool, error = self._monitor.pool, None
+        pool = self._monitor.pool
+        error: Refused | None = None
         for source in sorted(self._monitor.sources, key=lambda each: each.index != pool.in_use):
             is_wanted = partial(_is_worth_asking, source.index)
             if not is_wanted(self._monitor.pool):
                 continue
             task = await self._run(source.ask(partial(ask, source), BULK_ANSWER_S), is_wanted)
             try:
-                if task.done() and (found := task.result()) is not None:
+                if task.cancelled():
+                    error = error or ChainUnavailable(f"{source.server.name} is away")
+                elif (found := task.result()) is not None:
                     return found
             except Refused as refusal:
                 error = error or refusal
         if error is not None:
             raise error
-        if self._in_use().index != pool.in_use:
-            raise ChainUnavailable("the bitcoind in use was replaced")
+        self._in_use()  # only one that has the best chain can say that there is no such thing
         return None
 
-    async def _run(self, call: Awaitable[T], is_wanted: Callable[[failover.Pool], bool]) -> asyncio.Future[T]:
-        """Until it is done, or its answer is not wanted any more."""
-        task, changed = asyncio.ensure_future(call), None
-        task.add_done_callback(
-            lambda done: done.cancelled() or done.exception()
-        )  # an error that nobody wants
+    async def _run(self, call: Awaitable[T], is_wanted: IsWanted) -> asyncio.Future[T]:
+        """Until it is done. It is cancelled as soon as its answer is not wanted any more."""
+        task = asyncio.ensure_future(call)
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())  # nobody may want its error
+        self._calls[task] = is_wanted
         try:
-            while not task.done() and is_wanted(self._monitor.pool):
-                changed = asyncio.get_running_loop().create_future()
-                self._waiters.append(changed)
-                await asyncio.wait((task, changed), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([task])
         finally:
+            del self._calls[task]
             task.cancel()
-            if changed is not None and not changed.done():
-                self._waiters.remove(changed)
         return task
+
+
+def _is_in_use(index: int, pool: failover.Pool) -> bool:
+    return pool.in_use == index
 
 
 def _is_worth_asking(index: int, pool: failover.Pool) -> bool:
