@@ -51,6 +51,20 @@ groups:
         annotations:
           summary: "bitcoind is far behind its headers"
           description: "New channels and payments are refused until it has caught up."
+      - alert: BitcoindMissing
+        expr: 'max by (instance, url) (lnnode_bitcoind_standing{standing=~"away|behind"}) == 1'
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "bitcoind {{ $labels.url }} is away or behind"
+          description: "It cannot take over. `lnnode alarms` has the cause."
+      - alert: BitcoindsDisagree
+        expr: 'max by (instance, url) (lnnode_bitcoind_standing{standing=~"forked|faulty"}) == 1'
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "bitcoind {{ $labels.url }} is on another branch, or gives false answers"
+          description: "The node follows the most work. One bitcoind may be eclipsed or compromised."
       - alert: CloseUnconfirmed
         expr: lnnode_closes_unconfirmed > 0
         for: 6h

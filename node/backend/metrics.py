@@ -5,8 +5,10 @@ from collections.abc import Iterator
 
 from prometheus_client.metrics_core import Metric
 
+from node.backend.api.bitcoinds import statuses
 from node.backend.api.cluster import graph_sequence, sessions
 from node.backend.backend import Backend
+from node.backend.chain.bitcoind.failover import STANDINGS
 from node.backend.chain.outlook import CAUSES
 from node.backend.health import complaints
 from node.runtime.metrics import certificate_expiry, counter, counters, gauge, gauges, histogram
@@ -31,6 +33,7 @@ def gather(node: Backend) -> Iterator[Metric]:
     yield from _channels(node)
     yield from _payments(node)
     yield from _store_and_chain(node)
+    yield from _bitcoinds(node)
     yield from _closes(node)
     yield from _graph(node)
 
@@ -147,6 +150,19 @@ def _store_and_chain(node: Backend) -> Iterator[Metric]:
     yield gauge("lnnode_chain_up", "1 if bitcoind is reachable", chain.failure is None)
     yield gauge("lnnode_chain_feerate_per_kw", "current feerate estimate", chain.feerate_per_kw)
     yield gauge("lnnode_chain_unconfirmed", "our unconfirmed transactions", chain.unconfirmed)
+
+
+def _bitcoinds(node: Backend) -> Iterator[Metric]:
+    found, name, by = statuses(node), "lnnode_bitcoind", ("url",)
+    rows: Rows = [((each.url, kind), each.standing == kind) for each in found for kind in STANDINGS]
+    about = "with several bitcoinds, 1 for the standing of each: synced, behind, forked, away or faulty"
+    yield gauges(f"{name}_standing", about, ("url", "standing"), rows)
+    rows = [((each.url,), each.is_in_use) for each in found]
+    yield gauges(f"{name}_in_use", "1 for the bitcoind whose mempool and fee estimates are used", by, rows)
+    rows = [((each.url,), each.height) for each in found if each.height is not None]
+    yield gauges(f"{name}_height", "the height that each bitcoind last reported", by, rows)
+    switches = 0 if node.bitcoinds is None else node.bitcoinds.switches
+    yield counter(f"{name}_switches", "changes of the bitcoind in use", switches)
 
 
 def _closes(node: Backend) -> Iterator[Metric]:

@@ -80,6 +80,7 @@ class Info(Struct, frozen=True):
     store: dict[str, Any]
     peers: int
     channels: int
+    bitcoinds: list[dict[str, Any]] = []
 
 
 class Alarm(Struct, frozen=True):

@@ -120,4 +120,7 @@ def _show(view: dict[str, Any], *, as_json: bool) -> None:
     )
     if node["chain_trouble"]:
         console.print(f"NO NEW CHANNELS: {node['chain_trouble']}", style="bold red")
+    for each in node.get("bitcoinds", ()):
+        text = f"bitcoind {each['url']}: {each['standing']}{', in use' if each['in_use'] else ''}"
+        console.print(f"{text}: {each['why']}" if each["why"] else text, markup=False, highlight=False)
     console.print(frontends(view))

@@ -89,6 +89,7 @@ def info(node: Node, as_json: AsJson = False) -> None:
             "node": seen["node_id"],
             "alias": seen["alias"],
             "network": f"{seen['network']}, block {seen['block_height']}",
+            **_bitcoinds(seen.get("bitcoinds", [])),
             "addresses": ", ".join(seen["addresses"]) or "none announced",
             **_holdings(node),
             "wallet": f"{wallet_sat:,} sat, of which {seen['wallet']['kept_for_closes_sat']:,} is the anchor reserve",
@@ -97,6 +98,13 @@ def info(node: Node, as_json: AsJson = False) -> None:
     )
     if trouble := seen["chain_trouble"]:
         typer.secho(f"NO NEW CHANNELS: {trouble}", fg="red", err=True)
+
+
+def _bitcoinds(found: list[dict[str, Any]]) -> dict[str, str]:
+    return {
+        f"bitcoind {n}": f"{each['url']}, {each['standing']}{', in use' if each['in_use'] else ''}"
+        for n, each in enumerate(found, 1)
+    }
 
 
 def _holdings(node: Node) -> dict[str, str]:

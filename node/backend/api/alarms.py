@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from node.backend.api.bitcoinds import bitcoind_troubles
 from node.backend.api.members import troubles
 from node.backend.api.node import Node
 from node.backend.api.views import View
@@ -27,7 +28,7 @@ def alarms(node: Node) -> Iterator[View]:
         )
     if not node.switchboard.links:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
-    for text, remedy, is_urgent in troubles(node):
+    for text, remedy, is_urgent in (*bitcoind_troubles(node), *troubles(node)):
         yield _alarm(text, remedy, urgent=is_urgent)
     yield from _stale(node)
     if failure := node.recovery.backups.failure:

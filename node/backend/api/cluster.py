@@ -1,6 +1,7 @@
 """The backend and its frontends, as an operator wants to see them, and the one thing to be asked of them: to drain."""
 
 from node.backend.api import views
+from node.backend.api.bitcoinds import bitcoinds
 from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.link.links import FrontendLink
@@ -22,6 +23,7 @@ def cluster(node: Node) -> View:
             "block_height": node.chain.height,
             "chain_failure": node.chain.failure,
             "chain_trouble": trouble.text if (trouble := node.chain.outlook.trouble) else None,
+            "bitcoinds": bitcoinds(node),
             "channels": len(node.channels.by_id),
             "graph_sequence": node.graph.sequence,
         },

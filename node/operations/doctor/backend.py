@@ -88,8 +88,11 @@ def contents(config: BackendConfig) -> "Contents":
 
 async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
     from node.backend.store.identity import CHAIN_HASHES  # noqa: PLC0415 - a frontend never needs it
+    from node.operations.doctor.fallbacks import fallbacks  # noqa: PLC0415 - as above
     from node.standalone import chain_client  # noqa: PLC0415 - as above
 
+    others = await fallbacks(config)
+    has_fallback = any(each.level is Level.GOOD for each in others)
     client, http = chain_client(config.bitcoind)
     try:
         async with asyncio.timeout(CHAIN_TIMEOUT_S):
@@ -113,12 +116,14 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
                 "unlock it with bitcoin-cli walletpassphrase",
             )
     except (Refused, TimeoutError) as error:
-        yield bad(
+        yield (warn if has_fallback else bad)(
             f"chain: {str(error) or 'no answer in time'}",
             "check bitcoind.url and its credentials; a wallet that is not there: bitcoin-cli createwallet NAME",
         )
     finally:
         await http.close()
+    for each in others:
+        yield each
 
 
 async def _mempool(client: "ChainClient", endpoint: str) -> Finding:

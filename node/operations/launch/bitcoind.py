@@ -23,6 +23,7 @@ from node.operations.launch.bitcoin_conf import CHAINS, Endpoint
 from node.operations.launch.host import Host, run
 from node.operations.launch.service import say
 from node.runtime.addresses import join_address
+from node.runtime.config.bitcoind import FallbackConfig
 from node.runtime.config.model import BitcoindConfig, LogConfig
 from node.runtime.http.client import HttpClient
 from node.runtime.logs import for_a_while
@@ -71,21 +72,30 @@ def choose(given: BitcoindConfig, local: Iterable[Endpoint], network: str) -> Bi
     return _named(replace(given, url=typer.prompt("URL of bitcoind's RPC, as http://HOST:PORT")), (), network)
 
 
-def _named(given: BitcoindConfig, local: Iterable[Endpoint], network: str) -> Bitcoind:
+def fallback(given: FallbackConfig, local: Iterable[Endpoint], network: str) -> BitcoindConfig:
+    """One that answers on the node's network, with its ZMQ endpoint. Raises Refused."""
+    found = _named(BitcoindConfig(given.url, given.user, given.password), local, "", "--fallback")
+    if found.network != network:
+        raise Refused(f"--fallback-url: {given.url} is on {found.network}, and the node on {network}")
+    return found.config
+
+
+def _named(
+    given: BitcoindConfig, local: Iterable[Endpoint], network: str, flag: str = "--bitcoind"
+) -> Bitcoind:
     if "@" in given.url:  # not shown: it holds a password
-        raise Refused(
-            "--bitcoind-url: holds credentials; give them as --bitcoind-user and --bitcoind-password"
-        )
+        raise Refused(f"{flag}-url: holds credentials; give them as {flag}-user and {flag}-password")
     if not given.url.startswith(("http://", "https://")):
-        raise Refused(f"--bitcoind-url: {given.url!r:.80} is not a URL; use http://HOST:PORT")
+        raise Refused(f"{flag}-url: {given.url!r:.80} is not a URL; use http://HOST:PORT")
     url = given.url.rstrip("/").replace("//localhost:", "//127.0.0.1:")
     config = next((_completed(given, each) for each in local if each.url == url), given)
     if not config.cookie_file and not (config.user and config.password):
         if not sys.stdin.isatty():
+            cookie = ", or --bitcoind-cookie" if flag == "--bitcoind" else ""
             raise Refused(
-                f"bitcoind at {given.url}: no credentials; give --bitcoind-user and --bitcoind-password, or --bitcoind-cookie"
+                f"bitcoind at {given.url}: no credentials; give {flag}-user and {flag}-password{cookie}"
             )
-        user = config.user or typer.prompt("bitcoind's RPC user")
+        user = config.user or typer.prompt(f"bitcoind's RPC user at {given.url}")
         password = config.password or typer.prompt(f"bitcoind's RPC password for {user}", hide_input=True)
         config = replace(config, user=user, password=password)
     try:
@@ -167,7 +177,7 @@ def check_credentials(config: BitcoindConfig) -> None:
         salt = secrets.token_hex(16)
         digest = hmac.new(salt.encode(), config.password.encode(), hashlib.sha256).hexdigest()
         raise Refused(
-            f"bitcoind does not know the RPC user {config.user} with our password; add this line to bitcoin.conf, "
+            f"bitcoind at {config.url} does not know the RPC user {config.user} with our password; add this line to bitcoin.conf, "
             f"restart bitcoind, and repeat this command:\nrpcauth={config.user}:{salt}${digest}"
         ) from error
 

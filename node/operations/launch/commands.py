@@ -10,7 +10,7 @@ import typer
 
 from node.errors import Refused
 from node.runtime.addresses import join_address
-from node.runtime.config.model import BitcoindConfig
+from node.runtime.config.bitcoind import BitcoindConfig, FallbackConfig
 
 PEER_PORT = 9735
 MAX_PORT = 65_000  # the other listeners lie above it
@@ -82,6 +82,16 @@ def init(
     bitcoind_password: Password = "",
     bitcoind_cookie: Annotated[Path | None, typer.Option(help="bitcoind's .cookie file.")] = None,
     bitcoind_zmq: Zmq = "",
+    fallback_url: Annotated[
+        list[str] | None,
+        typer.Option(help="RPC URL of a further bitcoind, which needs no wallet. Repeatable."),
+    ] = None,
+    fallback_user: Annotated[
+        str, typer.Option(help="RPC user of the fallbacks. Without it, each is asked for.")
+    ] = "",
+    fallback_password: Annotated[
+        str, typer.Option(envvar="LNNODE_FALLBACK_PASSWORD", help="RPC password of the fallbacks.")
+    ] = "",
     wallet: Annotated[str, typer.Option(help="bitcoind wallet to use or create. Default: lnnode.")] = "",
     seed: Annotated[Path | None, typer.Option(help="Seed file of a node that is being restored.")] = None,
     name: Name = "",
@@ -98,6 +108,9 @@ def init(
 
     if bitcoind_password and not bitcoind_user:
         raise Refused("--bitcoind-password: needs --bitcoind-user")
+    if (fallback_user and not fallback_url) or (fallback_password and not fallback_user):
+        raise Refused("--fallback-user needs --fallback-url, and --fallback-password needs both")
+    fallbacks = tuple(FallbackConfig(url, fallback_user, fallback_password) for url in fallback_url or ())
     cookie = str(bitcoind_cookie.expanduser().absolute()) if bitcoind_cookie else ""
     wishes = steps.Wishes(
         name=name,
@@ -106,7 +119,9 @@ def init(
         alias=alias,
         network=network,
         database=database,
-        bitcoind=BitcoindConfig(bitcoind_url, bitcoind_user, bitcoind_password, cookie, wallet, bitcoind_zmq),
+        bitcoind=BitcoindConfig(
+            bitcoind_url, bitcoind_user, bitcoind_password, cookie, wallet, bitcoind_zmq, fallbacks=fallbacks
+        ),
         bitcoin_dir=bitcoin_dir,
         seed_file=seed,
         balancers=tuple(_ip("--balancer", each) for each in balancer or ()),

@@ -2,7 +2,7 @@
 
 import socket
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
@@ -11,6 +11,7 @@ import msgspec
 import typer
 from msgspec import Struct
 
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.errors import Refused
 from node.operations.doctor import backend as doctor_backend
 from node.operations.launch import bitcoin_conf, bitcoind, join, seed
@@ -18,6 +19,7 @@ from node.operations.launch.host import Host, any_address, bindable, is_public, 
 from node.operations.launch.ports import ADMIN, JOIN, LINK, Allocation
 from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
 from node.runtime.addresses import join_address
+from node.runtime.config.bitcoind import normal_url
 from node.runtime.config.model import BackendConfig, BitcoindConfig, checked, load
 from node.runtime.http.api_client import NobodyAnswers, api_of, call
 from node.runtime.membership.join_protocol import parse_token
@@ -62,6 +64,9 @@ def init(host: Host, wishes: Wishes) -> None:
     service = Service.backend(host, standby=bool(config.database))
     service.install()
     bitcoind.check_credentials(config.bitcoind)
+    for each in config.bitcoind.fallbacks:
+        with suppress(ChainUnavailable):  # the doctor warns of one that is away
+            bitcoind.check_credentials(BitcoindConfig(each.url, each.user, each.password, each.cookie_file))
     examined(service, is_final=not wishes.start)
     if wishes.start:
         _start(service, config, wishes)
@@ -80,7 +85,16 @@ def _configure(service: Service, wishes: Wishes) -> BackendConfig:
     chain = bitcoind.choose(wishes.bitcoind, bitcoin_conf.endpoints(places), wishes.network)
     say(f"bitcoind answers at {chain.config.url}, on {chain.network}")
     rpc = msgspec.structs.replace(chain.config, wallet=chain.config.wallet or bitcoind.WALLET)
-    settings = _settings(service, wishes, address) | {"network": chain.network, "bitcoind": _section(rpc)}
+    others = [
+        bitcoind.fallback(each, bitcoin_conf.endpoints(places), chain.network)
+        for each in wishes.bitcoind.fallbacks
+    ]
+    for each in others:
+        say(f"a fallback answers at {each.url}")
+    settings = _settings(service, wishes, address) | {
+        "network": chain.network,
+        "bitcoind": _section(rpc, *others),
+    }
     config = checked(BackendConfig, settings, "lnnode init")
     wanted = seed.plan(config, wishes.seed_file)
     if seed.has_run(config) and not wishes.bitcoind.wallet:
@@ -90,7 +104,8 @@ def _configure(service: Service, wishes: Wishes) -> BackendConfig:
     service.prepare()
     bitcoind.create_wallet(rpc)
     seed.write(service, config.directory, wanted)
-    service.configure(settings | {"bitcoind": _section(bitcoind.usable_by(rpc, service.host, service.user))})
+    usable = [bitcoind.usable_by(each, service.host, service.user) for each in (rpc, *others)]
+    service.configure(settings | {"bitcoind": _section(*usable)})
     return load(BackendConfig, service.config, {})
 
 
@@ -118,9 +133,10 @@ def _settings(service: Service, wishes: Wishes, address: str) -> dict[str, Any]:
     }
 
 
-def _section(config: BitcoindConfig) -> dict[str, str]:
+def _section(config: BitcoindConfig, *fallbacks: BitcoindConfig) -> dict[str, Any]:
     fields = ("url", "user", "password", "cookie_file", "wallet", "zmq")
-    return {field: getattr(config, field) for field in fields if getattr(config, field)}
+    section = {field: getattr(config, field) for field in fields if getattr(config, field)}
+    return section | {"fallbacks": [_section(each) for each in fallbacks]} if fallbacks else section
 
 
 def _address() -> str:
@@ -150,7 +166,12 @@ def _check_unchanged(config: BackendConfig, wishes: Wishes, path: Path) -> None:
     }
     if config.bitcoind.user:  # the cookie only served to set it up
         wanted.pop("bitcoind.cookie_file", None)
-    if others := [field for field, value in wanted.items() if value and value != attrgetter(field)(config)]:
+    others = [field for field, value in wanted.items() if value and value != attrgetter(field)(config)]
+    if not {normal_url(each.url) for each in wishes.bitcoind.fallbacks} <= {
+        normal_url(each.url) for each in config.bitcoind.fallbacks
+    }:
+        others.append("bitcoind.fallbacks")
+    if others:
         move = "; `lnnode db migrate` moves a node to another database" if "database" in others else ""
         raise Refused(
             f"{path} exists with another {', '.join(others)}; edit it there, or leave the flag out{move}"

@@ -19,6 +19,7 @@ from node.operations.launch.host import Host, any_address, bindable
 from node.operations.launch.ports import ADMIN, JOIN, LINK, PEER, PROXY, Allocation
 from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
 from node.runtime.addresses import join_address
+from node.runtime.config.bitcoind import with_first
 from node.runtime.config.model import BackendConfig, FrontendConfig, load
 from node.runtime.membership import joining
 from node.runtime.membership.join_protocol import Ports, Token, parse_token
@@ -112,7 +113,7 @@ def _enrol_standby(host: Host, token: Token, wishes: Wishes) -> Service:
     if not service.config.exists():
         settings = {"data_dir": str(service.directory)} | joined.settings
         settings["database"] = wishes.database or settings["database"]
-        settings["bitcoind"] = settings.get("bitcoind", {}) | wishes.bitcoind
+        settings["bitcoind"] = with_first(settings.get("bitcoind", {}), wishes.bitcoind)
         service.configure(settings)
     return service
 

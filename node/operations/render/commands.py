@@ -78,17 +78,23 @@ def nftables(
     ] = None,
     bitcoind_port: Annotated[
         list[int] | None,
-        typer.Option(min=1, max=65_535, help="An RPC or ZMQ port, for backends only. Repeatable."),
+        typer.Option(
+            min=1,
+            max=65_535,
+            help="An RPC or ZMQ port, for backends only. Repeatable. With several bitcoinds, by default those of --host.",
+        ),
     ] = None,
     out: Out = None,
     example: Example = False,
     members: Members = None,
 ) -> None:
     """Render nftables.conf: each port of the cluster is open only to the hosts that need it."""
-    from node.operations.render.nftables import EXAMPLE_FIREWALL, Firewall
+    from node.operations.render.nftables import EXAMPLE_FIREWALL, Firewall, bitcoind_ports
     from node.operations.render.nftables import nftables as render
 
     base = EXAMPLE_FIREWALL if example else Firewall()
+    several = [] if example or members else node("cluster")["backend"].get("bitcoinds", [])
+    known = bitcoind_ports([each[field] for each in several for field in ("url", "zmq")], host)
     wall = Firewall(
         host=host,
         monitoring=monitoring or base.monitoring,
@@ -97,7 +103,7 @@ def nftables(
         port=port,
         api_port=api_port or base.api_port,
         database_ports=database_port or base.database_ports,
-        bitcoind_ports=bitcoind_port or base.bitcoind_ports,
+        bitcoind_ports=bitcoind_port or known or base.bitcoind_ports,
     )
     _emit(render(_membership(node, example, members), wall), out)
 

@@ -2,6 +2,7 @@
 
 import ipaddress
 from collections.abc import Iterable, Sequence
+from urllib.parse import urlsplit
 
 from msgspec import Struct
 
@@ -65,6 +66,16 @@ def nftables(cluster: Membership, wall: Firewall) -> Rendered:
     if not wall.subnet and cluster.managed and "backend" in chains:
         notes.append("a member that joins later is shut out until you render again; --subnet lets it in")
     return Rendered({"nftables.conf": text}, tuple(notes))
+
+
+def bitcoind_ports(urls: Iterable[str], host: str) -> list[int]:
+    """Of the RPC and ZMQ endpoints that backends reach at this host's address; without a host, at any."""
+    found = []
+    for parts in map(urlsplit, urls):
+        network = _network(parts.hostname or "")
+        if parts.port and network and not network.is_loopback and (not host or network == _network(host)):
+            found.append(parts.port)
+    return found
 
 
 def _chains(cluster: Membership, wall: Firewall) -> dict[str, list[Opening]]:

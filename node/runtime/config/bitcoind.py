@@ -64,6 +64,22 @@ class BitcoindConfig(Section, frozen=True):
         }
 
 
+def normal_url(url: str) -> str:
+    return url.rstrip("/").replace("//localhost:", "//127.0.0.1:")
+
+
+def with_first(section: dict[str, Any], first: dict[str, str]) -> dict[str, Any]:
+    """The section with these fields replaced. If they name one of its fallbacks, the two change places."""
+    fallbacks = list(section.get("fallbacks", ()))
+    for n, each in enumerate(fallbacks):
+        if normal_url(each["url"]) == normal_url(first.get("url", "")):
+            own = {name: section[name] for name in FallbackConfig.__struct_fields__ if name in section}
+            fallbacks[n] = {"url": BitcoindConfig().url} | own
+            shared = {name: value for name, value in section.items() if name not in own}
+            return shared | each | first | {"fallbacks": fallbacks}
+    return section | first
+
+
 def fold_list(raw: dict[str, Any]) -> None:
     """`bitcoind` may be written as a list: the section, then its fallbacks."""
     for part in (raw, raw.get("backend")):
@@ -84,6 +100,7 @@ def check_bitcoind(config: BitcoindConfig, source: str) -> None:
             check_url(each.zmq, f"{field}.zmq", ("tcp",))
             check_address(each.zmq.removeprefix("tcp://"), f"{field}.zmq")
     for field, url in config.urls.items():
-        same = url.rstrip("/").lower().replace("//localhost:", "//127.0.0.1:")
-        if url and seen.setdefault(same, field) != field:
-            raise Refused(f"{source}: {field}: {url} is also {seen[same]}; each bitcoind needs its own")
+        if url and seen.setdefault(normal_url(url), field) != field:
+            raise Refused(
+                f"{source}: {field}: {url} is also {seen[normal_url(url)]}; each bitcoind needs its own"
+            )

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from node.backend.api import cluster, given, views
 from node.backend.api.alarms import alarms
+from node.backend.api.bitcoinds import bitcoinds
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
 from node.errors import Invalid, Refused
@@ -32,6 +33,7 @@ class ClusterCalls(Calls):
             "block_age_s": round(node.chain.outlook.block_age_s),
             "chain_failure": node.chain.failure,
             "chain_trouble": trouble.text if (trouble := node.chain.outlook.trouble) else None,
+            "bitcoinds": bitcoinds(node),
             "epoch": node.epoch,
             "version": node.version,
             "addresses": list(node.announcer.addresses),

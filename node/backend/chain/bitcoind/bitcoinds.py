@@ -46,6 +46,7 @@ class Status(Struct, frozen=True, kw_only=True):
     """Of one bitcoind, for operators."""
 
     url: str
+    zmq: str
     standing: failover.Standing
     why: str
     height: int | None
@@ -103,6 +104,7 @@ class Bitcoinds:
         return [
             Status(
                 url=source.server.name,
+                zmq=source.server.zmq,
                 standing=member.standing,
                 why=member.why,
                 height=member.height,

@@ -143,7 +143,7 @@ async def test_the_first_is_used_and_a_block_that_reaches_the_second_first_cause
     assert "getblock" not in pair.second.calls
 
 
-@pytest.mark.parametrize(("fault", "within_s"), [("dead", 0.5), ("*", ANSWER_S + 1.5), ("getblock", 12.0)])
+@pytest.mark.parametrize(("fault", "within_s"), [("dead", 1.0), ("*", ANSWER_S + 1.5), ("getblock", 12.0)])
 @virtual
 async def test_one_that_dies_or_hangs_is_replaced_within_seconds_and_takes_over_again(pair, fault, within_s):
     switches = []

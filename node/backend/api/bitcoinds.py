@@ -1,0 +1,47 @@
+"""Several bitcoinds as the API shows them, and their alarms. With a single one there is nothing to show."""
+
+from collections.abc import Iterator
+
+from node.backend.api.node import Node
+from node.backend.api.views import View
+from node.backend.chain.bitcoind.bitcoinds import Bitcoinds, Status
+
+REMEDIES = {
+    "away": "check that it is running and reachable; it is used again by itself",
+    "behind": "check its log, its peers and its free disk space",
+    "forked": "unless the next block ends it, compare `bitcoin-cli getchaintips` on each: one may be eclipsed, or "
+    "reject a block",
+    "faulty": "correct its URL, or remove it from the configuration and find out why it answers so",
+}
+
+
+def statuses(node: Node) -> list[Status]:
+    return node.client.statuses if isinstance(node.client, Bitcoinds) else []
+
+
+def bitcoinds(node: Node) -> list[View]:
+    return [
+        {
+            "url": each.url,
+            "zmq": each.zmq,
+            "standing": each.standing,
+            "why": each.why or None,
+            "block_height": each.height,
+            "in_use": each.is_in_use,
+        }
+        for each in statuses(node)
+    ]
+
+
+def bitcoind_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
+    """Text, remedy and urgency. One that is missing costs only redundancy; two that disagree may mean an attack."""
+    for each in statuses(node):
+        if each.is_alarming:
+            text = f"bitcoind {each.url} is {each.standing}: {each.why}"
+            yield text, REMEDIES[each.standing], each.standing in ("forked", "faulty")
+        if each.has_doubted_fees:
+            yield (
+                f"the fee estimates of bitcoind {each.url} are far from what recent blocks paid, and are bounded",
+                "bring the first bitcoind back; `lnnode bump` sets the feerate of a close",
+                False,
+            )
