@@ -39,12 +39,16 @@ topology:
 workloads:
   - {run: channel_churn, group: ldks, rate_per_s: 0.6, open_for_s: 1, duration_s: 7}
   - {run: payments, payers: [people], payees: [ldks], rate_per_s: 2}
-  - {run: hodl, payers: [people], payees: [ldks], in_flight: 3, hold_s: 1, amount_msat: [1_000, 2_000_000]}
+  # Each holder makes one payment at least, however slow the machine is.
+  - {run: hodl, payers: [people], payees: [ldks], in_flight: 2, hold_s: 1, fail: 0, amount_msat: [1_000, 2_000_000]}
+  - {run: hodl, payers: [people], payees: [ldks], in_flight: 1, hold_s: 1, fail: 1, amount_msat: [1_000, 2_000_000]}
+  # Cancelled before its HTLC arrives.
+  - {run: hodl, payers: [people], payees: [ldks], in_flight: 1, hold_s: 0.001, fail: 1, duration_s: 2}
 expect:
   - channels.closed >= 1
   - channels.not_opened == 0
-  - hodl.settled >= 3
-  - hodl.failed >= 3
+  - hodl.settled >= 2
+  - hodl.failed >= 2
 """
 
 
@@ -69,7 +73,7 @@ expect:
 
 ELECTRUM = """
 # Electrum pays and is paid through this node. The one frontend dies; that all can pay afterwards is an invariant.
-duration_s: 4
+duration_s: 9
 modes: [cluster]
 topology:
   cluster: {frontends: 1}
@@ -77,9 +81,11 @@ topology:
     wallets: {count: 1, implementation: electrum, channels: {}}
     shops: {count: 1, channels: {}}
 workloads:
-  - {run: payments, name: spent, payers: [wallets], payees: [shops], rate_per_s: 4}
-  - {run: payments, name: earned, payers: [shops], payees: [wallets], rate_per_s: 4}
-  - {run: kill, what: frontend, start_s: 3}
+  - {run: payments, name: spent, payers: [wallets], payees: [shops], rate_per_s: 4, arrivals: fixed, count: 2}
+  - {run: payments, name: earned, payers: [shops], payees: [wallets], rate_per_s: 4, arrivals: fixed, count: 2}
+  # These meet the kill, and may fail.
+  - {run: payments, payers: [wallets, shops], payees: [shops, wallets], rate_per_s: 4, start_s: 7}
+  - {run: kill, what: frontend, start_s: 8}
 expect:
   - spent.payments.settled >= 2
   - earned.payments.settled >= 2

@@ -52,6 +52,7 @@ class Holding:
         preimage, amount_msat = draw.randbytes(32), draw.randint(*self._spec.amount_msat)
         payment_hash, claims = hashlib.sha256(preimage).hexdigest(), draw.random() >= self._spec.fail
         self._recorder.count("hodl.attempted")
+        ended = asyncio.Event()
         try:
             made = await self._context.node(payee).call(
                 "invoice",
@@ -62,13 +63,15 @@ class Holding:
                 payment_hash=payment_hash,
             )
             self._context.background.begin(
-                self._release(payee, payment_hash, preimage.hex() if claims else ""), "release"
+                self._release(payee, payment_hash, preimage.hex() if claims else "", ended), "release"
             )
             result = await self._pay(payer, made["bolt11"])
         except CallFailed:
             ledger.unknown(payer)
             self._recorder.count("hodl.unknown")
             return False
+        finally:
+            ended.set()
         if result["status"] == "settled":
             self._recorder.count("hodl.settled")
             ledger.settled(payer, payee, amount_msat, int(result["fee_msat"] or 0), payment_hash)
@@ -85,8 +88,8 @@ class Holding:
         )
         return result
 
-    async def _release(self, payee: str, payment_hash: str, preimage: str) -> None:
-        """Claim or fail after the time to hold; once nothing came, a cancelled invoice lets nothing come any more."""
+    async def _release(self, payee: str, payment_hash: str, preimage: str, ended: asyncio.Event) -> None:
+        """Claim or fail after the time to hold. If the payment has `ended` and nothing came, cancel the invoice."""
         await asyncio.sleep(self._spec.hold_s)
         node = self._context.node(payee)
         while True:
@@ -97,6 +100,10 @@ class Holding:
                     await node.call("cancel", payment_hash=payment_hash)
             except CallFailed as error:
                 if preimage and error.error_code == ErrorCode.INVOICE_NOT_HELD:
+                    # After a loss of data, "not held" does not mean "not yet".
+                    if not ended.is_set() and self._context.ledger.recoverable_msat is None:
+                        await asyncio.sleep(RETRY_S)  # the HTLC is still on its way
+                        continue
                     preimage = ""  # nothing came: the payer failed
                     if self._context.ledger.recoverable_msat is not None:
                         self._context.ledger.cancelled_blindly.add(payment_hash)

@@ -51,6 +51,7 @@ const emit = (event, fields = {}) => say({ event, ...fields });
 const rpc = new Rpc(options.rpc);
 const later = []; // what a callback of LDK wants done: LDK must not be called from inside its own callbacks
 const held = new Map(); // payment hash -> preimage, of claimable payments that wait for "claim" or "fail"
+const cancelled = new Set(); // payment hashes that were failed before their HTLC came: LDK cannot cancel an invoice
 const routes = new Map(); // payment hash -> hand-made route
 const published = new Set(); // ids of transactions that the chain has taken from us
 const resolved = new Set(); // claims on HTLCs that we have made a transaction for
@@ -216,6 +217,7 @@ async function react(event) {
   if (event instanceof ldk.Event_OpenChannelRequest) return answer_open(event);
   if (event instanceof ldk.Event_PendingHTLCsForwardable) return manager.process_pending_htlc_forwards();
   if (event instanceof ldk.Event_PaymentClaimable) {
+    if (cancelled.has(hex(event.payment_hash))) return manager.fail_htlc_backwards(event.payment_hash);
     const preimage = some(event.purpose.preimage()); // of an invoice with somebody else's hash there is none
     if (!hold && preimage) return manager.claim_funds(preimage);
     held.set(hex(event.payment_hash), preimage);
@@ -356,7 +358,7 @@ const commands = {
   },
   fail({ payment_hash }) {
     manager.fail_htlc_backwards(unhex(payment_hash));
-    held.delete(payment_hash);
+    if (!held.delete(payment_hash)) cancelled.add(payment_hash);
     return {};
   },
   close({ channel_id, peer }) {
