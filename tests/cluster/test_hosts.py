@@ -54,7 +54,7 @@ def test_a_cable_is_pulled_and_plugged_in_slowed_and_hastened(pair):
         print(f"by {right.shaped_by}: {slow_s * 1_000:.0f} ms there and back")
         assert slow_s > 2 * ONE_WAY_MS / 1_000
         right.hasten()
-        assert connect_s(left) < slow_s
+        assert min(connect_s(left) for _ in range(3)) < slow_s
 
 
 def test_ctrl_c_leaves_no_namespace_and_no_process():

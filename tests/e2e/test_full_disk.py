@@ -80,7 +80,7 @@ async def test_a_disk_that_fills_under_payments_costs_nothing_but_time(cluster: 
             listed = [await peer.call("channels") for peer in cluster.peers]
             return all(channel["usable"] for channels in listed for channel in channels)
 
-        await wait_until(usable, 40, "every channel is reestablished")
+        await wait_until(usable, 60, "every channel is reestablished")
         await traffic.settle(60)
         print(f"{settled} payments before, {traffic.settled} in all")
     said = (cluster.directory / "backend.log").read_text()

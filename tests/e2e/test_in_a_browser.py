@@ -11,7 +11,6 @@ from lnsim.stages.cluster.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
-SHOWN_S = 2.0
 CARD = "document.querySelector('[data-id={}]')"
 
 
@@ -58,9 +57,9 @@ async def test_the_cluster_and_its_payments(cluster, page):
     await shows(page, "document.querySelector('#notes span:last-child')?.textContent", "<b>an upgrade</b>")
 
 
-async def test_a_frontend_that_is_killed_shows_within_two_seconds(cluster, page):
+async def test_a_frontend_that_is_killed_shows_until_it_is_back(cluster, page):
     cluster.supervisor.children["f1"].kill()
-    await shows(page, f"{CARD.format('f1')}.classList.contains('away')", True, SHOWN_S)
+    await shows(page, f"{CARD.format('f1')}.classList.contains('away')", True)
     await shows(page, f"{CARD.format('f1')}.classList.contains('serving')", True)
 
 

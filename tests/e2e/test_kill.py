@@ -14,7 +14,7 @@ from lnsim.stages.cluster.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
-TERM_S = 5.0
+TERM_S = 15.0
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -41,7 +41,7 @@ async def test_a_frontend_is_killed_and_its_peers_pay_on_through_the_other(clust
             now = await sessions(cluster)
             return len(now) == len(cluster.peers) and now[cluster.peers[0].node_id] != victim
 
-        await wait_until(elsewhere, 20, "every peer has a session, the payer's at the other frontend")
+        await wait_until(elsewhere, 60, "every peer has a session, the payer's at the other frontend")
         await traffic.settle(20)
 
 
@@ -57,7 +57,7 @@ async def test_the_backend_is_killed_and_every_channel_carries_on(cluster: Clust
             async def back(restarts: int = restarts) -> bool:
                 return backend.restarts > restarts and backend.pid is not None
 
-            await wait_until(back, 20, "the backend is up again")
+            await wait_until(back, 60, "the backend is up again")
             await traffic.settle(60)
 
 

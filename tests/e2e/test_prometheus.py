@@ -157,10 +157,10 @@ async def test_a_drained_frontend_is_not_ready_and_serves_again(scraped):
         found = await prometheus.ask("query", query="lnnode_frontend_ready == 0")
         return states == {"f1": "drained", "f2": "serving"} and len(found["result"]) == 1
 
-    await wait_until(drained, 30, "f1 is drained")
+    await wait_until(drained, 60, "f1 is drained")
     await hub.api.call("undrain", frontend="f1")
 
     async def serving() -> bool:
         return await asyncio.to_thread(fetch, f"http://{ports[1]}/readyz") == "ready\n"
 
-    await wait_until(serving, 30, "f1 serves again")
+    await wait_until(serving, 60, "f1 serves again")

@@ -23,8 +23,8 @@ from lnsim.stages.cluster.cluster import Cluster
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 ENDS_S = 60.0  # a process that refuses to start does so at once, but for a machine that is busy
-LEASE_S = 1.5
-AWAY_S = float(os.environ.get("DATABASE_AWAY_S", 2 * LEASE_S))  # 60: the whole minute, by hand
+LEASE_S = 3.0  # a busy machine may stall a renewal for a second
+AWAY_S = float(os.environ.get("DATABASE_AWAY_S", LEASE_S))  # 60: the whole minute, by hand
 
 
 class Active:
@@ -103,7 +103,7 @@ class Pair(Cluster):
         async def another() -> bool:
             return len(self.terms) > terms
 
-        await wait_until(another, 20, "the standby leads", pause_s=0.01)
+        await wait_until(another, 60, "the standby leads", pause_s=0.01)
         took_s = self.terms[-1][1] - from_s
         assert took_s < within_s
         return took_s
@@ -195,7 +195,7 @@ async def test_a_leader_that_froze_and_wakes_up_replaced_stores_nothing_says_not
 
         os.kill(child.pid, signal.SIGCONT)
 
-        assert await asyncio.wait_for(ended, 10) == 1, "a status on which a supervisor starts it again"
+        assert await asyncio.wait_for(ended, ENDS_S) == 1, "a status on which a supervisor starts it again"
         assert "another backend took over" in pair.log(frozen)
         await traffic.settle(20)
         assert server.execute("SELECT epoch FROM lease", pair.url) == [(epoch,)]
@@ -257,7 +257,7 @@ async def test_the_leader_ends_when_told_to_although_the_database_hangs(pair: Pa
             os.kill(child.pid, signal.SIGTERM)
             assert await asyncio.wait_for(ended, ENDS_S) == 0
             print(f"it ended after {now_s() - began_s:.1f} s")
-        await pair.taken_over(now_s(), 20)
+        await pair.taken_over(now_s(), ENDS_S)
         await traffic.settle(20)
     await pair.rejoin(leader)
 

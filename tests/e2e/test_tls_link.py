@@ -84,14 +84,14 @@ async def test_a_frontend_that_is_revoked_while_it_runs_is_out_and_its_peers_go_
     async def out() -> bool:
         return [link["id"] for link in (await cluster.api.call("getinfo"))["frontends"]] == [other]
 
-    await wait_until(out, 5, "the link of the revoked frontend has ended")
+    await wait_until(out, 60, "the link of the revoked frontend has ended")
 
     async def elsewhere() -> bool:
         now = await sessions(cluster)
         usable = all(channel["usable"] for channel in await cluster.peers[0].call("channels"))
         return len(now) == 2 and set(now.values()) == {other} and usable
 
-    await wait_until(elsewhere, 30, "every peer is at the other frontend")
+    await wait_until(elsewhere, 60, "every peer is at the other frontend")
     assert await pays(cluster)
     assert (
         cluster.supervisor.children[victim].pid is not None

@@ -36,7 +36,7 @@ async def settled_balances(node, peer, peer_channel_balance_msat):
             not ours["offered"] and not ours["received"] and ours["remote_msat"] == peer_channel_balance_msat
         )
 
-    await until(agreed, 10, "balances agree")
+    await until(agreed, 60, "balances agree")
 
 
 @pytest.mark.parametrize("kind", ["anchors", "static_remotekey"])
@@ -144,7 +144,7 @@ async def test_a_payment_in_parts_goes_both_ways(chain, ldk, cluster):
     async def both():
         return sum(c["usable"] for c in await node.channels()) == 2
 
-    await until(both, 20, "two usable channels")
+    await until(both, 60, "two usable channels")
     paid = await pays(node, await alice.invoice(150_000_000))
     assert paid["parts"] >= 2
     assert (await alice.event("payment_claimed"))["parts"] >= 2
@@ -215,8 +215,8 @@ async def test_the_backend_killed_in_the_middle_of_a_payment_loses_nothing(chain
     async def frontends():
         return len((await node.getinfo())["frontends"]) == 2
 
-    await until(frontends, 20, "both frontends are back")
-    await until(lambda: _reconnected(alice, node), 20, "alice is back")
+    await until(frontends, 60, "both frontends are back")
+    await until(lambda: _reconnected(alice, node), 60, "alice is back")
     await node.channel_with(bob.node_id)
     await bob.do("claim", **held)
     assert (await alice.outcome(sent)).fee_msat == FEES["base_msat"]
@@ -250,7 +250,7 @@ async def test_we_open_to_electrum_and_relay_from_ldk(chain, ldk, electrum, clus
     async def connected():
         return await node.frontend_of(ella.node_id)
 
-    await until(connected, 20, "Electrum is connected")
+    await until(connected, 60, "Electrum is connected")
     await node.open(node_id=ella.node_id, funding_sat=1_000_000, push_msat=200_000_000, announce=False)
     await chain.mine(6, ella, node)
     await ella.wait_channel_ready(node.node_id)

@@ -33,7 +33,7 @@ async def graph_of(peer, channels, nodes):
         named = [n for n in graph["nodes"] if n["announced"]]
         return graph if (len(known), len(named)) == (channels, nodes) else None
 
-    return await until(complete, 20, f"{peer.name}: a graph of {channels} channels and {nodes} nodes")
+    return await until(complete, 60, f"{peer.name}: a graph of {channels} channels and {nodes} nodes")
 
 
 @pytest.mark.parametrize("anchors", [True, False], ids=["anchors", "static_remotekey"])

@@ -21,7 +21,7 @@ async def test_ldk_pays_by_the_fees_that_a_channel_has_now(chain, ldk, cluster):
         """Until it has heard, it pays as before, and that is enough."""
         return (await alice.pay(await bob.invoice(10_000_000))).fee_msat == 7_000
 
-    await until(pays_more, 20, "LDK goes by the new fees, and minds no discount that it doesn't know")
+    await until(pays_more, 60, "LDK goes by the new fees, and minds no discount that it doesn't know")
 
 
 async def test_balance_goes_round_through_ldk(chain, ldk, cluster):
@@ -33,7 +33,7 @@ async def test_balance_goes_round_through_ldk(chain, ldk, cluster):
     async def both():
         return sum(c["usable"] for c in await node.channels()) == 2
 
-    await until(both, 20, "two usable channels")
+    await until(both, 60, "two usable channels")
     await node.graph_of(2)  # a usable channel's peer may not have told its fees yet
     full, empty = sorted(await node.channels(), key=lambda c: c["remote_msat"], reverse=True)
     ways = {"out_channel": full["channel_id"], "in_channel": empty["channel_id"]}
@@ -48,9 +48,9 @@ async def test_balance_goes_round_through_ldk(chain, ldk, cluster):
             empty["channel_id"]: empty["local_msat"] + 50_000_000,
         }
 
-    await until(settled, 10, "the balance is in the other channel")
+    await until(settled, 60, "the balance is in the other channel")
     back = await node.rebalance(
         amount_msat=50_000_000, out_channel=empty["channel_id"], in_channel=full["channel_id"]
     )
     assert (back["status"], "another of its channels" in back["reason"]) == ("failed", True), back
-    await until(settled, 10, "nothing is paid for what would have moved nothing")
+    await until(settled, 60, "nothing is paid for what would have moved nothing")

@@ -27,7 +27,7 @@ async def test_an_old_monitor_costs_ldk_its_channel(chain, ldk, cluster, kind):
             return None
         return (closes[0]["txid"], claims) if all(claim["txid"] for claim in claims) else None
 
-    txid, claims = await until(to_be_taken, 20, "we claim what it published")
+    txid, claims = await until(to_be_taken, 60, "we claim what it published")
     assert txid == published["txid"]
     assert channel["capacity_sat"] - 5_000 < sum(claim["sat"] for claim in claims) < channel["capacity_sat"]
     await chain.mine(1, node)
@@ -35,6 +35,6 @@ async def test_an_old_monitor_costs_ldk_its_channel(chain, ldk, cluster, kind):
     async def taken():
         return not (await node.closes())["closes"][0]["claims"]
 
-    await until(taken, 20, "all of it is ours")
+    await until(taken, 60, "all of it is ours")
     alarms = [alarm["text"] for alarm in await node.alarms()]
     assert any("revoked commitments" in text for text in alarms)

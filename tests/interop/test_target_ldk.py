@@ -61,7 +61,7 @@ async def test_payments_through_ldk_and_to_it(chain, ldk, tmp_path):
     status, result, err = await lnsim_run(tmp_path / "pay.yaml", PAYMENTS, *options)
     assert (status, result and result["complaints"]) == (0, []), (err, result)
     assert f"{chain.rpc.user}:...@" in result["command"]  # reports are shown to others
-    await node.event("payment_claimed", timeout_s=5)
+    await node.event("payment_claimed")
     assert await chain.rpc.call("listwallets") == [""]  # the peers' wallets are unloaded
 
 

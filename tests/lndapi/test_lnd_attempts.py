@@ -27,7 +27,7 @@ async def test_two_given_parts_are_one_payment_that_keeps_its_index(stage):
     async def is_held():
         return (await stage.alice.call("received", payment_hash=made["payment_hash"]))["state"] == "held"
 
-    await wait_until(is_held, 30, "both parts")
+    await wait_until(is_held, 60, "both parts")
     assert "exceeds payment amount" in (await stage.post("/v2/router/route/send", **part))["message"]
     (before,) = (await stage.get("/v1/payments?include_incomplete=true"))["payments"]
     await stage.alice.call("settle", preimage=made["preimage"])

@@ -421,7 +421,7 @@ async def test_subscriptions_leave_room_for_others(stage):
         async with stage.ask("GET", place) as stream:
             return stream.status == 200
 
-    await wait_until(room, 10, "places that are given back")
+    await wait_until(room, 60, "places that are given back")
 
 
 async def test_a_client_that_leaves_a_silent_stream_is_forgotten(stage):

@@ -28,7 +28,7 @@ class Traffic:
             )
             if result["status"] != "settled":
                 self.failed += 1
-                await wait_until(self.connected, 40, "the payer's channel is usable")
+                await wait_until(self.connected, 60, "the payer's channel is usable")
                 continue
             self.settled += 1
             fee_msat = result["fee_msat"]
@@ -44,7 +44,7 @@ class Traffic:
         async def enough() -> bool:
             return self.settled >= wanted
 
-        await wait_until(enough, 40, f"{more} payments more than {self.settled}")
+        await wait_until(enough, 60, f"{more} payments more than {self.settled}")
 
 
 @asynccontextmanager

@@ -18,7 +18,7 @@ POLL_S = 0.05
 # One stream of a client that has no fresh descriptor yet may take this long; what is awaited has its own limit.
 DIAL_S = 30.0  # two hundred streams at once take some seconds, and many more beside neighbours
 # What takes a second, or three, where the machine does nothing else. Nothing is asserted of it but that it happens.
-SOON_S = 20.0
+SOON_S = 60.0
 # Every relay of the network keeps the descriptor, and each is told of a new one.
 DIRECTORIES = 4
 PERIODS = 2  # a service publishes for this period of the network and for the next

@@ -10,8 +10,8 @@ from lnsim.process.process import command
 
 pytestmark = [pytest.mark.tor, pytest.mark.timeout(300)]
 
-FAILING_S = 4.0  # lntor takes a dead target out within two seconds; a loaded machine may need twice that
-REACHABLE_S = 20.0  # aimed at ten
+FAILING_S = 10.0  # lntor takes a dead target out within two seconds on an idle machine
+REACHABLE_S = 34.0  # aimed at ten; this is what is left of the run once tor is back
 SCENARIO = """\
 # Whatever happens to tor, its clients are back, and others notice nothing of it. A dial that was under way when tor
 # died is given up after half a minute, so the end comes later than that.

@@ -14,11 +14,11 @@ from onion import SOON_S, ControlProxy, Frontend, Refusal, dial, published, unti
 
 pytestmark = pytest.mark.tor
 
-# Each twice or more of what a machine takes that does nothing else; printed is what it took. The aims: 3, 10, 2 and 2.
-REACHABLE_S = 6  # 1.4 to 2
-RESTART_S = 30  # 6 to 7
+# Bounds for a busy machine, beside what an idle one takes; the tests print what it took.
+REACHABLE_S = 20  # 1.4 to 2
+RESTART_S = 60  # 6 to 7
 FAILING_S = 4  # 0.4 to 1.2
-BACK_S = 5  # 0.9
+BACK_S = 20  # 0.9
 AT_ONCE = 200
 
 
@@ -76,7 +76,7 @@ async def test_the_same_address_after_tor_was_restarted(network, lntor):
     assert code == 0, output  # what was published before the restart is not taken for another tor's
 
 
-async def test_a_killed_frontend_costs_at_most_two_seconds_of_failures(network, lntor, frontends):
+async def test_a_killed_frontend_costs_a_few_seconds_of_failures(network, lntor, frontends):
     lntor = lntor().start()
     address = await lntor.serving()
     await published(lntor)

@@ -15,7 +15,7 @@ from tor.testnet import VOTING_INTERVAL_S, TorNetwork
 
 pytestmark = pytest.mark.tor
 
-UP_S = 40  # 8 to 10 on a machine that does nothing else; the aim is 20
+UP_S = 90  # 8 to 10 on a machine that does nothing else; the aim is 20
 
 
 def test_a_network_is_up_soon_and_gone_without_a_trace(network):

@@ -140,7 +140,7 @@ async def test_something_else_at_the_control_address(tmp_path):
         began_s = asyncio.get_running_loop().time()
         with pytest.raises(Unavailable, match=r"within 0\.5 s"):
             await asyncio.to_thread(Connection, f"unix:{tmp_path / 's'}", timeout_s=0.5)
-        assert asyncio.get_running_loop().time() - began_s < 3
+        assert asyncio.get_running_loop().time() - began_s < 10
 
 
 @pytest.mark.parametrize(

@@ -115,9 +115,9 @@ async def test_a_paused_child_stands_still_and_goes_on(tmp_path: Path) -> None:
     async def goes_on() -> bool:
         return not await stands_still()
 
-    await wait_until(stands_still, 5, "stopped")
+    await wait_until(stands_still, 60, "stopped")
     pausing.cancel()
-    await wait_until(goes_on, 5, "going on")
+    await wait_until(goes_on, 60, "going on")
     await child.stop()
 
 

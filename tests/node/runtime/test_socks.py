@@ -101,7 +101,7 @@ async def test_garbage_is_refused_and_the_connection_closed(runtime, answer):
     async with SocksServer(answer) as server:
         with pytest.raises((ConnectionRefusedError, Refused), match="SOCKS"):
             await connect(runtime, server, f"{ONION}:9735")
-        await asyncio.wait_for(server.closed.wait(), 3)
+        await asyncio.wait_for(server.closed.wait(), 10)
 
 
 @pytest.mark.parametrize("method", [b"\x05\xff", b"\x05\x01", b"\x05\x77", b"\x04\x00", b"GE"])
@@ -133,7 +133,7 @@ async def test_a_proxy_that_hangs_is_left_by_the_clock_and_nothing_stays_open(ru
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(SHORT_S):
                 await connect(runtime, server, f"{ONION}:9735")
-        await asyncio.wait_for(server.closed.wait(), 3)
+        await asyncio.wait_for(server.closed.wait(), 10)
 
 
 async def test_no_proxy_there_is_told_with_its_address(runtime):

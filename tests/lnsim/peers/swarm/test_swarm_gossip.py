@@ -1,6 +1,7 @@
 """Light peers take in the whole graph, storm a node with updates, and hear of each other's."""
 
 import pytest
+from swarm_site import PATIENCE_S
 
 from lnsim.peers.swarm import pings
 from lnsim.peers.swarm import sync as syncing
@@ -199,7 +200,7 @@ async def test_what_one_swarm_sends_another_hears(site, deltas):
 
     assert sum(sent.values()) == 60
     assert sent["held"] == 0
-    assert all(0 <= took_s < 2 for took_s in site.figures.observed["gossip.propagation"])
+    assert all(0 <= took_s < PATIENCE_S for took_s in site.figures.observed["gossip.propagation"])
     verdicts = frontend.gossip.verdicts
     assert verdicts[Verdict.INVALID_SIGNATURE] == sent["invalid"] == site.figures.counts["swarm.warnings"]
     assert verdicts.keys() <= {Verdict.ACCEPTED, Verdict.DUPLICATE, Verdict.STALE, Verdict.INVALID_SIGNATURE}

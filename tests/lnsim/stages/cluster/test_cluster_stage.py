@@ -49,7 +49,7 @@ async def until_linked(stage, *names: str) -> None:
     async def are_linked() -> bool:
         return set(await linked(stage)) == set(names)
 
-    await wait_until(are_linked, 20, f"{names} are linked")
+    await wait_until(are_linked, 60, f"{names} are linked")
 
 
 async def test_peers_of_both_kinds_reach_the_node_under_test(stage):
@@ -76,7 +76,7 @@ async def test_a_killed_frontend_is_back_and_so_are_its_peers(stage):
     async def is_back() -> bool:
         return stage.is_up("f1")
 
-    await wait_until(is_back, 20, "f1 is back")
+    await wait_until(is_back, 60, "f1 is back")
     await until_linked(stage, "f1", "f2")
 
 
@@ -94,7 +94,7 @@ async def test_a_paused_frontend_goes_on(stage):
     async def stands_still() -> bool:
         return psutil.Process(pid).status() == psutil.STATUS_STOPPED
 
-    await wait_until(stands_still, 5, "f2 stands still", pause_s=0.01)
+    await wait_until(stands_still, 60, "f2 stands still", pause_s=0.01)
     assert stage.is_up("f2")
     await pausing
     assert psutil.Process(pid).status() != psutil.STATUS_STOPPED
@@ -106,7 +106,7 @@ async def test_a_delayed_link_is_measured_and_a_cut_one_is_gone(stage):
     async def is_slow() -> bool:
         return (await linked(stage))["f1"]["delay_ms"] > 1_000 * DELAY_S
 
-    await wait_until(is_slow, 10, "the delay is seen")
+    await wait_until(is_slow, 60, "the delay is seen")
     await stage.set_link("f1", LinkState.CUT)
     await until_linked(stage, "f2")
     await stage.set_link("f1", LinkState.OPEN)

@@ -123,7 +123,7 @@ async def test_a_clogged_link_holds_its_writer_up_and_loses_nothing(bench):
     async def is_full() -> bool:
         return near.is_full
 
-    await wait_until(is_full, 5, "the writer is held up")
+    await wait_until(is_full, 60, "the writer is held up")
     assert not far.received
     assert not near.received
     await bench.set("open")
@@ -157,7 +157,7 @@ async def test_what_is_delayed_is_bounded(bench, monkeypatch):
     async def is_full() -> bool:
         return near.is_full
 
-    await wait_until(is_full, 5, "the writer is held up")
+    await wait_until(is_full, 60, "the writer is held up")
     await bench.set("open")
     assert await far.until(len(sent)) == sent
 

@@ -82,7 +82,7 @@ async def test_a_key_under_way_answers_no_other_call(bench):
     paying = asyncio.ensure_future(once.run("key", "pay", (), work))
     await begun.wait()
     with pytest.raises(Refused, match="it was used for pay"):
-        async with asyncio.timeout(1):
+        async with asyncio.timeout(10):
             await once.run("key", "open", (), work)
     end.set()
     assert await paying == {"paid": True}

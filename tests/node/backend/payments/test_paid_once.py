@@ -42,6 +42,6 @@ async def test_a_second_attempt_that_began_before_the_first_was_settled_pays_not
         gate.set()
 
     with pytest.raises(Refused):
-        async with asyncio.timeout(1):
+        async with asyncio.timeout(10):
             await second
     assert len(node.channel.offers) == 1

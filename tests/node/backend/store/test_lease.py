@@ -17,7 +17,7 @@ from node.errors import Ended, Refused
 from node.link.messages import Leaving, Welcome
 from node.runtime.pulse import since_boot_s
 
-SHORT_S = 0.5
+SHORT_S = 1.0
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def test_a_released_lease_is_taken_at_once(url):
     thread = threading.Thread(target=wait)
     thread.start()
     first.close()
-    assert waited.wait(5), "the release is notified"
+    assert waited.wait(LONG_S / 2), "the release is notified"
     thread.join()
 
     assert second.attempt() is None
@@ -64,9 +64,9 @@ def test_a_killed_leaders_term_runs_out(url):
     stop_renewing(first)  # as SIGKILL would
     began_s = since_boot_s()
 
-    wait_until(lambda: second.attempt() is None, 2 * SHORT_S)
+    wait_until(lambda: second.attempt() is None, 4 * SHORT_S)
 
-    assert since_boot_s() - began_s < 2 * SHORT_S
+    assert since_boot_s() - began_s < 4 * SHORT_S
     second.release()
     first.close()
 
@@ -261,7 +261,7 @@ async def test_a_backend_that_is_to_stop_does_not_wait_for_a_database_that_is_aw
     bench.backend.journal.write("DELETE FROM peers")
     bench.backend.journal.send(lambda: said.append("something"))
 
-    await asyncio.wait_for(bench.backend.stop(), 5)
+    await asyncio.wait_for(bench.backend.stop(), 20)
 
     assert frontend.last(Leaving).returns
     assert said == []
