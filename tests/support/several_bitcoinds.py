@@ -1,16 +1,30 @@
-"""Embedded bitcoinds, each with blocks and a mempool of its own, that a test kills, hangs or makes lie."""
+"""Bitcoinds with blocks and a mempool of their own, embedded or real, that a test kills, hangs or makes lie."""
 
 import asyncio
 import json
+import signal
+import threading
+import time
 from contextlib import suppress
+
+from backend_bench import BenchRuntime
+from ledgers import CoreLedger
+from ports import HOST, free_port
 
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.chain.model import Rejected
+from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.client import Bitcoind
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import Server
+from node.runtime.config.bitcoind import BitcoindConfig, FallbackConfig
+from node.runtime.config.model import BackendConfig
+from node.standalone import ChainConnections
 
 NOW_S = 1_760_000_000.0
+POLL_S = 0.2
+RELAY_S = 120.0
+RELAY_AT_ONCE = (f"-whitelist=noban,in,out@{HOST}",)
 
 
 class Failure(Exception):  # noqa: N818 - what a lie raises to answer with an RPC error
@@ -81,3 +95,128 @@ def failing(code, message):
         raise Failure(code, message)
 
     return lie
+
+
+class Network:
+    """A `Rig`'s ledger whose miner is not the node's bitcoind: the node has two others, `first` and `second`."""
+
+    def __init__(self, ledger):
+        self.ledger, self.runtime = ledger, BenchRuntime()
+
+    def __getattr__(self, name):
+        return getattr(self.ledger, name)
+
+    def client(self, _=""):
+        return self.bitcoinds
+
+    def mine(self, count=1):
+        self.relay()
+        self.ledger.mine(count)
+        self.relay()
+
+    def mine_only(self, *txs):
+        self.ledger.mine_only(*txs)
+        self.relay()
+
+    def give(self, *amounts_sat):
+        self.ledger.give(*amounts_sat)
+        self.relay()
+
+    def hints(self):
+        """The bench asks for these first, at each start."""
+        self.bitcoinds = self.connect()
+        return self
+
+    async def next(self):
+        return await self.bitcoinds.next()
+
+    def close(self):
+        self.bitcoinds.stop()
+
+
+class EmbeddedNetwork(Network):
+    def __init__(self, ledger):
+        super().__init__(ledger)
+        self.first, self.second = FaultyServer("first"), FaultyServer("second")
+        self.relay()
+
+    def connect(self):
+        config = BackendConfig(bitcoind=BitcoindConfig(poll_interval_s=POLL_S))
+        return Bitcoinds(self.runtime, config, [self.first.server(), self.second.server()])
+
+    def relay(self):
+        miner = self.ledger.node.chain
+        for server in (each for each in (self.first, self.second) if not each.is_dead):
+            server.follow(miner)
+            for entry in list(server.chain.mempool):
+                with suppress(Rejected):
+                    miner.submit(entry.tx.raw)
+
+    def fail_first(self, _how="killed"):
+        self.first.is_dead = True
+
+    async def end(self):
+        for node in (self.first.node, self.second.node):
+            node.close()
+
+
+class CoreFollower(CoreLedger):
+    """With -disablewallet and ZMQ, and the miner as its only peer."""
+
+    def __init__(self, program, directory, miner_port):
+        self.zmq, self.is_dead = f"tcp://{HOST}:{free_port()}", False
+        zmq = (f"-zmqpubhashblock={self.zmq}", f"-zmqpubrawtx={self.zmq}")
+        super().__init__(
+            program, directory, "-disablewallet", f"-addnode={HOST}:{miner_port}", *zmq, *RELAY_AT_ONCE
+        )
+        self.url = f"http://{HOST}:{self._port}"
+
+    def create_wallet(self, name):
+        """It can have none."""
+
+    def mine(self, count=1):
+        """Its blocks come from the miner."""
+
+    def end(self):
+        self._process.kill()
+        self._process.wait()
+
+
+class CoreNetwork(Network):
+    """The node reaches its two over HTTP and ZMQ, and they the miner over P2P."""
+
+    def __init__(self, program, directory, stack):
+        port = free_port()
+        miner = CoreLedger(program, directory / "miner", "-listen=1", f"-bind={HOST}:{port}", *RELAY_AT_ONCE)
+        stack.callback(miner.end)
+        super().__init__(miner)
+        self.first = CoreFollower(program, directory / "first", port)
+        stack.callback(self.first.end)
+        self.second = CoreFollower(program, directory / "second", port)
+        stack.callback(self.second.end)
+        self._connections = []
+        self.relay()
+
+    def connect(self):
+        fallback = FallbackConfig(self.second.url, "u", "p", zmq=self.second.zmq)
+        both = BitcoindConfig(self.first.url, "u", "p", zmq=self.first.zmq, fallbacks=(fallback,))
+        self._connections.append(ChainConnections(self.runtime, BackendConfig(bitcoind=both)))
+        return self._connections[-1].client
+
+    def relay(self):
+        end_s = time.monotonic() + RELAY_S
+        while not all(each.is_dead or self._agrees(each) for each in (self.first, self.second)):
+            assert time.monotonic() < end_s, "the bitcoinds do not agree"
+            threading.Event().wait(0.02)
+
+    def _agrees(self, follower):
+        same_tip = follower.rpc("getbestblockhash") == self.ledger.rpc("getbestblockhash")
+        return same_tip and set(follower.rpc("getrawmempool")) <= set(self.ledger.rpc("getrawmempool"))
+
+    def fail_first(self, how):
+        self.first.is_dead = True
+        self.first._process.send_signal({"killed": signal.SIGKILL, "frozen": signal.SIGSTOP}[how])
+
+    async def end(self):
+        for each in self._connections:
+            await each.close()

@@ -178,8 +178,8 @@ class ChainStart:
 
     async def _wallet_script(self) -> bytes:
         """Also shows whether the wallet is there. A locked one does for channels that exist."""
-        if not self._needs_wallet:
-            return b""
+        if not self._needs_wallet or (self._has_channels() and not self._client.is_trusted):
+            return b""  # the wallet's bitcoind may be away, and a fallback can defend the channels
         name, wallet = self._config.bitcoind.wallet, wallet_of(self._client)
         try:
             if await wallet.is_wallet_locked():

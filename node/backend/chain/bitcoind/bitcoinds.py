@@ -79,6 +79,7 @@ class Bitcoinds:
         self._wallet = _FirstWallet(self._first.rpc, self._broadcaster)
         self._hints = asyncio.Queue[bytes | None](MAX_HINTS)
         self._calls: dict[asyncio.Future[Any], IsWanted] = {}
+        self._ancestors: proofs.Ancestors | None = None
         self._last_used = 0
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -165,6 +166,13 @@ class Bitcoinds:
         return replace(state, pruned_below=None if None in pruned else state.pruned_below)
 
     async def block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
+        return await self._block_hashes(heights, is_proved=False)
+
+    async def proved_block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
+        return await self._block_hashes(heights, is_proved=True)
+
+    async def _block_hashes(self, heights: Sequence[int], *, is_proved: bool) -> list[bytes | None]:
+        """Recent ones are always proved."""
         monitor = self._monitor
         if max(heights, default=0) >= monitor.headers.lowest_height:
             await self._from_one(monitor.survey)
@@ -174,8 +182,20 @@ class Bitcoinds:
         recent = [height for height in heights if height >= monitor.headers.lowest_height]
         branch = monitor.headers.branch(best, min(recent, default=best.height))
         found: dict[int, bytes | None] = {header.height: header.hash for header in branch}
-        if old := [height for height in heights if height <= best.height and height not in found]:
-            found |= zip(old, await self._ask(lambda client: client.block_hashes(old)), strict=True)
+        old = [height for height in heights if 0 <= height <= best.height and height not in found]
+
+        async def ask(source: Source) -> list[bytes | None]:
+            if source.is_trusted or not is_proved:
+                return await source.ask(lambda client: client.block_hashes(old))
+            *_, oldest = monitor.headers.branch(best)
+            if self._ancestors is None or self._ancestors.header != oldest:
+                self._ancestors = proofs.Ancestors(oldest)
+            if max(old) >= oldest.height:
+                raise ChainUnavailable("the best chain was replaced")
+            return await self._ancestors.at(old, source)
+
+        if old:
+            found |= zip(old, await self._from_one(ask), strict=True)
         return [found.get(height) for height in heights]
 
     async def block_times(self, heights: Sequence[int]) -> list[int | None]:

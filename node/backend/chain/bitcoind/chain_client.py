@@ -167,6 +167,10 @@ class ChainClient(Protocol):
         """The active chain's hash at each height; None above its tip."""
         ...
 
+    async def proved_block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
+        """As `block_hashes`, but a fallback proves old ones too, by every header down to them."""
+        ...
+
     async def block_times(self, heights: Sequence[int]) -> list[int | None]:
         """The timestamp of the active chain's block at each height; None above its tip."""
         ...

@@ -63,6 +63,9 @@ class Bitcoind(BitcoindWallet):
         replies = await self.rpc.batch([("getblockhash", [height]) for height in heights])
         return [None if (found := found_in(reply)) is None else hash_of(found) for reply in replies]
 
+    async def proved_block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
+        return await self.block_hashes(heights)
+
     async def block_times(self, heights: Sequence[int]) -> list[int | None]:
         hashes = await self.block_hashes(heights)
         replies = iter(await self.rpc.batch([("getblockheader", [hex_of(each)]) for each in hashes if each]))

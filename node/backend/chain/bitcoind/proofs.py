@@ -9,8 +9,10 @@ from node.backend.chain.watch.block_follower import MAX_REORG, read_block
 from node.bitcoin.block import Block, parse_transaction
 from node.bitcoin.block_contents import check_block
 from node.bitcoin.headers import Consensus, Header, HeaderTree, extend, first_header
+from node.crypto.hashes import hash256
 from node.errors import MalformedMessage
 
+HASH_SIZE = 32
 MAX_HEADERS_ASKED = 100  # in one request
 
 
@@ -38,6 +40,34 @@ async def headers_from(source: Source, height: int, tip: BlockId, consensus: Con
         raws += await _headers_at(source, range(start, tip.height + 1)[:MAX_HEADERS_ASKED])
     first = first_header(raws[0], height, consensus)
     return _up_to(tip, [first, *extend(first, raws[1:], consensus)])
+
+
+class Ancestors:
+    """The hashes of the blocks below a known header, 32 bytes each. Mutable."""
+
+    def __init__(self, header: Header) -> None:
+        self.header = header
+        self._hashes = bytearray(header.previous)  # descending
+
+    @property
+    def _lowest_height(self) -> int:
+        return self.header.height - len(self._hashes) // HASH_SIZE
+
+    async def at(self, heights: Sequence[int], source: Source) -> list[bytes | None]:
+        """Raises Refused."""
+        while (top := self._lowest_height) > min(heights):
+            asked = range(top, min(heights), -1)[:MAX_HEADERS_ASKED]
+            try:
+                raws = await _headers_at(source, asked)
+            except MalformedMessage as error:
+                raise source.lied(str(error)) from error
+            for height, raw in zip(asked, raws, strict=True):
+                if height == self._lowest_height:  # else another caller was faster
+                    if hash256(raw) != self._hashes[-HASH_SIZE:]:
+                        raise source.lied(f"its block {height} is no ancestor of its tip")
+                    self._hashes += raw[4:36]
+        places = (HASH_SIZE * (self.header.height - 1 - height) for height in heights)
+        return [bytes(self._hashes[at : at + HASH_SIZE]) for at in places]
 
 
 async def checked_block(block_hash: bytes, client: Bitcoind) -> tuple[Block, bytes] | None:

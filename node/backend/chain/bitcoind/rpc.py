@@ -78,11 +78,11 @@ class BitcoindRpc:
         self._patience_s = patience_s
         self._timeout_s = timeout_s
         self._authorization = ""
-        self._away = self._is_quiet = False
+        self._away = self._is_one_of_several = False
         self._loading = asyncio.Lock()  # one call loads the wallet, however many miss it
 
     def for_failover(self) -> "BitcoindRpc":
-        """The same server without its wallet, for a caller that has others to ask and does its own logging."""
+        """The same server without its wallet, for a caller that has others to ask and its own logging and advice."""
         made = BitcoindRpc(
             self._transport,
             self._credentials,
@@ -90,7 +90,7 @@ class BitcoindRpc:
             patience_s=RETRY_FIRST_S,
             timeout_s=self._timeout_s,
         )
-        made._is_quiet = True
+        made._is_one_of_several = True
         return made
 
     @property
@@ -136,7 +136,7 @@ class BitcoindRpc:
             pause_s = min(2 * pause_s, RETRY_MOST_S)
 
     def _is_away(self, why: str) -> None:
-        if not (self._away or self._is_quiet):
+        if not (self._away or self._is_one_of_several):
             self._away = True
             log.warning("bitcoind_away", why=why, patience_s=self._patience_s)
 
@@ -152,10 +152,9 @@ class BitcoindRpc:
         if status == 503:
             raise _NotNow("bitcoind's work queue is full")
         if status in (401, 403):
-            raise CredentialsRefused(
-                f"bitcoind refuses our credentials (HTTP {status}); "
-                "correct bitcoind.user and bitcoind.password, or bitcoind.cookie_file"
-            )
+            why = f"bitcoind refuses our credentials (HTTP {status})"
+            remedy = "correct bitcoind.user and bitcoind.password, or bitcoind.cookie_file"
+            raise CredentialsRefused(self._advised(why, remedy))
         try:
             replies = [_single.decode(answer)] if len(requests) == 1 else _batch.decode(answer)
         except msgspec.MsgspecError:
@@ -179,12 +178,16 @@ class BitcoindRpc:
         except TimeoutError:
             raise ChainUnavailable(f"bitcoind did not answer within {self._timeout_s} s") from None
         except ConnectionRefusedError as error:
-            raise _NotNow(f"{error}; {REMEDY}") from None
+            raise _NotNow(self._advised(str(error), REMEDY)) from None
         except OSError as error:
             if methods & ONCE:
                 raise ChainUnavailable(f"the connection to bitcoind broke: {error}") from None
-            raise _NotNow(f"{error}; {REMEDY}") from None
+            raise _NotNow(self._advised(str(error), REMEDY)) from None
         return status, answer
+
+    def _advised(self, why: str, remedy: str) -> str:
+        """A remedy names the fields of the first bitcoind."""
+        return why if self._is_one_of_several else f"{why}; {remedy}"
 
     def _headers(self) -> dict[str, str]:
         if not self._authorization:

@@ -141,8 +141,8 @@ class FeeWallet:
         for outpoint in (
             [] if tx is None else [i.outpoint for i in parse(tx).inputs if i.outpoint not in claimed]
         ):
-            if confirmed := await self._client.txout(*outpoint, with_mempool=False):
-                found.append(Utxo(outpoint, confirmed.sat, confirmed.script))
+            if confirmed := await confirmed_utxo(self._client, self._wallet, outpoint):
+                found.append(confirmed)
             elif parent := await self._client.raw_transaction(outpoint[0]):
                 utxo = await self._unconfirmed(outpoint, parse(parent).outputs[outpoint[1]], limit=None)
                 found += [utxo] if utxo else []
@@ -209,3 +209,12 @@ def added(chosen: Selection, script: bytes) -> tuple[list[Input], list[Output]]:
     """The wallet's inputs, and its change."""
     inputs = [Input(*each.outpoint, REPLACEABLE_SEQUENCE) for each in chosen.inputs]
     return inputs, [Output(sat, script) for sat in chosen.change_sat]
+
+
+async def confirmed_utxo(client: ChainClient, wallet: Wallet, outpoint: Outpoint) -> Utxo | None:
+    """The amount is never a fallback's word: what it left out would be paid as a fee. Raises Refused."""
+    found: Output | UnspentOutput | None = await client.txout(*outpoint, with_mempool=False)
+    if found is not None and not client.is_trusted:
+        parent = (await wallet.raw_wallet_transactions([outpoint[0]])).get(outpoint[0])
+        found = None if parent is None else dict(enumerate(parse(parent).outputs)).get(outpoint[1])
+    return None if found is None else Utxo(outpoint, found.sat, found.script)

@@ -15,6 +15,7 @@ from node.backend.chain.bitcoind.chain_client import (
 )
 from node.backend.chain.publisher import Publisher
 from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.fee_wallet import confirmed_utxo
 from node.backend.chain.wallet.fundings import Fundings, named
 from node.backend.channels.channels import Channels
 from node.bitcoin.addresses import address_of
@@ -100,8 +101,8 @@ class Replacement:
     async def _input(self, outpoint: Outpoint) -> Utxo:
         if self._is_needed(outpoint):
             raise Refused(f"txid: its input {named(outpoint)} is needed by a funding transaction or a sweep")
-        if confirmed := await self._client.txout(*outpoint, with_mempool=False):
-            utxo = Utxo(outpoint, confirmed.sat, confirmed.script)
+        if confirmed := await confirmed_utxo(self._client, self._wallet, outpoint):
+            utxo = confirmed
         elif entry := await self._client.mempool_entry(outpoint[0]):
             output = parse(await self._wallet.wallet_transaction(outpoint[0])).outputs[outpoint[1]]
             utxo = Utxo(outpoint, output.sat, output.script, entry.ancestor_weight, entry.ancestor_fee_sat)

@@ -227,7 +227,7 @@ class Scanner:
         matching = await self._client.blocks_matching(list(paths), first, last)
         self._uses_filters = matching is not None
         heights = range(first, last + 1) if matching is None else matching
-        before, *digests, after = await self._client.block_hashes([tip.height, *heights, tip.height])
+        before, *digests, after = await self._client.proved_block_hashes([tip.height, *heights, tip.height])
         if not before == after == tip.hash:
             raise ChainUnavailable(f"bitcoind's chain lacks the wallet's block {tip.height}")
         for height, digest in zip(heights, digests, strict=True):

@@ -399,6 +399,18 @@ async def test_an_answer_that_cannot_be_true_reaches_no_caller(pair, method, lie
 
 
 @virtual
+async def test_a_rescan_gets_no_old_block_that_is_not_an_ancestor_of_the_tip(pair, monkeypatch):
+    monkeypatch.setattr(monitor, "FIRST_HEADERS", 10)
+    await pair.start()
+    await pair.fail_over()
+    active = pair.second.chain.ledger.active
+    assert await pair.client.proved_block_hashes([BLOCKS, 60, 91]) == [active[n] for n in (BLOCKS, 60, 91)]
+    pair.second.lies["getblockhash"] = lambda found, height: active[5][::-1].hex() if height == 40 else found
+    with pytest.raises(ChainUnavailable, match="block 40 is no ancestor"):
+        await pair.client.proved_block_hashes([0, 40])
+
+
+@virtual
 async def test_only_the_first_ones_block_filters_count(pair):
     assert await pair.client.blocks_matching([ANYONES], 1, BLOCKS) is None
     pair.first.node.blockfilterindex = pair.second.node.blockfilterindex = True
