@@ -66,12 +66,17 @@ def _siphash(key: bytes, words: Words) -> Words:
         v[0] ^= word
     v[2] ^= 0xFF
     _sip_rounds(v, 4)
-    return v[0] ^ v[1] ^ v[2] ^ v[3]
+    hashes: Words = v[0] ^ v[1] ^ v[2] ^ v[3]
+    return hashes
 
 
 def _sip_rounds(v: list[Words], count: int) -> None:
     for a, b, by in ((0, 1, 13), (2, 3, 16), (0, 3, 21), (2, 1, 17)) * count:
         v[a] += v[b]
-        v[b] = (v[b] << by | v[b] >> (64 - by)) ^ v[a]
+        v[b] = _rotated(v[b], by) ^ v[a]
         if b == 1:
-            v[a] = v[a] << 32 | v[a] >> 32
+            v[a] = _rotated(v[a], 32)
+
+
+def _rotated(words: Words, by: int) -> Words:
+    return words << np.uint64(by) | words >> np.uint64(64 - by)

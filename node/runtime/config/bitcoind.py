@@ -70,7 +70,7 @@ def normal_url(url: str) -> str:
 
 def with_first(section: dict[str, Any], first: dict[str, str]) -> dict[str, Any]:
     """The section with these fields replaced. If they name one of its fallbacks, the two change places."""
-    fallbacks = list(section.get("fallbacks", ()))
+    fallbacks: list[dict[str, Any]] = list(section.get("fallbacks", ()))
     for n, each in enumerate(fallbacks):
         if normal_url(each["url"]) == normal_url(first.get("url", "")):
             own = {name: section[name] for name in FallbackConfig.__struct_fields__ if name in section}
@@ -82,7 +82,8 @@ def with_first(section: dict[str, Any], first: dict[str, str]) -> dict[str, Any]
 
 def fold_list(raw: dict[str, Any]) -> None:
     """`bitcoind` may be written as a list: the section, then its fallbacks."""
-    for part in (raw, raw.get("backend")):
+    parts: list[Any] = [raw, raw.get("backend")]
+    for part in parts:
         match part:
             case {"bitcoind": [dict(first), *others]} if "fallbacks" not in first:
                 part["bitcoind"] = first | {"fallbacks": others}

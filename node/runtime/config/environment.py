@@ -21,7 +21,7 @@ def override(raw: dict[str, Any], kind: type[Section], keys: Sequence[str], text
     """Set the field at this path, in what is to become a `kind`. Raises Refused, with the variable's name."""
     part: Any = raw
     for key, inner in pairwise(keys):
-        at = _index(part, key, name) if isinstance(part, list) else key
+        at: Any = _index(part, key, name) if isinstance(part, list) else key
         if (part[at] if isinstance(part, list) else part.get(at)) is None:
             part[at] = [] if inner.isdecimal() else {}
         part = part[at]
