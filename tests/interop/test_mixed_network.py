@@ -4,6 +4,8 @@ import pytest
 from lnsim_command import lnsim_run
 from processes import WHERE, require
 
+from lnsim.metrics.recorder import failures
+
 pytestmark = pytest.mark.interop
 
 THREE_HOPS = """
@@ -32,6 +34,7 @@ CHURN = """
 duration_s: 10
 modes: [cluster]
 topology:
+  cluster: {channels: {max_pending_per_peer: 20}}  # on a slow machine all of them are pending at once
   peers:
     people: {count: 1, channels: {}}
     ldks: {count: 1, implementation: ldk, channels: {}}
@@ -96,7 +99,7 @@ async def test_electrum_pays_and_is_paid_and_outlives_a_frontend(tmp_path, monke
     require("electrum")
     monkeypatch.setenv("ELECTRUM", str(WHERE["electrum"]))
     status, result, err = await lnsim_run(tmp_path / "wallets.yaml", ELECTRUM)
-    assert (status, result and result["complaints"]) == (0, []), (err, unmet(result))
+    assert (status, result and result["complaints"]) == (0, []), err + unmet(result)
     assert result["versions"]["wallets"].startswith("Electrum ")
 
 
@@ -105,13 +108,13 @@ async def test_electrum_pays_and_is_paid_and_outlives_a_frontend(tmp_path, monke
 async def test_channels_with_ldk_come_and_go(tmp_path, text):
     require("ldk")
     status, result, err = await lnsim_run(tmp_path / "run.yaml", text)
-    assert (status, result and result["complaints"]) == (0, []), (err, unmet(result))
+    assert (status, result and result["complaints"]) == (0, []), err + unmet(result)
 
 
 async def test_payments_cross_ldk_and_this_node(tmp_path):
     require("ldk")
     status, result, err = await lnsim_run(tmp_path / "hops.yaml", THREE_HOPS)
-    assert (status, result and result["complaints"]) == (0, []), (err, unmet(result))
+    assert (status, result and result["complaints"]) == (0, []), err + unmet(result)
     assert result["versions"]["ldks"].startswith("LDK ")
     assert "ldks1.rss_mb.last" in result["metrics"]
 
@@ -128,5 +131,8 @@ async def test_a_missing_program_is_refused_with_the_remedy(tmp_path, monkeypatc
 
 
 def unmet(result):
-    checks = (*result["expectations"], *result["invariants"]) if result else ()
-    return [(each["text"], each["value"]) for each in checks if not each["holds"]]
+    """The checks that do not hold, and the reasons of all that failed in the run."""
+    if not result:
+        return ""
+    checks = (*result["expectations"], *result["invariants"])
+    return f"{[(each['text'], each['value']) for each in checks if not each['holds']]} {failures(result['metrics'])}"
