@@ -490,7 +490,13 @@ async def test_a_chain_that_refuses_is_not_asked_without_pause(node):
     """Not even while something new is to be watched."""
     client = Refusing()
     watch = Watch(node, client=client, poll_s=0.05)
-    with pytest.raises(TimeoutError):
-        await asyncio.wait_for(_registering(watch, client), 0.3)
-    assert 2 <= client.asked <= 8
+    loop = asyncio.get_running_loop()
+    began_s, registering = loop.time(), asyncio.ensure_future(_registering(watch, client))
+    async with asyncio.timeout(DEADLINE_S):
+        while client.asked < 6:
+            assert not registering.done()
+            await asyncio.wait((registering,), timeout=0.01)
+    assert loop.time() - began_s >= 3 * 0.05
+    registering.cancel()
+    await asyncio.wait((registering,))
     assert watch.watcher.failure == "Block not available (pruned data)"
