@@ -15,10 +15,6 @@ from lnsim.chain.embedded import EmbeddedNode
 from lnsim.peers.foreign.programs import find
 
 
-def pytest_configure(config):
-    config.addinivalue_line("markers", "wallets(*kinds, only=False): see tests/support/wallets.py")
-
-
 def pytest_generate_tests(metafunc):
     if "wallet_kind" in metafunc.fixturenames and (
         marker := metafunc.definition.get_closest_marker("wallets")
