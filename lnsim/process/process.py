@@ -125,7 +125,7 @@ class Child:
     def usage(self) -> Usage:
         """CPU time and memory, up to now or to its end."""
         if self._measured is not None:
-            with contextlib.suppress(psutil.Error):
+            with contextlib.suppress(psutil.Error, FileNotFoundError):  # a worker makes its log itself
                 with self._measured.oneshot():
                     times = self._measured.cpu_times()
                     rss_mb = self._measured.memory_info().rss / 1e6

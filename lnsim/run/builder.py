@@ -153,7 +153,8 @@ class Builder:
             self._opened.update(name for tie, _ in part for name in (tie.name, tie.other))
             height = await self._confirm()
             funded += len(part)
-            self._say("info", f"{funded} of {len(todo)} channels funded, block {height}")
+            of_all = "" if len(part) == len(todo) else f" of {len(todo)}"
+            self._say("info", f"{funded}{of_all} channels funded, block {height}")
 
     async def _open_one(self, tie: Tie, spec: ChannelsSpec | BetweenSpec) -> None:
         """Policies are set before it confirms, so that its first channel_update has them."""

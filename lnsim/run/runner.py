@@ -77,6 +77,7 @@ class Run:
         self.phase = "starting"
         self.context: Context | None = None  # once the workloads begin
         self._miner: Miner | None = None
+        self._first_block: int | None = None  # that the books read; None: as far back as a reorg may go
         self._origin = origin
         self._say = say
         self._complaints: list[str] = []
@@ -142,6 +143,7 @@ class Run:
         node_ids = {HUB: stage.hub_id, **{name: node.node_id for name, node in whole.items()}}
         hub_alone = all(HUB in (edge.opener, edge.acceptor) for edge in edges(stage.scenario.topology))
         ledger = Ledger(nodes, node_ids, hub_alone=hub_alone)
+        ledger.first_block = self._first_block
         before = await books.read(nodes, stage.chain, ledger)
         totals_before = await totals.read(nodes)
         self._clock.restart()

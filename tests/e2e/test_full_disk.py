@@ -7,10 +7,10 @@ from contextlib import suppress
 
 import pytest
 import pytest_asyncio
+from cluster_network import build_network
 from hub_traffic import paying
 from missing import missing
 
-from lnsim.commands.demo.network import Network
 from lnsim.peers.hub import HUB
 from lnsim.process.waiting import wait_until
 from lnsim.stages.cluster.cluster import Cluster
@@ -44,7 +44,7 @@ async def cluster(small_disk):
     made = Cluster(small_disk, 2, ["payer", "payee"], lambda *what: said.append(what))
     try:
         await made.start()
-        await Network(made, lambda *what: said.append(what)).build()
+        await build_network(made)
         yield made
     finally:
         await made.stop()

@@ -3,9 +3,9 @@
 import pytest
 import pytest_asyncio
 from browser import browser, program
+from cluster_network import build_network
 from missing import missing
 
-from lnsim.commands.demo.network import Network
 from lnsim.process.waiting import wait_until
 from lnsim.stages.cluster.cluster import Cluster
 
@@ -22,7 +22,7 @@ async def cluster(tmp_path_factory):
     made.serve_page()
     try:
         await made.start()
-        await Network(made, lambda *_: None).build()
+        await build_network(made)
         yield made
     finally:
         await made.stop()

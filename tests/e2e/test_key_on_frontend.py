@@ -4,8 +4,8 @@ import asyncio
 import os
 
 import pytest
+from cluster_network import build_network
 
-from lnsim.commands.demo.network import Network
 from lnsim.peers.hub import HUB, Purse
 from lnsim.process.process import command
 from lnsim.stages.cluster.cluster import Cluster
@@ -36,7 +36,7 @@ async def test_peers_come_in_and_pay(tmp_path, monkeypatch):
     cluster = Keyed(tmp_path, 2, ["payer", "payee"], lambda *_: None)
     try:
         await cluster.start()
-        await Network(cluster, lambda *_: None).build()
+        await build_network(cluster)
         payer, payee = cluster.peers
         result = await payer.call("keysend", node_id=payee.node_id, amount_msat=50_000, timeout_s=30)
         assert result["status"] == "settled"

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 import pytest_asyncio
+from cluster_network import build_network, sessions
 from hub_traffic import paying
 
-from lnsim.commands.demo.network import Network, sessions
 from lnsim.peers.peer import peer_config
 from lnsim.process import process as cluster_process
 from lnsim.process.process import Child, command
@@ -23,7 +23,7 @@ async def cluster(tmp_path_factory):
     made = Cluster(tmp_path_factory.mktemp("run"), 2, ["payer", "payee"], lambda *what: said.append(what))
     try:
         await made.start()
-        await Network(made, lambda *what: said.append(what)).build()
+        await build_network(made)
         yield made
     finally:
         await made.stop()

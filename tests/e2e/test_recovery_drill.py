@@ -6,9 +6,9 @@ import shutil
 from pathlib import Path
 
 import pytest
+from cluster_network import build_network
 
 from lnsim.chain.chain_control import over_rpc
-from lnsim.commands.demo.network import Network
 from lnsim.peers.hub import HUB, Purse
 from lnsim.process.process import command
 from lnsim.process.waiting import wait_until
@@ -76,7 +76,7 @@ async def test_every_balance_is_back_after_the_drill(tmp_path) -> None:
     site = Site(tmp_path, 1, PEERS, lambda *_: None)
     try:
         await site.start()
-        await Network(site, lambda *_: None).build()
+        await build_network(site)
         channels = await site.api.call("channels")
         wanted_sat = await site.wallet_sat()
         wanted_sat += sum(channel["local_msat"] // 1_000 - FEES_SAT for channel in channels)
@@ -104,7 +104,7 @@ async def test_without_the_backup_a_peer_brings_it(tmp_path) -> None:
     site = Site(tmp_path, 1, PEERS, lambda *_: None)
     try:
         await site.start()
-        await Network(site, lambda *_: None).build()
+        await build_network(site)
         count = len(await site.api.call("channels"))
 
         async def kept() -> bool:

@@ -8,10 +8,10 @@ import time
 
 import pytest
 import pytest_asyncio
+from cluster_network import build_network, sessions
 from hub_traffic import paying
 from idle_sessions import BACK_S, IDLE, adopted, idle_peers, still_pinged
 
-from lnsim.commands.demo.network import Network, sessions
 from lnsim.process import process as cluster_process
 from lnsim.process.waiting import wait_until
 from lnsim.stages.cluster.cluster import Cluster
@@ -27,7 +27,7 @@ async def cluster(tmp_path_factory):
     made = Cluster(directory, 2, ["payer", "payee"], lambda *what: said.append(what), limits)
     try:
         await made.start()
-        await Network(made, lambda *what: said.append(what)).build()
+        await build_network(made)
         yield made
     finally:
         await made.stop()

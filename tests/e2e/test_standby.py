@@ -8,11 +8,11 @@ import signal
 
 import pytest
 import pytest_asyncio
+from cluster_network import build_network
 from hub_traffic import paying
 from idle_sessions import IDLE, adopted, idle_peers, still_pinged
 from postgres_server import Server
 
-from lnsim.commands.demo.network import Network
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
 from lnsim.peers.peer import bitcoind_config
 from lnsim.process.api_client import NodeApi
@@ -129,7 +129,7 @@ async def pair(tmp_path_factory, server):
     made = Pair(tmp_path_factory.mktemp("pair"), server.database(), lambda *_: None)
     try:
         await made.start()
-        await Network(made, lambda *_: None).build()
+        await build_network(made)
         yield made
     finally:
         await made.stop()

@@ -6,8 +6,8 @@ import datetime as dt
 import msgspec
 import pytest
 import pytest_asyncio
+from cluster_network import build_network, sessions
 
-from lnsim.commands.demo.network import Network, sessions
 from lnsim.peers.peer import peer_config
 from lnsim.process.api_client import CallFailed, NodeApi
 from lnsim.process.ports import ReservedPort
@@ -28,7 +28,7 @@ async def cluster(tmp_path_factory):
     )
     try:
         await made.start()
-        await Network(made, lambda *what: said.append(what)).build()
+        await build_network(made)
         yield made
     finally:
         await made.stop()

@@ -4,8 +4,9 @@ import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager
 
+from cluster_network import balanced_books
+
 from lnsim.process.waiting import wait_until
-from lnsim.run.checks.accounts import Accounts
 from lnsim.stages.cluster.cluster import Cluster
 
 PAYERS = 6  # payments under way at once
@@ -52,16 +53,13 @@ async def paying(cluster: Cluster):
     """Payments meanwhile; at the end every millisatoshi is where the payments say."""
     nodes = {"hub": cluster.api} | {peer.name: peer for peer in cluster.peers}
     node_ids = {"hub": cluster.node_id} | {peer.name: peer.node_id for peer in cluster.peers}
-    accounts = await Accounts.open(nodes, node_ids)
-    traffic = Traffic(cluster)
-    running = [asyncio.create_task(traffic.pay()) for _ in range(PAYERS)]
-    try:
-        await traffic.settle(20)
-        yield traffic
-    finally:
-        traffic.going = False
-        await asyncio.gather(*running)
-    accounts.ledger.moved_msat.update(traffic.moved_msat)
-    found = await accounts.close()
-    assert found.msat_conserved, found.complaints
-    assert (found.htlcs_lost, found.channels_closed) == (0, 0), found.complaints
+    async with balanced_books(nodes, node_ids) as ledger:
+        traffic = Traffic(cluster)
+        running = [asyncio.create_task(traffic.pay()) for _ in range(PAYERS)]
+        try:
+            await traffic.settle(20)
+            yield traffic
+        finally:
+            traffic.going = False
+            await asyncio.gather(*running)
+        ledger.moved_msat.update(traffic.moved_msat)

@@ -4,7 +4,8 @@ import os
 from collections import Counter
 from contextlib import asynccontextmanager
 
-from lnsim.commands.demo.network import sessions
+from cluster_network import sessions
+
 from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
 from lnsim.process.waiting import wait_until
 from lnsim.stages.cluster.cluster import Cluster

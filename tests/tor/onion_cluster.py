@@ -9,6 +9,7 @@ from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 
+from cluster_network import balanced_books
 from missing import missing
 from onion import DIAL_S, ROOT, Refusal, dial
 
@@ -17,7 +18,6 @@ from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse
 from lnsim.peers.peer import peer_config
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of, wait_until
-from lnsim.run.checks.accounts import Accounts
 from lnsim.stages.cluster.cluster import Cluster
 from node.backend.store.identity import SEED_FILE
 from node.crypto.derivation import node_secret
@@ -197,19 +197,16 @@ async def paying(cluster, payer, payee):
     """Payments meanwhile; at the end every millisatoshi is where the payments say, and every channel is open."""
     nodes = {HUB: cluster.api} | {peer.name: peer for peer in cluster.running}
     node_ids = {HUB: cluster.node_id} | {peer.name: peer.node_id for peer in cluster.running}
-    accounts = await Accounts.open(nodes, node_ids)
-    traffic = Traffic(payer, payee)
-    running = [asyncio.create_task(traffic.pay()) for _ in range(PAYERS)]
-    try:
-        await traffic.settle(PAYERS)
-        yield traffic
-    finally:
-        traffic.going = False
-        await asyncio.gather(*running)
-    accounts.ledger.moved_msat.update(traffic.moved_msat)
-    found = await accounts.close()
-    assert found.msat_conserved, found.complaints
-    assert (found.htlcs_lost, found.channels_closed) == (0, 0), found.complaints
+    async with balanced_books(nodes, node_ids) as ledger:
+        traffic = Traffic(payer, payee)
+        running = [asyncio.create_task(traffic.pay()) for _ in range(PAYERS)]
+        try:
+            await traffic.settle(PAYERS)
+            yield traffic
+        finally:
+            traffic.going = False
+            await asyncio.gather(*running)
+        ledger.moved_msat.update(traffic.moved_msat)
     assert traffic.counts.keys() == {"settled", "failed"}
 
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
+from cluster_network import sessions
 from onion import Lntor, dial, until
 from watch import Watch, require_watch
 
 from lnsim.chain.model import DEPTH
-from lnsim.commands.demo.network import sessions
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse
 from lnsim.peers.peer import peer_config
 from lnsim.process.api_client import CallFailed

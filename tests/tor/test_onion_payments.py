@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
+from cluster_network import sessions
 from onion import Lntor, published, until
 from onion_cluster import PATIENCE_S, Forwarder, OnionCluster, paying, pyln, pyln_transport, require_pyln
 
-from lnsim.commands.demo.network import sessions
 from lnsim.metrics.recorder import Recorder
 from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
 from node.backend.store.identity import CHAIN_HASHES

@@ -1,10 +1,29 @@
-"""What a demo can be told, and how the command line's words are read."""
+"""What a demo can be told, and the scenario that this makes."""
 
+import math
 import re
+from collections.abc import Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from lnsim.scenario.model import IMPLEMENTATIONS, OURS
+from lnsim.scenario.model import (
+    DIRECT,
+    IMPLEMENTATIONS,
+    ONION,
+    OURS,
+    BetweenSpec,
+    ChainSpec,
+    ChannelsSpec,
+    ClusterSpec,
+    PeersSpec,
+    Scenario,
+    Topology,
+    TorSpec,
+)
+from lnsim.scenario.network import Named
+from lnsim.scenario.workloads import HUB, Payments
+from node.errors import Refused
 
 NAMES = (
     "alice",
@@ -23,10 +42,12 @@ NAMES = (
 MAX_FRONTENDS = 8
 TOR = "tor"  # what can be killed beside the node's processes
 UNIT_S = {"ms": 0.001, "s": 1, "": 1, "m": 60, "h": 3_600}
-
-
-class BadArgument(ValueError):  # noqa: N818 - a fact about the user's words, which say what would do
-    """A user's value that makes no sense."""
+CAPACITY_SAT = 1_000_000  # little enough for balances to be seen moving
+AMOUNT_MSAT = (1_000, 60_000_000)
+MAX_DIALLED = 3  # peers that the hub dials and opens a channel with; the others do so themselves
+MAX_IN_FLIGHT = 24  # beyond this a slow machine would only queue, and latency would say nothing
+PAYMENT_TIMEOUT_S = 30.0
+BLOCK_S = 10.0  # so that the channels of guests are confirmed too
 
 
 class Fault(Struct, frozen=True):
@@ -52,41 +73,79 @@ class Options(Struct, frozen=True, kw_only=True):
     bitcoind: bool = False  # a real one, in place of the embedded chain
 
 
+def scenario_of(options: Options) -> Scenario:
+    """Everybody pays everybody. Its kills are not workloads: they are those that a key or a command makes."""
+    topology = star(NAMES[: options.peers], ONION if options.tor else DIRECT)
+    channels = ChannelsSpec(capacity_sat=CAPACITY_SAT)
+    others = {name: PeersSpec(count=1, implementation=name, channels=channels) for name in options.neighbours}
+    everyone = (HUB, *topology.peers, *others)
+    payments = Payments(
+        payers=everyone,
+        payees=everyone,
+        rate_per_s=options.rate_per_s,
+        amount_msat=AMOUNT_MSAT,
+        max_in_flight=MAX_IN_FLIGHT,
+        timeout_s=PAYMENT_TIMEOUT_S,
+    )
+    return Scenario(
+        name="demo",
+        duration_s=options.for_s or math.inf,
+        topology=replace(
+            topology,
+            cluster=ClusterSpec(frontends=options.frontends, tor=TorSpec() if options.tor else None),
+            peers=topology.peers | others,
+            chain=ChainSpec(bitcoind=options.bitcoind, block_interval_s=BLOCK_S),
+        ),
+        workloads=(payments,),
+        expect=("payments.dropped_ratio <= 100%",),  # drops are shown, and are no fault of the node
+    )
+
+
+def star(names: Sequence[str], through: str = DIRECT) -> Topology:
+    """Each peer has one channel with the hub, opened by whoever dials."""
+    dialled = names[1::2][:MAX_DIALLED]
+    dialling = Named(channels=ChannelsSpec(capacity_sat=CAPACITY_SAT), through=through)
+    return Topology(
+        peers={name: Named(channels=ChannelsSpec(each=0)) if name in dialled else dialling for name in names},
+        channels=tuple(BetweenSpec(of=(HUB, name), capacity_sat=CAPACITY_SAT) for name in dialled),
+    )
+
+
 def duration(text: str) -> float:
-    """Seconds in "20s", "1.5m", "2h" or "20". Raises BadArgument."""
+    """Seconds in "20s", "1.5m", "2h" or "20". Raises Refused."""
     match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|s|m|h|)", text.strip())
     if not match or float(match[1]) == 0:
-        raise BadArgument(f'"{text}" is not a duration; use 20s, 5m or 1h')
+        raise Refused(f'"{text}" is not a duration; use 20s, 5m or 1h')
     return float(match[1]) * UNIT_S[match[2]]
 
 
 def fault(text: str) -> Fault:
-    """What "frontend@8s" says. Raises BadArgument."""
+    """What "frontend@8s" says. Raises Refused."""
     what, at, when = text.partition("@")
     if not at or not (what in ("frontend", "backend", TOR) or re.fullmatch(r"f[1-9]", what)):
-        raise BadArgument(f'"{text}" is not a valid --kill; use frontend@8s, f1@8s, backend@8s or tor@8s')
+        raise Refused(f'"{text}" is not a valid --kill; use frontend@8s, f1@8s, backend@8s or tor@8s')
     return Fault(what, duration(when))
 
 
 def implementations(text: str) -> tuple[str, ...]:
-    """What "lnd,cln" names. Raises BadArgument."""
+    """What "lnd,cln" names. Raises Refused."""
     names = tuple(dict.fromkeys(name.strip() for name in text.split(",") if name.strip()))
     known = [name for name in IMPLEMENTATIONS if name != OURS]
     for name in names:
         if name not in known:
-            raise BadArgument(f'--with {text}: "{name}" is none of {", ".join(known)}')
+            raise Refused(f'--with {text}: "{name}" is none of {", ".join(known)}')
     return names
 
 
 def check_faults(options: Options) -> None:
-    """Raises BadArgument for the first that these options leave no room for."""
+    """Raises Refused for the first that these options leave no room for."""
     for each in options.faults:
         if each.what == TOR and not options.tor:
-            raise BadArgument(f"{each}: needs --tor")
+            raise Refused(f"{each}: needs --tor")
         if each.what[1:].isdigit() and int(each.what[1:]) > options.frontends:
-            raise BadArgument(f"{each}: there {_frontends(options.frontends)}")
+            raise Refused(f"{each}: there {_frontends(options.frontends)}")
         if options.for_s is not None and each.at_s >= options.for_s:
-            raise BadArgument(f"{each} comes after the end (--for {options.for_s:g}s)")
+            raise Refused(f"{each} comes after the end (--for {options.for_s:g}s)")
 
 
 def _frontends(count: int) -> str:

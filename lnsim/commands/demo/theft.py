@@ -9,14 +9,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from lnsim.chain.model import DEPTH
-from lnsim.commands.demo.network import CAPACITY_SAT
-from lnsim.commands.demo.options import BadArgument
-from lnsim.commands.demo.state import Theft
-from lnsim.peers.peer import Peer
+from lnsim.commands.demo.options import CAPACITY_SAT
+from lnsim.commands.view.scene import Theft
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.ledger import Ledger
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.scenario.model import OURS
+from lnsim.scenario.stage import PeerNode, Stage, chain_of
+from lnsim.scenario.workloads import HUB
+from node.errors import Refused
 
 REMEMBER_S = 0.5
 PACE_S = 3.0  # between what is to be seen
@@ -27,44 +28,40 @@ SAT = 1_000  # msat
 class Thieves:
     """One theft at a time; `theft` is what the view shows of it, until the thief has a channel again."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        ledger: Ledger,
-        now_s: Callable[[], float],
-        say: Callable[[str, str], None],
-    ) -> None:
+    def __init__(self, stage: Stage, now_s: Callable[[], float], say: Callable[[str, str], None]) -> None:
         self.theft: Theft | None = None
-        self._cluster = cluster
-        self._ledger = ledger
+        self._stage = stage
         self._now_s = now_s
         self._say = say
         self._task: asyncio.Task[None] | None = None
+
+    def _peers(self) -> list[PeerNode]:
+        groups = self._stage.groups.values()
+        return [node for group in groups if group.spec.implementation == OURS for node in group.nodes]
 
     async def remember(self) -> None:
         """Until cancelled: every peer keeps the state that it liked best."""
         while True:
             with contextlib.suppress(CallFailed):
-                await asyncio.gather(*(peer.call("remember") for peer in self._cluster.peers))
+                await asyncio.gather(*(peer.call("remember") for peer in self._peers()))
             await asyncio.sleep(REMEMBER_S)
 
-    async def begin(self) -> Theft:
-        """The peer with the most at stake publishes a revoked commitment. Raises BadArgument."""
+    async def begin(self, ledger: Ledger) -> Theft:
+        """The peer with the most at stake publishes a revoked commitment. Raises Refused."""
         if self.theft is not None:
-            raise BadArgument(f"{self.theft.thief} is still being penalized")
-        channels = await self._cluster.api.call("channels")
+            raise Refused(f"{self.theft.thief} is still being penalized")
+        self._ledger = ledger
+        channels = await self._ledger.nodes[HUB].call("channels")
         stakes = Counter({c["node_id"]: c["remote_msat"] for c in channels if c["usable"]})
-        peers = {peer.node_id: peer for peer in self._cluster.peers}
+        peers = {peer.node_id: peer for peer in self._peers()}
         for node_id, _ in stakes.most_common():
             if self.theft is None and node_id in peers:
                 with contextlib.suppress(CallFailed):  # its newest state is its best one
                     loot = await peers[node_id].call("cheat")
                     return self._began(peers[node_id], loot)
-        raise BadArgument(
-            "no peer has a revoked state worth more than its current one; wait for some payments"
-        )
+        raise Refused("no peer has a revoked state worth more than its current one; wait for some payments")
 
-    def _began(self, thief: Peer, loot: Mapping[str, Any]) -> Theft:
+    def _began(self, thief: PeerNode, loot: Mapping[str, Any]) -> Theft:
         self._ledger.cheated(thief.name, loot["channel_id"], loot["stake_msat"], loot["txid"])
         self.theft = Theft(
             thief=thief.name,
@@ -83,7 +80,7 @@ class Thieves:
         if self._task is not None:
             await asyncio.wait({self._task})
 
-    async def _follow(self, thief: Peer, channel_id: str) -> None:
+    async def _follow(self, thief: PeerNode, channel_id: str) -> None:
         try:
             await self._punish(thief, channel_id)
             await asyncio.sleep(PACE_S)
@@ -93,11 +90,11 @@ class Thieves:
         finally:
             self.theft = None
 
-    async def _punish(self, thief: Peer, channel_id: str) -> None:
+    async def _punish(self, thief: PeerNode, channel_id: str) -> None:
         """One block for the theft, one for the penalty."""
         assert self.theft is not None
         await asyncio.sleep(PACE_S)
-        self._say("info", f"block {await self._cluster.mine(1)} confirms the breach")
+        self._say("info", f"block {await chain_of(self._stage).mine(1)} confirms the breach")
         claims: list[dict[str, Any]] = []
 
         async def are_out() -> bool:
@@ -107,7 +104,7 @@ class Thieves:
         await wait_until(are_out, CLAIM_TIMEOUT_S, "penalties are out")
         seized_sat = sum(claim["sat"] for claim in claims)
         await asyncio.sleep(PACE_S)
-        await self._cluster.mine(1)
+        await chain_of(self._stage).mine(1)
 
         async def are_taken() -> bool:
             return not await self._claims(channel_id)
@@ -117,19 +114,19 @@ class Thieves:
         self._say("good", f"penalty: {seized_sat:,} sat taken, {thief.name} has 0")
 
     async def _claims(self, channel_id: str) -> list[dict[str, Any]]:
-        closes = (await self._cluster.api.call("closes"))["closes"]
+        closes = (await self._ledger.nodes[HUB].call("closes"))["closes"]
         return [claim for close in closes if close["channel_id"] == channel_id for claim in close["claims"]]
 
-    async def _begin_anew(self, thief: Peer) -> None:
+    async def _begin_anew(self, thief: PeerNode) -> None:
         """It has coins left, and the picture needs it."""
         half_msat = CAPACITY_SAT * SAT // 2
-        hub_id = self._cluster.node_id
+        hub_id = self._stage.hub_id
         made = await thief.call(
             "open", node_id=hub_id, funding_sat=CAPACITY_SAT, push_msat=half_msat, announce=True
         )
         self._ledger.opened.add(made["channel_id"])
         self._ledger.pushed(thief.name, half_msat)
-        await self._cluster.mine(DEPTH)
+        await chain_of(self._stage).mine(DEPTH)
 
         async def usable() -> bool:
             return any(c["usable"] for c in await thief.call("channels"))

@@ -1,17 +1,24 @@
 """What a person sees of a run: a live screen, plain lines, or nothing."""
 
 import asyncio
-import time
 from typing import Protocol
 
-from rich.console import Console
-from rich.live import Live
+from msgspec.structs import replace
 
-from lnsim.commands.run.screen import PHASES, render
+from lnsim.commands.view.live import live
+from lnsim.commands.view.scene import Note, Progress, Scene, scene_of
 from lnsim.report.time_left import TimeLeft, spoken
 from lnsim.run.runner import Run
 
-FRAME_S = 0.2
+PHASES = {
+    "starting": "starting processes",
+    "building": "connecting peers, opening channels",
+    "running": "running",
+    "settling": "waiting for payments in flight",
+    "checking": "reconciling balances",
+    "stopping": "stopping",
+    "done": "done",
+}
 LINE_S = 2.0
 LONG_S = 2.0  # nobody is left without a word for longer, at first
 
@@ -73,19 +80,34 @@ class Screen:
     """For a terminal."""
 
     def __init__(self) -> None:
-        self._words: list[tuple[str, str]] = []
+        self._words: list[Note] = []
+        self._phase, self._since = "", TimeLeft()
 
     def say(self, kind: str, text: str) -> None:
-        self._words.append((kind, text))
+        self._words.append(Note(None, kind, text))
 
     async def run(self, run: Run) -> None:
-        console, drawn_s, phase, running = Console(), 0.0, "", TimeLeft()
-        with Live(console=console, screen=True, auto_refresh=False) as live:
-            while True:
-                if run.phase != phase:
-                    phase, running = run.phase, TimeLeft(run.now_s / run.stage.scenario.duration_s)
-                if time.perf_counter() - drawn_s >= FRAME_S:  # minutes of a virtual world pass in a second
-                    screen = render(run, self._words, console.width, console.height, running)
-                    live.update(screen, refresh=True)
-                    drawn_s = time.perf_counter()
-                await asyncio.sleep(FRAME_S)
+        await live(lambda: self.scene(run))
+
+    def scene(self, run: Run) -> Scene:
+        stage, share = run.stage, run.now_s / run.stage.scenario.duration_s
+        if run.phase != self._phase:
+            self._phase, self._since = run.phase, TimeLeft(share)
+        time = self._since.told(share) if run.phase == "running" else f", {spoken(self._since.passed_s)}"
+        metrics, marks = stage.recorder.metrics(), stage.recorder.marks
+        own = ("backend", *stage.frontends) if stage.hub is not None else ()
+        measured = [name for name in ("chain", "workers", "tor", "lntor") if f"{name}.rss_mb.last" in metrics]
+        crowds = (key for key in metrics if key.startswith("swarm.") and key.endswith(".connected.last"))
+        return replace(
+            scene_of(run, metrics, {name: name for name in (*own, *measured)}),
+            phase=PHASES[run.phase] + time,
+            notes=(*self._words, *(Note(mark.at_s, mark.kind, mark.text) for mark in marks)),
+            progress=Progress(
+                name=stage.scenario.name,
+                claim=stage.scenario.claim,
+                duration_s=stage.scenario.duration_s,
+                marks=tuple(marks),
+                standings=tuple(run.judge.standings(run.now_s)),
+                crowds={key.split(".")[1]: metrics[key] for key in crowds},
+            ),
+        )

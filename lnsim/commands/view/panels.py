@@ -1,4 +1,4 @@
-"""The parts of the view below the picture, each a list of lines of exactly the width asked for."""
+"""The panels of the live view, each a list of lines of exactly the width asked for."""
 
 from collections.abc import Sequence
 
@@ -6,22 +6,24 @@ from msgspec.structs import replace
 from rich.style import Style
 from rich.text import Text
 
-from lnsim.commands.demo.state import (
+from lnsim.commands.view import style
+from lnsim.commands.view.scene import (
     FrontendState,
     Health,
     Note,
     PeerState,
     ProcessState,
+    Progress,
     Scene,
     Theft,
     TorState,
 )
-from lnsim.commands.view import style
 
 BLOCKS = " ▁▂▃▄▅▆▇█"
 EIGHTHS = " ▏▎▍▌▋▊▉█"
 MSAT_PER_SAT = 1_000
 NOTE_MARGIN = len("00:00 ✗ ")
+ROOMY = 44  # columns of a panel from which words are written out
 FULL = 100  # percent
 SEIZE_S = 1.5  # how long a penalty is drawn
 FOLD_S = 20.0  # failures of one disturbance
@@ -74,7 +76,15 @@ def sparkline(values: Sequence[float], width: int, height: int) -> list[Text]:
 def processes(scene: Scene, width: int) -> list[Text]:
     """CPU and memory of each; messages a second where it is a frontend."""
     frontends = {frontend.name: frontend for frontend in scene.frontends}
-    return [_process(row, frontends.get(row.name), scene.commits_per_s, width) for row in scene.processes]
+    lines = [_process(row, frontends.get(row.name), scene.commits_per_s, width) for row in scene.processes]
+    if scene.progress is None:  # a demo draws its sessions
+        return lines
+    sessions = ", ".join(f"{each.name} {each.sessions}" for each in scene.frontends)
+    crowds = (f"{group}: {count:.0f} connected" for group, count in scene.progress.crowds.items())
+    return [
+        *lines,
+        *(Text(text, style.DIM) for text in (sessions and f"sessions: {sessions}", *crowds) if text),
+    ]
 
 
 def _process(row: ProcessState, frontend: FrontendState | None, commits_per_s: float, width: int) -> Text:
@@ -84,21 +94,22 @@ def _process(row: ProcessState, frontend: FrontendState | None, commits_per_s: f
         return Text.assemble(name, (words, style.HEALTH[row.health]))
     size = max(4, width - 34)
     share = bar(row.cpu_share, size, style.WARM if row.cpu_share > 0.8 else style.HUB, style.FRAME)
-    figures = Text(f"{row.cpu_share * 100:4.0f}%{row.rss_mb:5.0f}M", style.DIM)
+    usage = (
+        () if row.rss_mb is None else (share, (f"{row.cpu_share * 100:4.0f}%{row.rss_mb:5.0f}M", style.DIM))
+    )
     traffic = Text()
     if frontend is not None:
         traffic = Text(f"  ↓{frontend.in_per_s:<4.0f} ↑{frontend.out_per_s:<4.0f}", style.TEXT)
     elif row.name == "backend":
         traffic = Text(f" {commits_per_s:.0f} fsync/s", style.TEXT)
-    return Text.assemble(name, share, figures, traffic)
+    return Text.assemble(name, *usage, traffic)
 
 
 def payments(scene: Scene, width: int, height: int) -> list[Text]:
     """The sparkline between what a person asks first and the counts."""
     state = scene.payments
-    rate = state.per_s[-1] if state.per_s else 0.0
     first = Text.assemble(
-        (f"{rate:.0f}", style.STRONG), (" per second", style.DIM),
+        (f"{state.latest_per_s:.0f}", style.STRONG), (" per second" if width >= ROOMY else "/s", style.DIM),
         ("   p50 ", style.DIM), (f"{state.p50_ms:.0f}", style.STRONG), (" ms", style.DIM),
         ("   p99 ", style.DIM), (f"{state.p99_ms:.0f}", style.STRONG), (" ms", style.DIM),
     )  # fmt: skip
@@ -107,7 +118,22 @@ def payments(scene: Scene, width: int, height: int) -> list[Text]:
         (f"{state.failed:,}", style.BAD if state.failed else style.DIM), (" failed  ", style.DIM),
         (f"{state.pending}", style.TEXT), (" pending", style.DIM),
     )  # fmt: skip
-    return [first, *sparkline(state.per_s, width, max(1, height - 2)), last]
+    counts = [last]
+    if state.dropped:  # on a line of its own, where it is never cut off
+        counts.append(Text.assemble((f"{state.dropped:,}", style.BAD), (" dropped", style.DIM)))
+    return [first, *sparkline(state.per_s, width, max(1, height - 1 - len(counts))), *counts]
+
+
+def expected(progress: Progress, width: int) -> list[Text]:
+    """Each expectation with where it stands now; many can only be told at the end."""
+    lines = []
+    for each in progress.standings:
+        now = "" if each.value is None else f"{each.value:.4g}"
+        sign = ("✓ ", style.GOOD) if each.holds else ("✗ ", style.BAD) if each.is_final else ("· ", style.DIM)
+        lines.append(
+            Text.assemble(sign, (f"{each.text:<{width - 12}}", style.TEXT), (f"{now:>10}", style.STRONG))
+        )
+    return lines or [Text("only the invariants", style.DIM)]
 
 
 def channels(scene: Scene, width: int, height: int) -> list[Text]:
@@ -161,10 +187,10 @@ def _sat(amount_msat: int) -> str:
 
 def notes(scene: Scene, width: int, height: int) -> list[Text]:
     """The newest at the bottom; failures for the same reason, close to each other, are one."""
-    marks = {"good": "✓", "bad": "✗", "info": "·"}
+    marks = {"good": "✓", "bad": "✗", "info": "·", "fault": "▼"}
     return [
         Text.assemble(
-            (f"{clock(note.at_s)} ", style.DIM),
+            ("" if note.at_s is None else f"{clock(note.at_s)} ", style.DIM),
             (f"{marks[note.kind]} ", style.NOTES[note.kind]),
             (
                 _words(note, width - NOTE_MARGIN),
@@ -185,7 +211,7 @@ def _folded(notes: Sequence[Note]) -> list[Note]:
     places: dict[str, int] = {}  # of the line that failures are added to, by their reason
     for note in notes:
         place = places.get(note.text) if note.failed else None
-        if place is not None and note.at_s - lines[place].at_s < FOLD_S:
+        if place is not None and (note.at_s or 0.0) - (lines[place].at_s or 0.0) < FOLD_S:
             lines[place] = replace(lines[place], failed=lines[place].failed + note.failed)
             continue
         if note.failed:

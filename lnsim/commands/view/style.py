@@ -2,7 +2,7 @@
 
 from rich.style import Style
 
-from lnsim.commands.demo.state import Health
+from lnsim.commands.view.scene import Health
 
 TEXT = Style.parse("#b8c0cc")
 STRONG = Style.parse("bold #d8dee9")
@@ -18,7 +18,7 @@ ONION = Style.parse("#b48ead")
 ONION_STRONG = Style.parse("bold #b48ead")
 CHAIN = Style.parse("#d08770")
 HEALTH = {Health.UP: TEXT, Health.STARTING: DIM, Health.DOWN: BAD}
-NOTES = {"good": GOOD, "bad": BAD, "info": DIM}
+NOTES = {"good": GOOD, "bad": BAD, "info": DIM, "fault": BAD}
 
 _PEERS = ("#81a1c1", "#b48ead", "#8fbcbb", "#d9b779", "#a3be8c", "#c99a8d")
 _PEERS_DIM = ("#45566b", "#5d4c60", "#4b6262", "#6b5c40", "#566349", "#65504a")

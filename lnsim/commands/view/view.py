@@ -1,13 +1,13 @@
-"""The live view of a demo: a pure function from a moment to the lines of a screen."""
+"""The live view of a run or a demo: a pure function from a moment to the lines of a screen."""
 
 from rich.text import Text
 
-from lnsim.commands.demo.state import Scene
 from lnsim.commands.view import panels, style
+from lnsim.commands.view.scene import Progress, Scene
 from lnsim.commands.view.topology import topology
 
-MIN_WIDTH = 80
-MIN_HEIGHT = 24
+MIN_DEMO_SIZE, MIN_RUN_SIZE = (80, 24), (70, 20)
+MAX_CLAIM_ROWS = 3
 HEADER_ROWS = 1
 MIN_PANEL_ROWS = 7
 KEYS = (("k", "kill a frontend"), ("c", "cheat"), ("p", "pause"), ("q", "quit"))
@@ -20,23 +20,58 @@ SPINNER = "◐◓◑◒"
 
 
 def render(scene: Scene, width: int, height: int) -> Text:
-    """A whole screen. Below 80x24 it says so instead."""
-    if width < MIN_WIDTH or height < MIN_HEIGHT:
-        return Text(f"the view needs {MIN_WIDTH}x{MIN_HEIGHT}, this terminal has {width}x{height}")
-    footer = [*_onion(scene, width, height), *_footer(scene, width)]
-    upper, lower, picture = _rows(scene, height - HEADER_ROWS - len(footer))
+    """A whole screen. On a terminal that is too small it says so instead."""
+    progress = scene.progress
+    min_width, min_height = MIN_DEMO_SIZE if progress is None else MIN_RUN_SIZE
+    if width < min_width or height < min_height:
+        return Text(f"the view needs {min_width}x{min_height}, this terminal has {width}x{height}")
     left = width // 2
     right = width - left
+    if progress is None:
+        footer = [*_onion(scene, width, height), *_footer(scene, width)]
+        upper, lower, picture = _rows(scene, height - HEADER_ROWS - len(footer))
+        head = [_header(scene, width), *topology(scene, width, picture)]
+        corner = "channels: hub | peer, sat", panels.channels(scene, left - 4, lower - 2)
+    else:
+        head, footer = _progress(scene, progress, width), []
+        upper = max(MIN_PANEL_ROWS + 1, (height - len(head) + 1) // 2)
+        lower = height - len(head) - upper
+        corner = "expected", panels.expected(progress, left - 4)
     middle = panels.beside(
         panels.panel("processes", panels.processes(scene, left - 4), left, upper),
         panels.panel("payments", panels.payments(scene, right - 4, upper - 2), right, upper),
     )
     bottom = panels.beside(
-        panels.panel("channels: hub | peer, sat", panels.channels(scene, left - 4, lower - 2), left, lower),
+        panels.panel(*corner, left, lower),
         panels.panel("events", panels.notes(scene, right - 4, lower - 2), right, lower),
     )
-    lines = [_header(scene, width), *topology(scene, width, picture), *middle, *bottom, *footer]
-    return Text("\n").join(lines)
+    return Text("\n").join([*head, *middle, *bottom, *footer])
+
+
+def _progress(scene: Scene, progress: Progress, width: int) -> list[Text]:
+    """What a scenario claims, how far it is, and above that where what happened."""
+    duration_s, room = progress.duration_s, width - 2
+    header = Text.assemble(
+        (" ↯ lnsim run ", style.HUB_STRONG),
+        (f" {progress.name} ", style.STRONG),
+        (f" {min(scene.now_s, duration_s):.0f} of {duration_s:g} s ", style.TEXT),
+        (f" seed {scene.seed} ", style.DIM),
+        (f" {_spinner(scene)} {scene.phase}", style.GOOD),
+    )
+    claim = (Text(f" {line}", style.DIM) for line in progress.claim.splitlines()[:MAX_CLAIM_ROWS])
+    above = [" "] * room
+    for mark in progress.marks:
+        place = min(room - 1, int(mark.at_s / duration_s * room))
+        above[place] = "▼" if mark.kind == "fault" or above[place] == "▼" else "▿"
+    return [
+        *(panels.fit(line, width) for line in (header, *claim)),
+        Text.assemble(" ", ("".join(above), style.BAD)),
+        Text.assemble(" ", panels.bar(scene.now_s / duration_s, room, style.HUB, style.FRAME)),
+    ]
+
+
+def _spinner(scene: Scene) -> str:
+    return "‖" if scene.paused else SPINNER[int(scene.now_s * 4) % len(SPINNER)]
 
 
 def _rows(scene: Scene, free: int) -> tuple[int, int, int]:
@@ -52,13 +87,12 @@ def _rows(scene: Scene, free: int) -> tuple[int, int, int]:
 
 
 def _header(scene: Scene, width: int) -> Text:
-    mark = "‖" if scene.paused else SPINNER[int(scene.now_s * 4) % len(SPINNER)]
     phase = "paused" if scene.paused else scene.phase
     left = Text.assemble(
         (" ↯ lnsim demo ", style.HUB_STRONG),
         (f" {panels.clock(scene.now_s)} ", style.TEXT),
         (f" seed {scene.seed}", style.DIM),
-        (f" {mark} {phase} ", style.WARM if scene.paused else style.GOOD),
+        (f" {_spinner(scene)} {phase} ", style.WARM if scene.paused else style.GOOD),
     )
     right = _keys(scene, KEYS if scene.tor is None else TOR_KEYS, "  ")
     if left.cell_len + right.cell_len > width:

@@ -39,8 +39,8 @@ def attribute(before: Mapping[str, Totals], after: Mapping[str, Totals], ledger:
 
 
 def differences(before: Mapping[str, Totals], after: Mapping[str, Totals], ledger: Ledger) -> Iterator[str]:
-    """Nothing is known of payments that were decided on the chain."""
-    for name in sorted(before.keys() & after.keys()) if not ledger.forced else ():
+    """Nothing is known of payments that were decided on the chain, or made by guests."""
+    for name in sorted(before.keys() & after.keys()) if not (ledger.forced or ledger.has_guests) else ():
         told = after[name].since(before[name])
         for field, there in ledger.totals(name).items():
             if (here := getattr(told, field)) != there:

@@ -4,7 +4,7 @@ import math
 
 from msgspec.structs import replace
 
-from lnsim.commands.demo.state import (
+from lnsim.commands.view.scene import (
     FrontendState,
     Health,
     Note,
@@ -43,12 +43,10 @@ def running(*, killed: bool = False, peers: int = 5) -> Scene:
             FrontendState(name="f2", sessions=3, in_per_s=305, out_per_s=311),
         ),
         processes=(
-            ProcessState(name="backend", pid=11, cpu_share=0.31, rss_mb=92),
-            ProcessState(
-                name="f1", health=Health.DOWN if killed else Health.UP, pid=12, cpu_share=0.06, rss_mb=48
-            ),
-            ProcessState(name="f2", pid=13, cpu_share=0.09, rss_mb=48),
-            ProcessState(name="chain", pid=14, cpu_share=0.01, rss_mb=61),
+            ProcessState(name="backend", cpu_share=0.31, rss_mb=92),
+            ProcessState(name="f1", health=Health.DOWN if killed else Health.UP, cpu_share=0.06, rss_mb=48),
+            ProcessState(name="f2", cpu_share=0.09, rss_mb=48),
+            ProcessState(name="chain", cpu_share=0.01, rss_mb=61),
             ProcessState(name=f"{peers} peers", cpu_share=0.87, rss_mb=440),
         ),
         peers=tuple(

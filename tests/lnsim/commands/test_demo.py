@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -58,9 +59,11 @@ def place() -> Any:
 
 
 def test_payments_settle_on_both_frontends(place: Path) -> None:
-    result = summary(place, "--for", "8s")
+    result = summary(place, "--for", "3s")
     assert result["seed"] == 7
-    assert result["payments"]["settled"] > 50
+    assert "embedded" in result["chain"]
+    assert result["backend"]["commits"] > 0
+    assert result["payments"]["settled"] > 20
     assert result["payments"]["failed"] == result["payments"]["pending"] == 0
     assert 0 < result["payments"]["p50_ms"] <= result["payments"]["p99_ms"]
     for frontend in result["frontends"]:
@@ -70,33 +73,65 @@ def test_payments_settle_on_both_frontends(place: Path) -> None:
         assert frontend["rss_mb"] > 0
 
 
-def test_a_frontend_killed_in_the_middle(place: Path) -> None:
-    result = summary(place, "--for", "20s", "--kill", "frontend@1s")
-    assert result["payments"]["settled"] > 50
-    assert sum(frontend["restarts"] for frontend in result["frontends"]) == 1
-    assert sum(frontend["sessions"] for frontend in result["frontends"]) == 5
-    assert all(frontend["sessions"] for frontend in result["frontends"]), "who is back has peers again"
+def test_kills_at_their_times_and_one_that_did_not_happen(place: Path) -> None:
+    kills = ("--kill", "f1@1s", "--kill", "f1@1s", "--kill", "backend@2s")
+    status, out, err = finish(start(place, "--json", "--for", "3s", *kills))
+    result = json.loads(out.splitlines()[-1])
+    assert result["complaints"] == ["--kill f1@1s not carried out: f1 is down already"]
+    assert status == 1
+    assert "reproduce with: lnsim demo --seed" in err
+    assert result["invariants"] == HOLDING
+    assert [each["restarts"] for each in (result["backend"], *result["frontends"])] == [1, 1, 0]
 
 
-def test_the_backend_killed_in_the_middle(place: Path) -> None:
-    result = summary(place, "--for", "8s", "--kill", "backend@3s")
-    assert result["payments"]["settled"] > 50
-    assert result["backend"]["restarts"] == 1
+def read_until(demo: subprocess.Popen[str], pattern: str) -> re.Match[str]:
+    assert demo.stdout is not None
+    while not (found := re.search(pattern, line := demo.stdout.readline())):
+        assert line, "it ended by itself"
+    return found
+
+
+def settle_more(demo: subprocess.Popen[str]) -> None:
+    before = int(read_until(demo, r"(\d+) settled")[1])
+    while int(read_until(demo, r"(\d+) settled")[1]) < before + 10:
+        pass
 
 
 @pytest.mark.parametrize(
     "chain", [(), pytest.param(("--bitcoind",), marks=NEEDS_BITCOIND)], ids=["embedded", "core"]
 )
-def test_a_peer_that_cheats_is_punished_and_the_books_balance(place: Path, chain: tuple[str, ...]) -> None:
-    demo = start(place, "--json", "--seed", "7", "--for", "30s", *chain)
-    while (told := command_of(place, "cheat")).returncode:  # until there is an old state worth publishing
-        assert demo.poll() is None, told.stderr
-    assert "with a revoked commitment" in told.stdout
-    status, out, err = finish(demo)
+def test_commands_from_another_terminal_and_ctrl_c(place: Path, chain: tuple[str, ...]) -> None:
+    demo = start(place, "--seed", "7", "--rate", "15", *chain)
+    try:
+        read_until(demo, "on Satoshi" if chain else "5 peers connected")
+        read_until(demo, "settled")
+        children = psutil.Process(demo.pid).children(recursive=True)
+        assert len(children) > 1 + 1 + 2, "chain, backend, two frontends, and workers"
+        told = dict(line.split(maxsplit=1) for line in command_of(place, "address").stdout.splitlines())
+        assert Path(told["api"]).is_socket()
+        assert told["curl"] == f"curl --unix-socket {told['api']} -X POST http://node/getinfo"
+        fund = command_of(place, "fund", "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080")
+        assert fund.stdout.startswith("10,000,000 sat in transaction "), fund.stderr
+
+        assert command_of(place, "kill", "frontend").stdout.startswith("killed f")
+        read_until(demo, r"back via f\d")
+        read_until(demo, r"f\d up again")
+        read_until(demo, r"sessions: f1 [1-4], f2 [1-4]")
+        assert command_of(place, "kill", "backend").stdout == "killed backend\n"
+        read_until(demo, "backend up again")
+        settle_more(demo)
+
+        while (cheat := command_of(place, "cheat")).returncode:  # until an old state is worth publishing
+            settle_more(demo)
+        assert "with a revoked commitment" in cheat.stdout
+        read_until(demo, r"penalty: [\d,]+ sat taken")
+    finally:
+        demo.send_signal(signal.SIGINT)
+        status, out, err = finish(demo)
     assert status == 0, f"{out}\n{err}"
-    result = json.loads(out.splitlines()[-1])
-    assert result["invariants"] == HOLDING
-    assert ("embedded" in result["chain"]) == (not chain)
+    assert "every msat accounted for, HTLCs lost 0, channels lost 0, processes left 0" in out
+    assert not any(child.is_running() for child in children)
+    assert list(place.iterdir()) == []
 
 
 def test_a_missing_bitcoind_is_named_before_anything_starts(
@@ -106,56 +141,6 @@ def test_a_missing_bitcoind_is_named_before_anything_starts(
     done = command_of(place, "--bitcoind")
     assert done.returncode == 2
     assert "BITCOIND=/path/to/bitcoind" in done.stderr
-    assert list(place.iterdir()) == []
-
-
-def test_a_kill_that_did_not_happen_is_a_complaint(place: Path) -> None:
-    status, out, _ = finish(start(place, "--json", "--for", "3s", "--kill", "f1@1s", "--kill", "f1@1s"))
-    assert status == 1
-    assert json.loads(out.splitlines()[-1])["complaints"] == [
-        "--kill f1@1s not carried out: f1 is down already"
-    ]
-
-
-def test_ctrl_c_leaves_nothing_behind(place: Path) -> None:
-    demo = start(place)
-    assert demo.stdout is not None
-    line = ""
-    while "settled" not in line:  # one line a second, once payments run
-        line = demo.stdout.readline()
-        assert line, "it ended by itself"
-    children = psutil.Process(demo.pid).children(recursive=True)
-    assert len(children) == 1 + 1 + 2 + 5, "chain, backend, two frontends, five peers"
-    kill = subprocess.run(
-        [*command("lnsim"), "demo", "kill", "frontend"],
-        env={**os.environ, "TMPDIR": str(place)},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert (kill.returncode, kill.stdout[:8]) == (0, "killed f"), kill.stderr
-    address = subprocess.run(
-        [*command("lnsim"), "demo", "address"],
-        env={**os.environ, "TMPDIR": str(place)},
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    told = dict(line.split(maxsplit=1) for line in address.stdout.splitlines())
-    assert Path(told["api"]).is_socket()
-    assert told["curl"] == f"curl --unix-socket {told['api']} -X POST http://node/getinfo"
-    fund = subprocess.run(
-        [*command("lnsim"), "demo", "fund", "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"],
-        env={**os.environ, "TMPDIR": str(place)},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert fund.stdout.startswith("10,000,000 sat in transaction "), fund.stderr
-    demo.send_signal(signal.SIGINT)
-    status, out, err = finish(demo)
-    assert status == 0, f"{out}\n{err}"
-    assert not any(child.is_running() for child in children)
     assert list(place.iterdir()) == []
 
 

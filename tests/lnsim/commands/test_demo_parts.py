@@ -1,21 +1,19 @@
-"""The parts of a demo that need no process: words, plans, books, and the place where it lives."""
+"""The parts of a demo that need no process: words, its scenario, and the place where it lives."""
 
-import asyncio
 import os
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from lnsim.commands.cli import app
-from lnsim.commands.demo.options import BadArgument, Fault, Options, check_faults, duration, fault
-from lnsim.commands.demo.traffic import Outcome, Traffic
+from lnsim.commands.demo.options import Fault, Options, check_faults, duration, fault, scenario_of
 from lnsim.process import place as demo_place
-from lnsim.process.api_client import NodeApi
-from lnsim.run.checks.ledger import Ledger
-
-PEERS = ["alice", "bob", "carol"]
+from lnsim.scenario.check import check
+from lnsim.scenario.network import edges, node_names
+from node.errors import Refused
 
 
 @pytest.mark.parametrize(
@@ -27,7 +25,7 @@ def test_durations(text: str, seconds: float) -> None:
 
 @pytest.mark.parametrize("text", ["", "0s", "-1s", "soon", "5d"])
 def test_no_durations(text: str) -> None:
-    with pytest.raises(BadArgument, match="use 20s"):
+    with pytest.raises(Refused, match="use 20s"):
         duration(text)
 
 
@@ -35,7 +33,7 @@ def test_faults() -> None:
     assert fault("frontend@8s") == Fault("frontend", 8)
     assert fault("f2@1m") == Fault("f2", 60)
     for wrong in ("frontend", "alice@3s", "f0@1s", "frontend@"):
-        with pytest.raises(BadArgument):
+        with pytest.raises(Refused):
             fault(wrong)
 
 
@@ -68,7 +66,7 @@ def test_a_users_error_is_told_with_status_2(arguments: list[str]) -> None:
     ],
 )
 def test_a_kill_that_cannot_happen_is_refused(options: Options, told: str) -> None:
-    with pytest.raises(BadArgument) as refused:
+    with pytest.raises(Refused) as refused:
         check_faults(options)
     assert str(refused.value) == told
 
@@ -77,41 +75,18 @@ def test_kills_that_can_happen() -> None:
     check_faults(Options(for_s=5, faults=(Fault("frontend", 1), Fault("f2", 4.9), Fault("backend", 2))))
 
 
-class FakeNode:
-    """Settles every payment for a fee of one satoshi."""
-
-    async def call(self, name: str, **arguments: Any) -> Any:
-        if name == "invoice":
-            return {"bolt11": f"lnbcrt{arguments['amount_msat']}"}
-        return {"status": "settled", "fee_msat": 1_000, "latency_ms": 5.0, "payment_hash": "aa"}
+@pytest.mark.parametrize("peers", [2, 5, 12])
+def test_the_demo_is_a_valid_scenario(peers: int) -> None:
+    options = Options(peers=peers, frontends=3, tor=True, bitcoind=True, neighbours=("lnd",))
+    check(replace(scenario_of(options), modes=("cluster",)))
 
 
-async def test_traffic_keeps_the_books() -> None:
-    nodes = {name: FakeNode() for name in ("hub", *PEERS)}
-    told: asyncio.Queue[Outcome] = asyncio.Queue()
-    ledger = Ledger(nodes, {name: name for name in nodes})
-    traffic = Traffic(ledger, 1, 1e6, told.put_nowait)
-    running = asyncio.create_task(traffic.run())
-    payments = [(await told.get()).payment for _ in range(100)]
-    running.cancel()
-    await traffic.drain(1)
-    assert traffic.counts["settled"] == traffic.attempted >= 100
-    assert sum(ledger.moved_msat.values()) == 0, "a payment moves msat, never makes or loses it"
-    assert traffic.pending == 0
-    assert {payment.kind for payment in payments} == {"keysend", "invoice"}
-    assert "hub" in {payment.payer for payment in payments} & {payment.payee for payment in payments}
-
-
-async def test_a_socket_that_nobody_answers_is_told_in_words(tmp_path: Path) -> None:
-    nodes = {"hub": NodeApi(f"unix:{tmp_path / 'api.sock'}"), **{name: FakeNode() for name in PEERS}}
-    told: asyncio.Queue[Outcome] = asyncio.Queue()
-    traffic = Traffic(Ledger(nodes, {name: name for name in nodes}), 1, 1e6, told.put_nowait)
-    running = asyncio.create_task(traffic.run())
-    while (outcome := await told.get()).status == "settled":
-        pass
-    running.cancel()
-    await traffic.drain(1)
-    assert (outcome.status, outcome.reason) == ("unknown", "backend not reachable")
+def test_the_hub_dials_some_peers_and_the_others_come_by_tor() -> None:
+    topology = scenario_of(Options(tor=True, neighbours=("cln",))).topology
+    ways = {name: spec.through for group, spec in topology.peers.items() for name in node_names(group, spec)}
+    assert [name for name, way in ways.items() if way == "onion"] == ["alice", "carol", "erin"]
+    assert ways["cln1"] == "direct"
+    assert [(edge.opener, edge.acceptor) for edge in edges(topology)] == [("hub", "bob"), ("hub", "dave")]
 
 
 async def test_another_terminal_reaches_the_demo(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -76,7 +76,7 @@ def test_a_peer_gets_more_channels_than_may_be_pending(lnsim_run, settings):
     )
     done = lnsim_run(*(f"--set={each}" for each in (*changes, "expect=[]")))
     assert done.exit_code == 0, done.output
-    assert "8 of 8 channels funded" in done.output
+    assert "8 channels funded" in done.output
 
 
 def test_a_bad_graph_file_is_invalid_input(lnsim_run, tmp_path):

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from rich.cells import cell_len
 from rich.console import Console
 
-from lnsim.commands.demo.state import Health, Note, Scene
+from lnsim.commands.view.scene import Health, Note, Scene
 from lnsim.commands.view.view import render
 
 ONIONS = [by_onion(health) for health in Health]

@@ -1,0 +1,38 @@
+"""What several commands share: options, the choice of a seed, and how they end."""
+
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Annotated, NoReturn
+
+import typer
+
+from node.errors import Refused
+
+FALLS_SHORT = 1  # exit statuses
+BAD_USAGE = 2  # what the user can put right
+INTERRUPTED = 130
+MAX_SEED = 1_000_000
+
+Bitcoind = Annotated[
+    bool, typer.Option("--bitcoind", help="Start Bitcoin Core on regtest in place of the embedded chain.")
+]
+
+
+def chosen_seed(*wanted: int | None) -> int:
+    """The first that is given, or a random one."""
+    return next((seed for seed in wanted if seed is not None), secrets.randbelow(MAX_SEED))
+
+
+def fail(text: str, status: int = BAD_USAGE) -> NoReturn:
+    typer.echo(f"lnsim: {text}", err=True)
+    raise typer.Exit(status)
+
+
+@contextmanager
+def refusing() -> Iterator[None]:
+    """What is refused within ends the command, in one line."""
+    try:
+        yield
+    except Refused as error:
+        fail(str(error))
