@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds, Status
+from node.backend.chain.chain_start import UNSEEN
 
 REMEDIES = {
     "away": "check that it is running and reachable; it is used again by itself",
@@ -39,6 +40,13 @@ def bitcoind_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
         if each.is_alarming:
             text = f"bitcoind {each.url} is {each.standing}: {each.why}"
             yield text, REMEDIES[each.standing], each.standing in ("forked", "faulty")
+        is_fallback_in_use = each.is_in_use and not node.client.is_trusted
+        if is_fallback_in_use and not each.zmq and node.config.network != "regtest":
+            yield (
+                f"{each.url}: {UNSEEN}",
+                "set `zmq` of this fallback, or bring the first bitcoind back",
+                True,
+            )
         if each.has_doubted_fees:
             yield (
                 f"the fee estimates of bitcoind {each.url} are far from what recent blocks paid, and are bounded",

@@ -163,7 +163,7 @@ class ChainStart:
     async def _sees_mempool(self) -> bool:
         """On a chain whose blocks come on demand nobody fights for them."""
         endpoint = self._config.bitcoind.zmq
-        if self._config.network == "regtest":
+        if self._config.network == "regtest" or not self._client.is_trusted:  # a fallback has its own alarm
             return True
         try:
             sees = bool(endpoint) and "pubrawtx" in await self._client.notices(endpoint)

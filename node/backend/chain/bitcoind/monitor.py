@@ -78,8 +78,12 @@ class Monitor:
             self._due[source.index].clear()
             with suppress(ChainUnavailable):  # it is in the pool
                 await self.survey(source)
+            member, pause_s = self.pool.members[source.index], self._config.bitcoind.poll_interval_s
+            is_foreign = (
+                member.standing == "forked" and not member.is_at_tip
+            )  # each look reads thousands of headers
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(MAX_POLL_S, self._config.bitcoind.poll_interval_s)):
+                async with asyncio.timeout(failover.QUARANTINE_S if is_foreign else min(MAX_POLL_S, pause_s)):
                     await self._due[source.index].wait()
 
     async def survey(self, source: Source) -> None:

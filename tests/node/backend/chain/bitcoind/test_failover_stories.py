@@ -95,11 +95,12 @@ async def test_every_output_is_claimed_on_time_when_the_bitcoind_in_use_fails(ri
     assert ours_sat - (await rig.ask("wallet"))["confirmed_sat"] < MAX_FEES_SAT
 
 
-async def test_a_commitment_that_only_the_dead_one_had_is_broadcast_again_at_once(rig):
-    await force_close(rig, rig.bob)
+async def test_a_commitment_that_waits_is_broadcast_again_at_a_failover(rig):
     mempool = rig.ledger.second.chain.mempool
-    for txid in list(mempool.entries):
-        mempool.remove(txid)
+    mempool.min_sat_per_kvb = rig.ledger.first.chain.mempool.min_sat_per_kvb = 10**9
+    await force_close(rig, rig.bob)
+    assert not mempool.entries
+    mempool.min_sat_per_kvb = 1_000
     await fail_over(rig)
     await rig.bench.until(lambda: rig.channel(rig.bob).local_commit.txid in mempool)
 
@@ -136,6 +137,9 @@ async def test_false_answers_about_an_output_do_not_hold_back_its_claim(rig, lie
     await fail_over(rig)
     commitment, second = rig.channel(rig.alice).local_commit.txid[::-1].hex(), rig.ledger.second
     if lie == "rival":
+        fees = dict.fromkeys(("base", "ancestor", "descendant"), 1)
+        entry = {"fees": fees, "weight": 800, "ancestorcount": 1, "ancestorsize": 200}
+        second.lies["getmempoolentry"] = lambda found, _: found or entry
         second.lies["gettxspendingprevout"] = lambda found, _: [
             each | {"spendingtxid": "11" * 32} if each["txid"] == commitment else each for each in found
         ]
