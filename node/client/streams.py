@@ -1,7 +1,6 @@
 """The `events` stream as typed values, without its keepalives."""
 
 import asyncio
-import time
 from collections.abc import AsyncGenerator, Sequence
 from typing import Any, Self
 
@@ -10,6 +9,7 @@ from node.client.events import BY_KIND, Event, MissedEvents, OtherEvent
 from node.rpc import blocking
 from node.rpc.errors import ApiError, Unreachable
 from node.rpc.protocol import SILENCE_S, Arguments, Endpoint
+from node.runtime.deadline import Deadline
 
 SHORTEST_WAIT_S = 0.001  # 0 would make the socket non-blocking
 
@@ -37,7 +37,7 @@ class EventStream:
 
     def __init__(self, endpoint: Endpoint, kinds: Sequence[str], timeout_s: float | None) -> None:
         self._timeout_s = timeout_s
-        self._deadline_s = float("inf")
+        self._deadline = Deadline(None)
         self._is_closed = False
         self._lines = blocking.lines(endpoint, "events", arguments_of(kinds), self._wait_s)
         event_of(next(self._lines, None))  # the first keepalive confirms the subscription
@@ -54,13 +54,12 @@ class EventStream:
     def __next__(self) -> Event:
         if self._is_closed:
             raise StopIteration
-        if self._timeout_s is not None:
-            self._deadline_s = time.monotonic() + self._timeout_s
+        self._deadline = Deadline(self._timeout_s)
         try:
             while (event := event_of(next(self._lines, None))) is None:
                 pass
         except ApiError as error:
-            if isinstance(error.__cause__, TimeoutError) and time.monotonic() >= self._deadline_s:
+            if isinstance(error.__cause__, TimeoutError) and self._deadline.left_s <= 0:
                 raise _silent(self._timeout_s) from None
             raise
         return event
@@ -71,7 +70,7 @@ class EventStream:
         self._lines.close()
 
     def _wait_s(self) -> float:
-        return max(SHORTEST_WAIT_S, min(SILENCE_S, self._deadline_s - time.monotonic()))
+        return max(SHORTEST_WAIT_S, min(SILENCE_S, self._deadline.left_s))
 
 
 class AsyncEventStream:

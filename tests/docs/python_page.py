@@ -33,7 +33,7 @@ CLIENT = """
 ```python
 from lnsim.client import Client, InvoiceEvent
 
-node = Client.from_config("~/.lnnode/standalone.yaml")  # or Client("HOST:PORT", "password")
+node = Client.from_config("/etc/lnnode/backend.yaml")  # or Client("HOST:PORT", "password")
 with node.events("invoice") as events:
     print(node.invoice(21_000, "tea").bolt11)
     for event in events:
@@ -42,7 +42,7 @@ with node.events("invoice") as events:
 ```
 """
 CALLS = """
-Both clients have these. The [HTTP API](api.md) explains their arguments, and `call` reaches all its other calls. Note that
+Both clients have these. The [HTTP API](api.md) explains their arguments, and `call` reaches all its other calls.
 `open` and `close` are about channels, not about the client.
 """
 EVENTS = """
@@ -51,7 +51,8 @@ subscription is in place inside the `with` block, so start what you wait for the
 the classes below. Ignore those that you do not know: later releases add more.
 
 When the backend stops, the stream raises `Unreachable`, and does not reconnect. Subscribe again, then catch up with
-`invoices`, `payments` or `forwards`, passing the last `number` as `after`. A stream that has timed out is closed too.
+`invoices(state="settled", after=N)`, where N is the last `paid_number`; `payments` and `forwards` take the last `number`.
+A stream that has timed out is closed too.
 """
 ERRORS = """
 A failed call raises an `ApiError`. Its `code` is a string that equals a member of [`ErrorCode`](error-codes.md), or
@@ -140,8 +141,8 @@ def _testing() -> list[str]:
         FIXTURE,
         "### Cluster",
         f"`lnsim.testing.Cluster{_signature(start).removesuffix(' -> None')}`",
-        inspect.getdoc(start),
         inspect.getdoc(testing.Cluster),
+        inspect.getdoc(start),
         table(("Method", "Description"), _members(vars(testing.Cluster), "cluster")),
         "### SimulatedPeer",
         inspect.getdoc(testing.SimulatedPeer),
