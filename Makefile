@@ -8,6 +8,7 @@ PYTHON ?= $(shell for python in python3 python3.13 python3.12 python3.11; do \
 	$$python -c '$(IN_RANGE)' 2>/dev/null && echo $$python && break; done)
 # `make demo ARGS='--for 20s'`
 ARGS ?=
+SIDE_BY_SIDE := $(BIN)/tox run-parallel --parallel 3 --parallel-no-spinner -e
 
 .PHONY: venv demo test check peers dist upgrade clean
 
@@ -49,15 +50,19 @@ demo: $(VENV)/.demo
 peers: venv
 	-tests/interop/install.sh
 
-# What tox calls done, and one closing line for all of its test runs.
+# What tox calls done, and one closing line for all of its test runs. Tests with real processes wait much of the time,
+# so other suites run beside them.
 test: venv peers
 	@rm -rf .tox/reports
-	@status=0; PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -qq" $(BIN)/tox run -e lint,types,unit,interop,cluster || status=$$?; \
+	@status=0; export PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -qq"; \
+		$(SIDE_BY_SIDE) lint,types || status=$$?; \
+		$(BIN)/tox run -e unit || status=$$?; \
+		$(SIDE_BY_SIDE) interop,cluster,explorations || status=$$?; \
 		$(BIN)/python .ci/closing_line.py .tox/reports/*.xml || status=1; exit $$status
 
 # While you work: lint, types, and those unit tests that are quick.
 check: venv
-	@$(BIN)/tox run -e lint,types,check
+	@$(SIDE_BY_SIDE) lint,types,check
 
 # A wheel for hosts that run the node, and the versions that it was tested with.
 # pip fetches setuptools for the build, and installs nothing. Before version 25.3 it reads the first variable.

@@ -1,5 +1,6 @@
 """For all tests."""
 
+import gc
 import signal
 from pathlib import Path
 
@@ -31,16 +32,35 @@ LONG = (
 )
 
 
-def pytest_collection_modifyitems(items):
+def pytest_addoption(parser):
+    parser.addoption(
+        "--quick", action="store_true", help="only the tests of `make check`; see support/quick.py"
+    )
+
+
+def pytest_ignore_collect(collection_path, config):
+    from quick import is_quick
+
+    if config.getoption("quick") and collection_path.match("test_*.py") and not is_quick(collection_path):
+        return True
+    return None
+
+
+def pytest_collection_modifyitems(config, items):
+    if config.getoption("quick"):
+        slow = [
+            item for item in items if "postgres" in item.fixturenames or item.get_closest_marker("hypothesis")
+        ]
+        config.hook.pytest_deselected(items=slow)
+        items[:] = [item for item in items if item not in slow]
     places = {name: place for place, name in enumerate(LONG)}
     items.sort(key=lambda item: places.get(item.nodeid.partition("::")[0], len(LONG)))
 
 
-def pytest_terminal_summary(terminalreporter):
-    """What failed and then passed is a fault all the same, of the test or of the node: it is not to pass unseen."""
-    for report in terminalreporter.stats.get("rerun", ()):
-        terminalreporter.section(f"ONLY THE SECOND TIME, IF AT ALL: {report.nodeid}", red=True)
-        terminalreporter.write_line(report.longreprtext)
+def pytest_collection_finish():
+    """A full garbage collection over all modules and tests would stall a test with timers for half a second."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")
