@@ -11,6 +11,7 @@ from hashlib import sha256
 from typing import Any
 from urllib.parse import quote
 
+from lnsim.chain.builtin_funds import BuiltinFunds
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.chain.keys import address_of
 from lnsim.chain.left_on_chain import Remains, remains
@@ -46,6 +47,7 @@ class ChainControl:
 
     def __init__(self, call: Call) -> None:
         self._call = call
+        self.builtin: dict[str, BuiltinFunds] = {}  # by name: the nodes whose wallet is not the chain's
         self._first_estimates: dict[int, Any] | None = None  # before any change of ours
 
     async def height(self) -> int:
@@ -77,8 +79,20 @@ class ChainControl:
         for target in ESTIMATE_TARGETS:
             await self._set_estimate(target, _per_kvb(2 * feerate_per_kw))
 
+    async def endow_builtin(
+        self, name: str, node: Call, purse: tuple[int, int], payer: str, complain: Callable[[str], None]
+    ) -> None:
+        """Give a running node with the built-in wallet so many coins of so many sat, in the next block."""
+        funds = self.builtin[name] = BuiltinFunds(
+            partial(self._call, None), node, lambda why: complain(f"{name}: {why}")
+        )
+        await self._call(payer, "sendmany", "", await funds.payments(*purse))
+        await self.mine(1)
+
     async def wallet_msat(self, wallet: str) -> int:
         """Immature coins included; "" is the wallet without a name."""
+        if wallet in self.builtin:
+            return 1_000 * await self.builtin[wallet].checked_sat()
         mine = (await self._call(wallet, "getbalances"))["mine"]
         return sum(1_000 * round(mine.get(kind, 0) * COIN) for kind in BALANCES)
 

@@ -49,6 +49,7 @@ ARRIVALS = ("poisson", "fixed")
 CLOSERS = ("any", wl.HUB, "peer")
 STUCK_CLOSERS = ("deadline", wl.HUB, "peer", "race")
 DIRECTIONS = ("incoming", "outgoing")
+WALLET_KINDS = ("builtin", "bitcoind")
 WALLET_FAULTS = ("locked", "unloaded", "missing")
 RESTORES = ("static_backup", "database", "snapshot")
 MIN_FULL_PER_KW = 500  # of what blocks take where something else is to stay in the mempool
@@ -190,6 +191,8 @@ def _peer_settings(path: str, spec: PeersSpec) -> Iterator[tuple[str, str]]:
 
 
 def _wallet(scenario: Scenario) -> Iterator[tuple[str, str]]:
+    if (kind := scenario.topology.cluster.wallet_kind) is not None:
+        yield from _one_of("topology.cluster.wallet_kind", kind, WALLET_KINDS)
     wallet = scenario.topology.cluster.wallet
     if wallet is None:
         return
@@ -320,6 +323,11 @@ def _host_fault(workload: wl.BitcoindFault | wl.DataLoss, scenario: Scenario) ->
     yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
     if isinstance(workload, wl.WalletFault):
         yield from _one_of("how", workload.how, WALLET_FAULTS)
+        if scenario.topology.cluster.wallet_kind == "builtin":
+            yield (
+                "run",
+                "the built-in wallet cannot be locked or unloaded; set topology.cluster.wallet_kind: bitcoind",
+            )
     if isinstance(workload, wl.DataLoss):
         yield from _one_of("restore", workload.restore, RESTORES)
         if workload.restore != "static_backup" and workload.age_s > workload.start_s:

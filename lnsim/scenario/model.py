@@ -57,6 +57,8 @@ class ClusterSpec(Section, frozen=True, kw_only=True):
     ] = {}  # node.runtime.config.model.ChannelConfig, by field; simulated peers have it too
     tor: TorSpec | None = None
     wallet: WalletSpec | None = None  # None: a large UTXO for each channel that it funds, and four more
+    # builtin or bitcoind. None: builtin, unless the scenario has a `wallet_fault`. Simulated peers have bitcoind's.
+    wallet_kind: str | None = None
 
 
 class ChannelsSpec(Section, frozen=True, kw_only=True):

@@ -3,12 +3,13 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import chain, combinations, cycle, pairwise, product
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.scenario.model import MORTAL, BetweenSpec, ChannelsSpec, PeersSpec, Topology
-from lnsim.scenario.workloads import HUB
+from lnsim.scenario.model import MORTAL, BetweenSpec, ChannelsSpec, PeersSpec, Scenario, Topology
+from lnsim.scenario.workloads import HUB, WalletFault
 
 SHAPES = ("layers", "spread", "chain", "ring", "mesh", "public")
 PUBLIC_SEED = 1  # the same graph for the same number of nodes
@@ -88,6 +89,19 @@ def wallets(topology: Topology) -> dict[str, tuple[int, int]]:
                 coin_sat = max(LEAST_COIN_SAT, 2 * spec.channels.capacity_sat, 2 * largest_sat[name])
                 found[name] = spec.channels.each + opens[name] + SPARE_COINS, coin_sat
     return found
+
+
+def wallet_kind(scenario: Scenario) -> str:
+    """Of the node under test."""
+    cluster = scenario.topology.cluster
+    if named := cluster.wallet_kind or cluster.backend.get("wallet", {}).get("kind"):
+        return str(named)
+    return "bitcoind" if any(isinstance(each, WalletFault) for each in scenario.workloads) else "builtin"
+
+
+def wallet_settings(scenario: Scenario) -> dict[str, Any]:
+    """The section `wallet` of the hub's backend configuration."""
+    return {"wallet": scenario.topology.cluster.backend.get("wallet", {}) | {"kind": wallet_kind(scenario)}}
 
 
 def node_settings(topology: Topology, name: str) -> dict[str, dict[str, int]]:

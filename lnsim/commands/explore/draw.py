@@ -64,6 +64,7 @@ EXPIRY_SHARE = 0.08  # of seeds in which nothing breaks, and blocks race past th
 RACE_BLOCKS, RACE_EVERY_S = 5, 0.25  # in ten seconds more than an HTLC has, in a round trip next to none
 EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.commands.explore.emergencies`
 INVALID_SHARE = 0.35  # of everyday networks whose peers also offer invalid HTLCs
+BITCOIND_WALLET_SHARE = 0.3  # of seeds; those with a wallet fault have bitcoind's wallet too
 BITCOIND_SHARE = 0.3  # of seeds with mixed faults, in which the hub's bitcoind or wallet fails too
 WITHDRAW_SHARE = 0.25  # of seeds without force closes
 OTHER, BEYOND = "other", "beyond"
@@ -75,6 +76,9 @@ def scenario_of(seed: int) -> Scenario:
     """What is explored where no file is named: a small network of this seed, in everyday use or in an emergency."""
     draw = random.Random(f"emergency {seed}")
     topology, workloads = emergency(draw) if draw.random() < EMERGENCY_SHARE else _everyday(seed)
+    if random.Random(f"wallet kind {seed}").random() < BITCOIND_WALLET_SHARE:
+        cluster = msgspec.structs.replace(topology.cluster, wallet_kind="bitcoind")
+        topology = msgspec.structs.replace(topology, cluster=cluster)
     return Scenario(
         name="explore",
         claim="Whatever breaks, no msat is lost.",
@@ -221,7 +225,10 @@ def _faults(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload
     faults = list((_alone if is_alone else _mixed)(scenario, seed, end_s))
     yield from faults
     if not is_alone:
-        yield from _bitcoind(seed, end_s)
+        is_builtin = scenario.topology.cluster.wallet_kind == "builtin"
+        yield from (
+            each for each in _bitcoind(seed, end_s) if not (is_builtin and isinstance(each, wl.WalletFault))
+        )
     if not any(isinstance(each, wl.ByForce) for each in (*scenario.workloads, *faults)):
         yield from _withdrawals(scenario, seed, end_s)
     yield from _takeovers(scenario, seed, end_s)

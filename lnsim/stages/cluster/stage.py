@@ -15,7 +15,7 @@ from lnsim.peers.foreign.bitcoind import Bitcoind, version
 from lnsim.peers.foreign.neighbourhood import Neighbourhood
 from lnsim.peers.foreign.programs import require
 from lnsim.peers.gauges import Measured, answered
-from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Hub, Purse
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, MINER, Hub, Purse
 from lnsim.peers.peer import peer_config
 from lnsim.peers.worker.fleet import Host
 from lnsim.process.api_client import CallFailed
@@ -26,7 +26,7 @@ from lnsim.process.waiting import all_of
 from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.clusters import BACKENDS
 from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario
-from lnsim.scenario.network import node_names, node_settings, wallets
+from lnsim.scenario.network import node_names, node_settings, wallet_kind, wallet_settings, wallets
 from lnsim.scenario.stage import Chain, LinkState, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.stages.cluster import link_proxy
@@ -201,10 +201,13 @@ class ClusterStage(RealStage):
 
     async def _start_hub(self) -> None:
         hub, spec = self.cluster, self.scenario.topology
-        await hub.start_chain(self._purses(), self._neighbours.total_sat)
+        purses = self._purses()
+        purse, is_builtin = purses[HUB], wallet_kind(self.scenario) == "builtin"
+        later_sat = self._neighbours.total_sat + is_builtin * purse.coins * purse.coin_sat
+        await hub.start_chain(purses | {HUB: Purse(0)} if is_builtin else purses, later_sat)
         endpoint = hub.endpoint
         calls = rpc_calls(endpoint["rpc_url"], endpoint["user"], endpoint["password"])
-        self.chain = self._neighbours.chain(calls)
+        self.chain = chain = self._neighbours.chain(calls)
         await fill_blocks(self.chain, self.scenario)
         if spec.chain.bitcoind:
             self.versions = {CHAIN: await version(hub.chain)}
@@ -220,6 +223,9 @@ class ClusterStage(RealStage):
             self._neighbours.start(hub, self._say),
             self._others.start(hub),
         )
+        if is_builtin:
+            payer, coins = endpoint.get("miner", MINER), (purse.coins, purse.coin_sat)
+            await chain.endow_builtin(HUB, self._api.call, coins, payer, partial(self._say, "bad"))
 
     async def _start_backends(self) -> None:
         if self._pair is not None and self._postgres is not None:
@@ -235,6 +241,7 @@ class ClusterStage(RealStage):
             "assume_channels_valid": topology.graph is not None,
             **self._serves_admin(name),
             **topology.cluster.backend,
+            **wallet_settings(self.scenario),
         }
 
     def _plant(self, now: Callable[[], float]) -> None:

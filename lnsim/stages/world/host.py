@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 from typing import Any
 
+from lnsim.chain.builtin_funds import BuiltinFunds
 from lnsim.chain.chain_control import FIRST_TIP, nobody
 from lnsim.chain.rpc.protocol import call
 from lnsim.scenario.workloads import HUB
@@ -37,6 +38,7 @@ class WorldHost:
         self.has_lost_data = False
         self.bypassed: set[str] = set()  # peers whose commitment was mined without their knowing
         self.broadcasts = Broadcasts(chain, backends)
+        self.builtin: BuiltinFunds | None = None  # where the hub has the built-in wallet
         self._hub = hub
         self._node = chain.node
         self._bitcoind = chain.bitcoind
@@ -75,7 +77,8 @@ class WorldHost:
         chain = self._node.chain
         unconfirmed = ((e.tx.txid, index) for e in chain.mempool for index in range(len(e.tx.outputs)))
         coins = ((outpoint, chain.coin(outpoint)) for outpoint in (*chain.ledger.coins, *unconfirmed))
-        return {outpoint: coin.sat for outpoint, coin in coins if coin and self._wallet.owns(coin.script)}
+        owns = self._wallet.owns if self.builtin is None else self.builtin.scripts.__contains__
+        return {outpoint: coin.sat for outpoint, coin in coins if coin and owns(coin.script)}
 
     # the disk
 
@@ -135,10 +138,14 @@ class WorldHost:
         return [(invariant, list(dict.fromkeys(violations))) for invariant, violations in found]
 
     def _unspendable(self) -> Iterator[str]:
+        locked: Collection[tuple[bytes, int]] = self._wallet.locked
         known = {coin.outpoint for coin in self._wallet.coins()}
+        if self.builtin is not None:  # its balance is checked with the books
+            backend, known = self._backends().get(HUB), set(self._utxos())
+            locked = () if backend is None else place(backend, "wallets.builtin._locked")
         for outpoint, sat in self._utxos().items():
             name = f"{HUB}: UTXO {outpoint[0][::-1].hex()[:8]}:{outpoint[1]} of {sat:,} sat"
-            if outpoint in self._wallet.locked:
+            if outpoint in locked:
                 yield f"{name} is still locked"
             elif outpoint not in known:
                 yield f"{name} is unspent on-chain, and its wallet counts it as spent"

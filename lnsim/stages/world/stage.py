@@ -20,12 +20,12 @@ from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
-from lnsim.scenario.network import node_names, node_settings, wallets
+from lnsim.scenario.network import node_names, node_settings, wallet_kind, wallet_settings, wallets
 from lnsim.scenario.policies import ends
 from lnsim.scenario.stage import Chain, LinkState, Stage, fill_blocks
 from lnsim.scenario.workloads import STANDBY, InvalidHtlcs
 from lnsim.stages.cluster.standby import note_takeover
-from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.chain import MINER, WorldChain
 from lnsim.stages.world.checks.audit import Audit
 from lnsim.stages.world.checks.departed import unforgotten
 from lnsim.stages.world.checks.idle import may_lose_sessions
@@ -79,8 +79,9 @@ class WorldStage(Stage):
         purses = wallets(scenario.topology)
         blocks = MINED + sum(coins * sat for coins, sat in purses.values()) // COINBASE_SAT
         self._chain = WorldChain(self.world, blocks)
-        self._chain.endow(purses)
-        self.chain = chain_control.embedded(self._chain.node)
+        self._purse = purses[HUB] if wallet_kind(scenario) == "builtin" else None
+        self._chain.endow(purses | {HUB: (0, 0)} if self._purse else purses)
+        self.chain = self._control = chain_control.embedded(self._chain.node)
         self._deltas: tuple[Delta, ...] = ()  # of the graph around, made once
         self._clusters = self._make_clusters()
         self._hub = self._clusters[HUB]
@@ -102,6 +103,11 @@ class WorldStage(Stage):
         await fill_blocks(self.chain, self.scenario)
         for cluster in self._clusters.values():
             await cluster.start()
+        if self._purse:
+            await self._control.endow_builtin(
+                HUB, self._hub.api.call, self._purse, MINER, self.world.complain
+            )
+            self.host.builtin = self._control.builtin[HUB]
         self.hub_id = self._hub.node_id
         crew = Crew(
             nodes=tuple((g, name) for g, spec in self._specs.items() for name in _nodes(g, spec)),
@@ -253,6 +259,7 @@ class WorldStage(Stage):
         for port, (name, spec) in enumerate(specs.items(), PORT):
             address = f"127.0.0.1:{port}"
             own = {**msgspec.to_builtins(self._config(name)), "announce_addresses": [address], **spec.backend}
+            own |= wallet_settings(self.scenario) if name == HUB else {}
             policies = [end.policy for end in ends(topology) if end.node == name and end.policy]
             config = msgspec.convert(own, BackendConfig)
             clusters[name] = WorldCluster(ground, name, address, spec, config, policies)
