@@ -284,10 +284,10 @@ class Backend:
         spawn = self.runtime.spawn
         self._tasks = [
             spawn(self.journal.run(), "journal"),
-            spawn(self.wallets.run(), "wallet"),
             spawn(self.chain.run(), "chain"),
             spawn(self._sweep(), "sweep"),
         ]
+        self.wallets.start()
         if self.bitcoinds is not None:
             self.bitcoinds.on_switch = self.chain.broadcast_again
         spawn(self.recovery.begin(), "recovery")
@@ -365,6 +365,7 @@ class Backend:
                 await self._settle()
         for task in self._tasks:
             task.cancel()
+        self.wallets.stop()
         if self.bitcoinds is not None:
             self.bitcoinds.stop()
         self.recovery.backups.stop()

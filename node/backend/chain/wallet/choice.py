@@ -77,7 +77,7 @@ class Wallets:
         self.network = config.network
         self.bitcoind = wallet_of(client)
         self.builtin: BuiltinWallet | None = None
-        self._opened = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
         self.reserve_sat: Callable[[], int] = int
         self.kind = kind_of(config, stored_kind(store), is_named=names_wallet(client))
         self.was_moved = store.meta(KEY) == MOVED
@@ -157,13 +157,15 @@ class Wallets:
             known,
             lambda: self.reserve_sat(),  # noqa: PLW0108 - it is set later
         )
-        self._opened.set()
         return self.builtin
 
-    async def run(self) -> None:
-        await self._opened.wait()
-        assert self.builtin is not None
-        await self.builtin.run()
+    def start(self) -> None:
+        if self.builtin is not None:
+            self._task = self._runtime.spawn(self.builtin.run(), "builtin wallet")
+
+    def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
 
     async def prepare_builtin(self) -> BuiltinWallet:
         """The built-in wallet, beside bitcoind's until the node moves to it. Raises Refused."""
@@ -172,7 +174,9 @@ class Wallets:
             if self.builtin is None:
                 state = self._first_state(tip, is_new_seed=self._config.wallet.birthday_height is None)
                 stored.write_state(self._journal, state)
-                return self._open(state, [])
+                opened = self._open(state, [])
+                self.start()
+                return opened
         return self.builtin
 
     def switch(self) -> None:
