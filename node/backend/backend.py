@@ -15,6 +15,7 @@ from node.backend.chain.chain_start import ChainStart, outlook_of
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.chain.wallet.choice import Wallets, note_new_seed
 from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.migration import Migration
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher, Hints
 from node.backend.channels.arrears import Arrears
@@ -137,6 +138,9 @@ class Backend:
         self.waits_for = ""  # before it has started
         self._build(identity.channel_seed(seed), identity.backup_secret(seed))
         self.wallets = Wallets(runtime, self.journal, config, client, store, seed)
+        self.migration = Migration(
+            self.journal, self.channels, self.client, self.wallets, lambda: self.chain, config.network
+        )
         if not had_seed and self.wallets.kind == "builtin":
             note_new_seed(store, self.node_id)
         self.membership = Membership(
@@ -262,7 +266,7 @@ class Backend:
             self.channels,
             self.client,
             watcher,
-            ChainNews(self.books.events, self.htlcs, self.keeper),
+            ChainNews(self.books.events, self.htlcs, self.keeper, self.migration.wake),
             outlook,
             self.store,
             self.wallets,
@@ -286,6 +290,7 @@ class Backend:
             spawn(self.journal.run(), "journal"),
             spawn(self.chain.run(), "chain"),
             spawn(self._sweep(), "sweep"),
+            spawn(self.migration.run(), "wallet migration"),
         ]
         self.wallets.start()
         if self.bitcoinds is not None:
@@ -329,6 +334,7 @@ class Backend:
             self.recovery.depot,
             self.recovery.backups,
             self._past,
+            self.migration,
         ):
             part.load(self.store)
 

@@ -86,7 +86,10 @@ class ChannelNews:
 class ChainNews:
     """Implements `channels_on_chain.ChainHandler`."""
 
-    def __init__(self, events: Events, htlcs: Htlcs, keeper: GraphKeeper) -> None:
+    def __init__(
+        self, events: Events, htlcs: Htlcs, keeper: GraphKeeper, wake_migration: Callable[[], None]
+    ) -> None:
+        self._wake_migration = wake_migration
         self._events = events
         self._htlcs = htlcs
         self._keeper = keeper
@@ -96,6 +99,7 @@ class ChainNews:
         self._htlcs.reach(height)
         self._keeper.look_again()
         self._keeper.prune(height, time_s)
+        self._wake_migration()
 
     def caught_up(self, unread: Collection[object]) -> None:
         self._htlcs.caught_up(unread)

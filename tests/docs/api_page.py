@@ -14,6 +14,7 @@ import msgspec.inspect as mi
 from backend_bench import START_S, Bench
 from field_pages import default, leaves, type_name
 from incoming_payments import AMOUNT_MSAT, PREIMAGE, pay
+from ledgers import EmbeddedLedger
 from markup import page, table
 from road import Road
 from strangers import Strangers
@@ -63,7 +64,7 @@ TITLES = {
     "AttemptCalls": "Payment attempts", "PairCalls": "Mission control",
     "RouteCalls": "Routes", "FeeCalls": "Routing policy", "BookCalls": "History and events",
     "WalletCalls": "Wallet and message signing", "CoinCalls": "UTXOs and transactions", "LookupCalls": "Lookups",
-    "PsbtCalls": "PSBT funding", "SigningCalls": "Signed messages",
+    "UpkeepCalls": "Wallet status, rescan and migration", "PsbtCalls": "PSBT funding", "SigningCalls": "Signed messages",
     "DetailCalls": "Details for dashboards", "BackupCalls": "Channel backups", "MessageCalls": "Custom messages",
     "ForwardCalls": "HTLC interceptor", "LedgerCalls": "Accounts",
 }  # fmt: skip
@@ -75,6 +76,7 @@ LIKE = {
     "sendtoroute": "keysend",
     "openmany": "open",
     "fundpsbt": "open",
+    "splitreserve": "rbf",
 }
 
 
@@ -119,9 +121,26 @@ async def member_responses(road: Road) -> dict[str, object]:
     return found
 
 
+async def upkeep_responses(road: Road) -> dict[str, object]:
+    """From a third backend, which moves from bitcoind's wallet to the built-in one."""
+    ledger = EmbeddedLedger()
+    node = Road(await Bench(road.bench.directory.with_name("moving"), ledger).start())
+    ledger.give(100_000)
+    txid = (await node.ask("withdraw", address=ledger.rpc("getnewaddress"), amount_sat=20_000))["txid"]
+    ledger.evict(txid)
+    found = {"abandon": await node.ask("abandon", txid=txid)}
+    for name in ("migratewallet", "rescan", "walletstatus", "descriptors"):
+        found[name] = await node.ask(name)
+    await node.mine(1)
+    found["finishmigration"] = await node.ask("finishmigration")
+    await node.bench.drop()
+    ledger.end()
+    return found
+
+
 async def responses(road: Road) -> dict[str, object]:
     """One of every call. Those that need arguments, or a certain moment, are made here; the others at the end."""
-    found = await member_responses(road)
+    found = await member_responses(road) | await upkeep_responses(road)
 
     async def ask(name: str, **arguments):
         found[name] = await road.ask(name, **arguments)
@@ -190,6 +209,7 @@ async def _wallet_and_peers(road: Road, ask) -> object:
     await ask("withdrawfee", outputs={address: 30_000})
     await ask("withdrawmany", outputs={address: 30_000})
     txid = (await ask("withdraw", address=address, amount_sat=20_000))["txid"]
+    txid = (await ask("rbf", txid=txid, feerate_per_kw=4_000))["txid"]
     await ask("label", txid=txid, label="rent")
     (sent,) = await ask("transactiondetails", txids=[txid])
     await ask("broadcast", tx=sent["tx"])

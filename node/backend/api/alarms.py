@@ -6,6 +6,7 @@ from node.backend.api.bitcoinds import bitcoind_troubles
 from node.backend.api.members import troubles
 from node.backend.api.node import Node
 from node.backend.api.views import View
+from node.backend.api.wallet_alarms import wallet_troubles
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
 from node.channel.model import ENDED, Phase
 
@@ -28,7 +29,7 @@ def alarms(node: Node) -> Iterator[View]:
         )
     if not node.switchboard.links:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
-    for text, remedy, is_urgent in (*bitcoind_troubles(node), *troubles(node)):
+    for text, remedy, is_urgent in (*bitcoind_troubles(node), *troubles(node), *wallet_troubles(node)):
         yield _alarm(text, remedy, urgent=is_urgent)
     yield from _stale(node)
     if failure := node.recovery.backups.failure:

@@ -18,6 +18,7 @@ from node.backend.api.calls.payment_calls import PaymentCalls
 from node.backend.api.calls.psbt_calls import PsbtCalls
 from node.backend.api.calls.route_calls import RouteCalls
 from node.backend.api.calls.signing_calls import SigningCalls
+from node.backend.api.calls.upkeep_calls import UpkeepCalls
 from node.backend.api.calls.wallet_calls import WalletCalls
 
 
@@ -36,6 +37,7 @@ class Commands(
     WalletCalls,
     SigningCalls,
     CoinCalls,
+    UpkeepCalls,
     LookupCalls,
     DetailCalls,
     BackupCalls,
@@ -81,6 +83,7 @@ READS = frozenset(
         "ledger",
         "events",
         "wallet",
+        "walletstatus",
         "transactions",
         "coins",
         "verifymessage",

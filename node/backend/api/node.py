@@ -9,6 +9,7 @@ from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.migration import Migration
 from node.backend.channels.channels import Channels
 from node.backend.channels.openings import Openings
 from node.backend.graph.announcer import Announcer
@@ -43,6 +44,7 @@ class Node(Protocol):
     stop_requested: Event
     client: ChainClient
     wallets: Wallets
+    migration: Migration
     store: Store
     journal: Journal
     chain: ChannelsOnChain

@@ -65,8 +65,8 @@ class CoinCalls(Calls):
         return {}
 
     async def coins(self) -> list[View]:
-        """List the wallet's spendable UTXOs, including unconfirmed and leased ones."""
-        leases = self._node.chain.fundings.leases.held
+        """List the wallet's spendable UTXOs, including unconfirmed and leased ones, with their transactions' labels."""
+        leases, labels = self._node.chain.fundings.leases.held, dict(await self._read(LABELS.all.read))
         return [
             {
                 "txid": coin.outpoint[0][::-1].hex(),
@@ -78,6 +78,7 @@ class CoinCalls(Calls):
                 "lease": {"holder": lease.holder, "until_s": lease.until_s}
                 if (lease := leases.get(coin.outpoint))
                 else None,
+                "label": labels.get(coin.outpoint[0], ""),
             }
             for coin in await self._node.wallet.wallet_coins()
         ]

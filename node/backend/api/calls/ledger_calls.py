@@ -1,6 +1,9 @@
 """The call that accounts are made from."""
 
+from contextlib import suppress
 from functools import partial
+
+from msgspec.structs import replace
 
 from node.backend.api import views
 from node.backend.api.calls.calls import Calls
@@ -8,8 +11,10 @@ from node.backend.api.listing import AT_ONCE, listed
 from node.backend.api.views import View
 from node.backend.books.entries import Entry, Kind
 from node.backend.books.ledger import Ledger
+from node.backend.chain.bitcoind.chain_client import RpcError
 from node.backend.store.tables import CLOSED_CHANNELS, LABELS, ChannelRow, Rows
 from node.bitcoin.addresses import address_of
+from node.bitcoin.wallet_transaction import WalletTransaction
 from node.channel.model import Channel, decode
 from node.channel.onchain.claims import outputs
 from node.runtime.in_turns import in_turns
@@ -31,7 +36,7 @@ class LedgerCalls(Calls):
         live = {name: (record.channel, record.key_index) for name, record in node.channels.by_id.items()}
         stranded = [row for row in node.receiving.unsettled() if row.state.awaits_chain]
         channels = await self._closed() | live
-        wallet = await node.wallet.wallet_transactions()
+        wallet = await self._transactions()
         ledger = Ledger(wallet)
         async for some in in_turns(channels.values(), CHANNELS_A_TURN):
             for ch, key_index in some:
@@ -52,6 +57,18 @@ class LedgerCalls(Calls):
             "stranded": [views.received(row) for row in stranded],
             "days": [views.day(row) for row in days],
         }
+
+    async def _transactions(self) -> list[WalletTransaction]:
+        """Of both wallets, during and after a migration, for as long as bitcoind's is there."""
+        wallets = self._node.wallets
+        current = await wallets.current.wallet_transactions()
+        if wallets.kind == "bitcoind":
+            other = [] if wallets.builtin is None else await wallets.builtin.wallet_transactions()
+            return _merged(current, other)
+        with suppress(RpcError):
+            if wallets.was_moved:
+                return _merged(await wallets.bitcoind.wallet_transactions(), current)
+        return current
 
     async def _closed(self) -> dict[ChannelId, tuple[Channel, int]]:
         found: dict[ChannelId, tuple[Channel, int]] = {}
@@ -76,6 +93,14 @@ class LedgerCalls(Calls):
             _shown(each, time_s(each), network, labels.get(each.txid, ""))
             for each in sorted(entries, key=order)
         )
+
+
+def _merged(old: list[WalletTransaction], new: list[WalletTransaction]) -> list[WalletTransaction]:
+    found = {each.tx.txid: each for each in old}
+    for each in new:
+        known = found.setdefault(each.tx.txid, each)
+        found[each.tx.txid] = replace(known, ours=known.ours | each.ours)
+    return list(found.values())
 
 
 def _closed_after(channel_id: bytes, store: Rows) -> list[ChannelRow]:

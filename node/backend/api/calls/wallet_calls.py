@@ -10,7 +10,7 @@ from node.backend.api.wanted import MAX_SAT, checked_label, purse_of
 from node.backend.chain.bitcoind.chain_client import AddressType, ChainUnavailable
 from node.backend.chain.wallet.fundings import named
 from node.backend.channels.batch import Purse
-from node.backend.store.tables import LABELS, LabelRow
+from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow
 from node.bitcoin.transaction import Output, parse
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import ErrorCode, Invalid, MalformedMessage, Refused
@@ -182,6 +182,39 @@ class WalletCalls(Calls):
             txid, fee_sat = await _sent(
                 chain.manual.cpfp(outpoint, given.feerate(feerate_per_kw), max_fee_sat)
             )
+        return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
+
+    async def rbf(
+        self, *, txid: str, feerate_per_kw: int, max_fee_sat: int | None = None, less_fee: bool = False
+    ) -> View:
+        """Replace an unconfirmed withdrawal by one at a higher feerate (RBF). It keeps its label.
+
+        The change pays the difference, or with `less_fee` the payee. A funding transaction is refused: use `cpfp`.
+        """
+        name, chain = given.hexed(txid, "txid")[::-1], self._node.chain
+        labels = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
+        async with chain.reserve.spending:
+            replacing = chain.manual.rbf(name, given.feerate(feerate_per_kw), max_fee_sat, less_fee=less_fee)
+            sent, fee_sat = await _sent(replacing)
+        return self._labelled(sent, labels[0].label if labels else "") | {"fee_sat": fee_sat}
+
+    async def abandon(self, *, txid: str) -> View:
+        """Free the inputs of a withdrawal that is in no block and not in the mempool.
+
+        Others may still have it, so it can confirm until one of its inputs is spent.
+        """
+        name = given.hexed(txid, "txid")[::-1]
+        if name in self._node.chain.publisher.waiting:
+            raise Refused(f"txid: {txid} funds, closes or sweeps a channel, and cannot be abandoned")
+        await self._node.wallet.abandon(name)
+        return {}
+
+    async def splitreserve(self, *, feerate_per_kw: int | None = None) -> View:
+        """Pay the wallet itself, so that the anchor reserve is as many UTXOs as `walletstatus` wants."""
+        chain = self._node.chain
+        rate = chain.feerate_per_kw if feerate_per_kw is None else given.feerate(feerate_per_kw)
+        async with chain.reserve.spending:
+            txid, fee_sat = await _sent(chain.manual.split_reserve(rate))
         return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
 
     async def broadcast(self, *, tx: str, label: str = "") -> View:

@@ -181,6 +181,37 @@ async function showNode() {
   ].map((pair) => element("div", {}, ...pairs([pair]))));
 }
 
+// the wallet
+
+const MIGRATION = {
+  funding_reserve: "Migrating: the anchor reserve is moving to the built-in wallet.",
+  sweeping: "Migrating: the rest of bitcoind's wallet is on its way.",
+  watching: "Migrated. Whatever bitcoind's wallet still receives is swept.",
+};
+
+function* walletNotes({ rescan, migration }) {
+  if (rescan) {
+    yield element("p", {}, element("progress", { max: 100, value: rescan.percent, "aria-label": "Rescan" }),
+      ` Rescanning, at block ${count.format(rescan.height)} of ${count.format(rescan.to_height)}. The balance may be incomplete.`);
+  }
+  if (migration) {
+    yield element("p", {}, MIGRATION[migration.state], migration.left_sat ? ` It holds ${count.format(migration.left_sat)} sat.` : "");
+  }
+}
+
+async function showWallet() {
+  const status = await ask("walletstatus");
+  $("wallet-kind").textContent = status.kind === "builtin" ? "built in" : `bitcoind's ${status.name}`;
+  const notes = [...walletNotes(status)];
+  // an alarm says why a wallet does not answer; that is no reason to hide the rest of the page's state
+  const wallet = await ask("wallet").catch((error) => { notes.push(element("p", { class: "soft" }, error.message)); });
+  $("wallet-notes").replaceChildren(...notes);
+  $("wallet").replaceChildren(...(wallet ? [
+    ["confirmed, sat", wallet.confirmed_sat], ["unconfirmed, sat", wallet.unconfirmed_sat],
+    ["anchor reserve, sat", wallet.kept_for_closes_sat], ["free to spend, sat", wallet.free_sat],
+  ] : []).map(([name, value]) => element("div", {}, ...pairs([[name, count.format(value)]]))));
+}
+
 // channels
 
 const BALANCE = ["local", "", "remote"];
@@ -295,4 +326,5 @@ controls = (await (await fetch("settings.json")).json()).controls;
 again(showCluster, EVERY_MS);
 again(showNode, EVERY_MS);
 again(showChannels, CHANNELS_MS);
+again(showWallet, CHANNELS_MS);
 again(listen, EVERY_MS);

@@ -36,10 +36,14 @@ log = logs.get("wallet")
 
 
 def stored_kind(store: Store) -> Kind | None:
+    return kind_in(store.meta(KEY), has_node=store.meta("node_id") is not None)
+
+
+def kind_in(row: bytes | None, *, has_node: bool) -> Kind | None:
     """None in a new database. Releases before 0.3.0 stored none, and had bitcoind's wallet."""
-    if (kind := store.meta(KEY)) is None:
-        return None if store.meta("node_id") is None else "bitcoind"
-    return "bitcoind" if kind == b"bitcoind" else "builtin"
+    if row is None:
+        return "bitcoind" if has_node else None
+    return "bitcoind" if row == b"bitcoind" else "builtin"
 
 
 def kind_of(config: BackendConfig, stored_as: Kind | None, *, is_named: bool = False) -> Kind:

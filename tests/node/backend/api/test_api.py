@@ -120,6 +120,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "startpayment", "startpart", "cancelpayment", "deletepayments", "preimages", "importpairs", "resetpairs",
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",
         "openpsbt", "fundpsbt", "cancelpsbt", "revoketoken",
+        "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",
         "sendmessage", "messages", "token", "remove", "balancers", "renew", "rotate_ca",
     }  # fmt: skip
     assert set(CALLS) >= READS

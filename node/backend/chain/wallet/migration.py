@@ -1,0 +1,285 @@
+"""The move from bitcoind's wallet to the built-in one, with channels open.
+
+1. Part of the coins goes ahead, while bitcoind's wallet is in use and keeps an anchor reserve.
+2. Once that part has confirmed, the node switches wallets.
+3. The rest is swept, and so is whatever comes later: closes and sweeps under way, change, deposits to old addresses.
+
+Only the wish is stored. Each step is derived from the two wallets, and pays from one to the other, so a crash at any
+point repeats a step at worst.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Literal
+
+from msgspec import Struct, msgpack
+
+from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint, RpcError
+from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.wallet.builtin import BuiltinWallet
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.channels.channels import Channels
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META
+from node.bitcoin.addresses import address_of
+from node.bitcoin.transaction import Output, parse, txid
+from node.errors import Already, Refused
+from node.runtime import logs
+from node.wallet import transfer
+from node.wallet.transfer import Transfer
+
+KEY = "wallet_migration"
+RETRY_S = 30.0  # besides each block
+
+Stage = Literal["funding_reserve", "sweeping", "watching"]
+
+log = logs.get("wallet")
+
+
+class Wish(Struct, frozen=True):
+    """Stored from `begin` to `finish`."""
+
+    feerate_per_kw: int | None = (
+        None  # the operator's, until the old wallet was swept once; else the estimate
+    )
+
+
+class Migration:
+    def __init__(
+        self,
+        journal: Journal,
+        channels: Channels,
+        client: ChainClient,
+        wallets: Wallets,
+        chain: Callable[[], ChannelsOnChain],
+        network: str,
+    ) -> None:
+        self._journal = journal
+        self._channels = channels
+        self._client = client
+        self._wallets = wallets
+        self._old = wallets.bitcoind
+        self._started_chain = chain
+        self._network = network
+        self._wish: Wish | None = None
+        self._one = asyncio.Lock()
+        self._due = asyncio.Event()
+        self._has_looked = False
+        self.failure = ""  # of the last step
+        self.on_way: list[bytes] = []  # txids of unconfirmed transfers
+        self.left_sat = 0  # in bitcoind's wallet, when it last answered
+        self.needed_by: list[str] = []  # what may still pay that
+
+    @property
+    def _chain(self) -> ChannelsOnChain:
+        return self._started_chain()
+
+    def load(self, store: Store) -> None:
+        if (data := store.meta(KEY)) is not None:
+            self._wish = msgpack.decode(data, type=Wish)
+
+    @property
+    def stage(self) -> Stage | None:
+        """None unless one has begun and is not finished."""
+        if self._wish is None:
+            return None
+        if self._wallets.kind == "bitcoind":
+            return "funding_reserve"
+        is_stuck = self.failure and (self.left_sat or not self._has_looked)
+        return "sweeping" if self.on_way or is_stuck or not self._has_looked else "watching"
+
+    async def begin(self, feerate_per_kw: int | None) -> None:
+        """Returns after the first step; again, it sets the feerate of the next transfers. Raises Refused."""
+        if self._wallets.kind == "builtin" and not self._wallets.was_moved:
+            raise Already("the node has the built-in wallet already")
+        status = await self._old.wallet_status()
+        if status.is_locked or not status.has_private_keys:
+            raise Refused(
+                "bitcoind's wallet cannot sign; unlock it with `bitcoin-cli walletpassphrase`, and repeat this"
+            )
+        async with self._one:
+            self._store(Wish(feerate_per_kw))
+            await self._wallets.prepare_builtin()
+            await self._journal.stored()
+        await self.step()
+        self.wake()
+
+    async def finish(self) -> None:
+        """Let go of bitcoind's wallet. Raises Refused while it answers and is needed."""
+        await self.step()
+        async with self._one:
+            if self._wish is None:
+                raise Already("no migration is under way")
+            if self.stage == "funding_reserve" or self.on_way:
+                raise Refused("the coins are still on their way; wait until they have confirmed")
+            with suppress(RpcError):  # it is gone, and the operator says so
+                await self._old.wallet_status()
+                if reasons := [*filter(None, [self.failure]), *self.needed_by]:
+                    raise Refused(f"bitcoind's wallet is still needed: {'; '.join(reasons)}")
+            self._store(None)
+            await self._journal.stored()
+        log.info("wallet_migration_finished")
+
+    def _store(self, wish: Wish | None) -> None:
+        self._wish = wish
+        if wish is None:
+            self._journal.write(META.delete, KEY)
+        else:
+            self._journal.write(META.put, KEY, msgpack.encode(wish))
+
+    def wake(self) -> None:
+        """With each block."""
+        if self._wish is not None:
+            self._due.set()
+
+    async def run(self) -> None:
+        while True:
+            self._due.clear()
+            await self.step()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_S if self.failure else None):
+                    await self._due.wait()
+
+    async def step(self) -> None:
+        async with self._one:
+            if self._wish is None:
+                return
+            try:
+                await self._step(await self._wallets.prepare_builtin())
+            except Refused as error:
+                if str(error) != self.failure:
+                    log.warning("wallet_migration_waits", why=str(error))
+                self.failure = str(error)
+            else:
+                self.failure = ""
+
+    async def _step(self, new: BuiltinWallet) -> None:
+        await self._look(new)
+        if self._wallets.kind == "bitcoind":
+            if self.on_way or await self._send_reserve(new):
+                return
+            await self._check_no_funding_waits()
+            await self._chain.use_builtin_wallet()
+        if (rest := transfer.sweep(await self._free_coins(), self._feerate_per_kw)) is not None:
+            await self._send(new, rest)
+            self._store(Wish())
+        await self._look(new)
+        self._has_looked = True
+
+    @property
+    def _feerate_per_kw(self) -> int:
+        return (self._wish and self._wish.feerate_per_kw) or self._chain.feerate_per_kw
+
+    async def _send_reserve(self, new: BuiltinWallet) -> bool:
+        """Whether the built-in wallet lacks an anchor reserve, which is then sent. Raises Refused."""
+        reserve, fundings = self._chain.reserve, self._chain.fundings
+        has_confirmed = any(each.output.confirmations for each in await new.wallet_coins())
+        if (
+            has_confirmed
+            or not (wanted_sat := reserve.wanted_sat())
+            or self.left_sat < transfer.MIN_SPLIT_SAT
+        ):
+            return False
+        async with reserve.spending, fundings.exclusive():
+            if reserve.promised_sat:
+                raise Refused("a channel is being opened; the move goes on afterwards")
+            if (
+                part := transfer.first_part(await self._free_coins(), wanted_sat, self._feerate_per_kw)
+            ) is None:
+                raise Refused(
+                    f"at {self._feerate_per_kw} sat/kw, the confirmed and unleased UTXOs of bitcoind's wallet cannot "
+                    "pay for an anchor reserve; wait for a block, or use a lower feerate"
+                )
+            await self._send(new, part)
+        return True
+
+    async def _check_no_funding_waits(self) -> None:
+        """Only the wallet in use can bump one by CPFP. Raises Refused."""
+        fundings = (
+            record.channel.funding for record in self._channels.by_id.values() if record.channel.is_opener
+        )
+        waiting = {each.txid for each in fundings if each is not None and not each.height}
+        for name in await self._old.unconfirmed_txids() if waiting else ():
+            if name in waiting and await self._client.mempool_entry(name) is not None:
+                raise Refused(f"the funding transaction {name[::-1].hex()} has to confirm first")
+
+    async def _free_coins(self) -> dict[Outpoint, int]:
+        """Confirmed ones alone: a child would pin a sweep, and die with a deposit that is replaced."""
+        fundings = self._chain.fundings
+        return {
+            coin.outpoint: coin.output.sat
+            for coin in await self._old.wallet_coins()
+            if coin.output.confirmations
+            and not fundings.is_reserved(coin.outpoint)
+            and not self._chain.publisher.spenders_of(coin.outpoint)
+            and coin.outpoint not in fundings.leases.held
+        }
+
+    async def _send(self, new: BuiltinWallet, part: Transfer) -> None:
+        output = Output(part.sat, await new.new_script())
+        await self._journal.stored()
+        made = await self._old.draft_payment(
+            output, self._feerate_per_kw, part.coins, less_fee=True, locktime=self._chain.height
+        )
+        new.published(made.tx, is_funding=False)
+        await self._old.send(made.tx)
+        self.on_way.append(txid(made.tx))
+        log.info("wallet_migration_sent", txid=txid(made.tx)[::-1].hex(), sat=part.sat, fee_sat=made.fee_sat)
+
+    async def _look(self, new: BuiltinWallet) -> None:
+        """What is on its way, what is left, and what may still come."""
+        on_way, others = [], []
+        for name in await self._old.unconfirmed_txids():
+            raw = await self._old.wallet_transaction(name)
+            if await self._is_transfer(new, raw):
+                on_way += [name] if await self._keep_alive(raw) else []
+            elif await self._client.mempool_entry(name) is not None:
+                others.append(f"its transaction {name[::-1].hex()} is unconfirmed")
+        left_sat = sum(coin.output.sat for coin in await self._old.wallet_coins())
+        if locked := await self._old.locked():
+            others.append(f"{len(locked)} of its UTXOs are locked")
+        if immature_sat := await self._old.immature_balance():
+            others.append(f"{immature_sat} sat in it are immature")
+        paying = list(self._payers())
+        self.needed_by = [
+            *others,
+            *dict.fromkeys([why for why, script in paying if await self._is_old(script)]),
+        ]
+        self.on_way, self.left_sat = on_way, left_sat
+
+    async def _is_transfer(self, new: BuiltinWallet, raw: bytes) -> bool:
+        (to_new,) = await new.wallet_details([raw], self._network)
+        (from_old,) = await self._old.wallet_details([raw], self._network)
+        return bool(to_new.our_outputs) and len(from_old.our_inputs) == len(parse(raw).inputs)
+
+    async def _keep_alive(self, raw: bytes) -> bool:
+        """Whether the mempool has it. One that it will not have gives its coins back, for a transfer at today's feerate."""
+        if await self._client.mempool_entry(txid(raw)) is not None:
+            return True
+        try:
+            await self._old.send(raw)
+        except RpcError:
+            await self._old.abandon(txid(raw))
+            return False
+        return True
+
+    async def _is_old(self, script: bytes) -> bool:
+        address = address_of(script, self._network)
+        return address is not None and await self._old.is_mine(address)
+
+    def _payers(self) -> Iterator[tuple[str, bytes]]:
+        """Scripts that channels are bound to pay, or have paid in a block that a reorg may still undo."""
+        for record in self._channels.by_id.values():
+            ch = record.channel
+            name = f"channel {ch.channel_id.hex()}"
+            if ch.is_on_chain:
+                continue
+            if ch.closing is not None and ch.closing.local_script:
+                yield f"the cooperative close of {name} pays it", ch.closing.local_script
+            elif ch.local.upfront_shutdown_script:
+                yield f"{name} has it as its upfront shutdown script", ch.local.upfront_shutdown_script
+        for name in self._chain.publisher.waiting:
+            for output in parse(claim).outputs if (claim := self._chain.publisher.claim(name)) else ():
+                yield f"the sweep {name[::-1].hex()} pays it", output.script
