@@ -82,9 +82,14 @@ def asks(command: Callable[Concatenate[Node, P], None]) -> Callable[..., None]:
     ]
     shared.append(inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context))
     keyword = [each.replace(kind=inspect.Parameter.KEYWORD_ONLY) for each in own]
-    asking.__signature__ = inspect.Signature([*keyword, *shared])  # type: ignore[attr-defined]  # typer reads it
-    asking.__annotations__ = {each.name: each.annotation for each in [*keyword, *shared]}
+    declare(asking, [*keyword, *shared])
     return asking
+
+
+def declare(command: Callable[..., None], parameters: list[inspect.Parameter]) -> None:
+    """Have typer give these arguments and options to a command that takes any."""
+    command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]  # typer reads it
+    command.__annotations__ = {each.name: each.annotation for each in parameters}
 
 
 def _source(context: typer.Context, option: str) -> str:

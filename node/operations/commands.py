@@ -7,16 +7,25 @@ from typing import Annotated, Any
 
 import typer
 
-from node.errors import Refused
-from node.operations import daily, database, history, maintenance, members, psbt, routing, wallet
+from node.operations import (
+    coins,
+    daily,
+    database,
+    history,
+    maintenance,
+    members,
+    psbt,
+    recovery,
+    routing,
+    wallet,
+    wallet_upkeep,
+)
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
 from node.operations.doctor.command import doctor
 from node.operations.durations import seconds
 from node.operations.launch import commands as launch
 from node.operations.render import commands as render
-from node.runtime.config.default_files import find_node_configs
-from node.runtime.config.model import load_backend
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
@@ -26,6 +35,8 @@ def register(app: typer.Typer) -> None:
     daily.register(app)
     history.register(app)
     wallet.register(app)
+    coins.register(app)
+    wallet_upkeep.register(app)
     app.add_typer(psbt.app, name="psbt", rich_help_panel="On-chain wallet")
     routing.register(app)
     maintenance.register(app)
@@ -33,8 +44,8 @@ def register(app: typer.Typer) -> None:
     render.register(app)
     for asking in (cluster, drain, undrain):
         app.command(rich_help_panel="Cluster")(asks(asking))
-    for command in (doctor, recover):
-        app.command(rich_help_panel="Monitoring and maintenance")(command)
+    app.command(rich_help_panel="Monitoring and maintenance")(doctor)
+    recovery.register(app)
     app.add_typer(database.app, name="db", rich_help_panel="Monitoring and maintenance")
     bundles = typer.Typer(no_args_is_help=True, help="Build a deployment bundle for a cloud platform.")
     bundles.command()(beanstalk)
@@ -77,31 +88,6 @@ def undrain(
     """Let a drained frontend accept peers again."""
     node("undrain", frontend=frontend)
     typer.echo(f"{frontend}: serves again")
-
-
-def recover(
-    config: Annotated[
-        Path | None, typer.Argument(help="Configuration of the running node. By default, this host's.")
-    ] = None,
-    backup: Annotated[Path | None, typer.Argument(help="A static channel backup to import.")] = None,
-    peer: Annotated[
-        list[str] | None,
-        typer.Option(
-            help="NODE_ID@HOST:PORT of a peer that may hold our backup in peer storage. Repeatable."
-        ),
-    ] = None,
-) -> None:
-    """Recover channel balances from a static channel backup, and show the progress."""
-    if (config := config or next(iter(find_node_configs()), None)) is None:
-        raise Refused("this host has no configuration in /etc/lnnode or ~/.lnnode; name the node's file")
-    place, node = load_backend(config), Node("", config=config)
-    for each in peer or ():
-        node("connect", node_id=each)
-    channels = node("recover", source=str(backup.absolute()) if backup else "")
-    for channel in channels:
-        typer.echo(f"{channel['channel_id']}  with {channel['node_id']}: {channel['state']}")
-    done = sum(channel["state"] == "done" for channel in channels)
-    typer.echo(f"{len(channels)} channels lost, {done} of them done; the wallet is {place.bitcoind.wallet!r}")
 
 
 def _show(view: dict[str, Any], *, as_json: bool) -> None:

@@ -40,7 +40,7 @@ def migrate(
     url = _url(settings, to)
     from node.backend.store import transfer  # noqa: PLC0415 - of an extra
 
-    _become_owner(settings.directory)
+    become_owner(settings.directory)
     move = transfer.to_sqlite if to == SQLITE else transfer.to_postgres
     move(settings, url, typer.echo, SystemRuntime(lambda *_: None).entropy)
     file = config or "the configuration"
@@ -70,7 +70,7 @@ def _url(settings: BackendConfig, to: str) -> str:
     return to
 
 
-def _become_owner(directory: Path) -> None:
+def become_owner(directory: Path) -> None:
     """Files that root wrote there would be unreadable for the backend."""
     try:
         owner = directory.stat()

@@ -11,7 +11,7 @@ from node.inputs.text import printable
 GAP = "  "
 INDENT = "    "
 BLANK = ("", "-")
-NUMBER = re.compile(r"-?[\d,]{1,21}(\.\d+)?( %)?|any")
+NUMBER = re.compile(r"[-+]?[\d,]{1,21}(\.\d+)?( %)?|any")
 
 
 class Listing:

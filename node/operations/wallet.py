@@ -1,11 +1,13 @@
 """The wallet on the chain: what is in it, where it is paid, and sending from it."""
 
+from collections.abc import Iterator
 from typing import Annotated, Any
 
 import typer
 
 from node.inputs.amounts import parse_sat
 from node.operations.asking import Node, asks
+from node.operations.coins import coins as list_coins
 from node.operations.daily import (
     AMOUNT_HELP,
     AsJson,
@@ -15,9 +17,9 @@ from node.operations.daily import (
     ask_first,
     print_json,
     print_pairs,
-    print_table,
     spending,
 )
+from node.operations.wallet_upkeep import USUAL_GAP, migration_text, rescan_text
 from node.payment.request import onchain_address
 
 
@@ -31,9 +33,9 @@ def wallet(
     coins: Annotated[bool, typer.Option("--coins", help="List the UTXOs instead.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show the on-chain balance and the anchor reserve."""
+    """Show the on-chain balance, the anchor reserve, and the progress of a rescan or a migration."""
     if coins:
-        _show_coins(node("coins"), as_json=as_json)
+        list_coins(node, as_json)
         return
     seen = node("wallet")
     if as_json:
@@ -46,26 +48,35 @@ def wallet(
             "anchor reserve": f"{seen['kept_for_closes_sat']:,} sat",
             "free to spend": f"{seen['free_sat']:,} sat",
         }
+        | ({"immature": f"{seen['immature_sat']:,} sat"} if seen.get("immature_sat") else {})
+        | dict(_status(node("walletstatus")))
     )
 
 
-def _show_coins(seen: list[dict[str, Any]], *, as_json: bool) -> None:
-    if as_json:
-        print_json(seen)
-        return
-    print_table(
-        ("UTXO", "sat", "confirmations"),
-        (
-            (f"{each['txid']}:{each['output']}", f"{each['sat']:,}", str(each["confirmations"]))
-            for each in seen
-        ),
-        "no UTXOs; send funds to `lnnode address`",
-    )
+def _status(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    if status["kind"] == "builtin":
+        yield "wallet", f"built in, birthday at block {status['birthday_height']}"
+    else:
+        yield "wallet", f'"{status["name"]}" of bitcoind, which the recovery words do not cover'
+    if status["wanted_reserve_utxos"] and status["reserve_utxos"] is not None:
+        yield "reserve UTXOs", f"{status['reserve_utxos']} confirmed, {status['wanted_reserve_utxos']} wanted"
+    if status["rescan"]:
+        yield "rescan", f"{rescan_text(status['rescan'])}; the balance may be incomplete"
+    if status["migration"]:
+        yield "migration", f"{migration_text(status['migration'])}"
+        yield "left in bitcoind", f"{status['migration']['left_sat']:,} sat"
+    if (status["address_gap"] or 0) > USUAL_GAP:
+        yield (
+            "address gap",
+            f"{status['address_gap']} unpaid in a row; raise other wallets' gap limit above that",
+        )
 
 
-def address(node: Node) -> None:
+def address(
+    node: Node, taproot: Annotated[bool, typer.Option("--taproot", help="P2TR instead of P2WPKH.")] = False
+) -> None:
     """Print a new on-chain address."""
-    typer.echo(node("newaddress")["address"])
+    typer.echo(node("newaddress", **({"address_type": "bech32m"} if taproot else {}))["address"])
 
 
 def withdraw(
@@ -75,10 +86,12 @@ def withdraw(
     sat_per_vbyte: SatPerVbyte = None,
     coin: Coins = None,
     yes: Yes = False,
+    label: Annotated[str, typer.Option(help="A label for the transaction.")] = "",
 ) -> None:
     """Send on-chain funds to an address."""
     amount = {} if sat.lower() == "all" else {"amount_sat": parse_sat(sat, "amount")}
     to = onchain_address(to, amount.get("amount_sat"))
     what = f"{amount['amount_sat']:,} sat" if amount else "everything but the anchor reserve"
     ask_first(f"Send {what} to {to}?", yes=yes)
-    typer.echo(f"sent with {node('withdraw', address=to, **amount, **spending(sat_per_vbyte, coin))['txid']}")
+    more = amount | spending(sat_per_vbyte, coin) | ({"label": label} if label else {})
+    typer.echo(f"sent with {node('withdraw', address=to, **more)['txid']}")

@@ -1,40 +1,23 @@
 """`lnnode init` and `lnnode join` without root and without systemd; tests/cluster has them with both."""
 
-import contextlib
-import itertools
-import json
-import os
-import pty
 import re
-import shlex
-import signal
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 import yaml
+from installed_host import BIN, PORT, Place, Terminal, lnnode, running, start
 from ports import free_port
 from typer.testing import CliRunner
 
+from node.backend.store.identity import backup_secret
+from node.channel.static_backup import pack
 from node.cli import app
+from node.crypto.mnemonic import seed_of, words_of
 from node.errors import Refused
+from node.operations.launch.words import ASKED_WORDS
 
 pytestmark = pytest.mark.e2e
 
-BIN = Path(sys.executable).parent
 PASSWORD = "0123 #x: y"  # YAML would make something else of it
-PORT = 19735
-_numbers = itertools.count(1)
-
-
-@contextlib.contextmanager
-def running(*argv, ready: str):
-    with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
-        try:
-            yield next(json.loads(line) for line in process.stdout if ready in line)
-        finally:
-            process.send_signal(signal.SIGKILL)
 
 
 @pytest.fixture(scope="module")
@@ -58,40 +41,9 @@ def bitcoin_dir(tmp_path_factory):
         yield directory
 
 
-class Place:
-    """Stands for a host: a directory and a loopback address."""
-
-    def __init__(self, directory: Path, bitcoin_dir: Path) -> None:
-        self.directory, self.seed, self.config = directory, directory / "seed", directory / "backend.yaml"
-        self.address = f"127.{1 + os.getpid() // 256 % 250}.{os.getpid() % 256}.{next(_numbers)}"
-        self.flags = ["--dir", directory, "--address", self.address, "--port", PORT]
-        self.init_flags = [*self.flags, "--listen", self.address, "--bitcoin-dir", bitcoin_dir]
-
-    def init(self, *flags) -> str:
-        return lnnode("init", *self.init_flags, *flags)
-
-    def join(self, token: str, *flags) -> str:
-        return lnnode("join", token, *self.flags, *flags)
-
-    def files(self) -> dict[Path, bytes]:
-        return {path: path.read_bytes() for path in (self.seed, *self.directory.glob("*.yaml"))}
-
-
 @pytest.fixture
 def host(tmp_path_factory, bitcoin_dir):
     return lambda: Place(tmp_path_factory.mktemp("h") / "n", bitcoin_dir)
-
-
-def lnnode(*argv) -> str:
-    result = CliRunner().invoke(app, list(map(str, argv)), catch_exceptions=False)
-    assert result.exit_code == 0, result.output
-    return result.output
-
-
-def start(printed: str, kind: str, ready: str = ""):
-    """The command that `init` or `join` said to run."""
-    (line,) = re.findall(rf"^  (\S+ {kind} .*)$", printed, re.MULTILINE)
-    return running(*shlex.split(line), ready=f'"ready": "{ready or kind}"')
 
 
 def token_in(printed: str) -> str:
@@ -192,36 +144,89 @@ def test_a_wrong_flag_creates_nothing(host, flags, says):
     assert not place.directory.exists()
 
 
-def test_at_a_terminal_it_asks_for_what_it_cannot_find(host, bitcoin_dir, tmp_path):
-    place, (ours, theirs) = host(), pty.openpty()
+def test_at_a_terminal_it_asks_for_what_it_cannot_find_and_has_the_words_confirmed(
+    host, bitcoin_dir, tmp_path
+):
+    place = host()
     port = (bitcoin_dir / "bitcoin.conf").read_text().rpartition("=")[2].strip()
-    argv = [
-        BIN / "lnnode",
-        "init",
-        *map(str, place.flags),
-        "--frontends",
-        "0",
-        "--bitcoin-dir",
-        tmp_path,
-        "--no-start",
-    ]
-    with subprocess.Popen(
-        argv, stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True
-    ) as process:
-        os.close(theirs)
-        shown = b""
-        for question, answer in (
-            (b"PORT: ", f"http://127.0.0.1:{port}"),
-            (b"user: ", "rpc"),
-            (b"for rpc: ", PASSWORD),
-        ):
-            while not shown.endswith(question):
-                shown += os.read(ours, 1_000)
-            os.write(ours, f"{answer}\n".encode())
-        with contextlib.suppress(OSError):  # it has ended
-            while more := os.read(ours, 1_000):
-                shown += more
-    os.close(ours)
-    assert process.returncode == 0, shown
-    assert PASSWORD.encode() not in shown
+    flags = (*place.flags, "--frontends", 0, "--bitcoin-dir", tmp_path, "--no-start")
+    with Terminal("init", *flags) as terminal:
+        terminal.answer("PORT: ", f"http://127.0.0.1:{port}")
+        terminal.answer("RPC user.*: ", "rpc")
+        terminal.answer("for rpc: ", PASSWORD)
+        listed = terminal.answer("hide them: ", "")
+        words = dict(re.findall(r"(\d+)\. (\w+)", listed))
+        terminal.answer(r"Word \d+: ", "wrong")
+        for _ in range(ASKED_WORDS):
+            (position,) = re.findall(r"Word (\d+): $", terminal.until(r"Word \d+: "))
+            assert not place.seed.exists()
+            terminal.type(words[position])
+    assert terminal.status == 0, terminal.shown
+    assert "check your copy" in terminal.shown
+    assert PASSWORD not in terminal.shown
+    assert seed_of(" ".join(words[str(n)] for n in range(1, 25))).hex() == place.seed.read_text().strip()
     assert yaml.safe_load(place.config.read_text())["bitcoind"]["password"] == PASSWORD
+
+
+def test_words_that_are_not_confirmed_create_no_node(host):
+    place = host()
+    with Terminal("init", *place.init_flags, "--no-start") as terminal:
+        terminal.answer("hide them: ", "")
+        terminal.answer(r"Word \d+: ", "\x04")
+    assert (terminal.status, "discard these words" in terminal.shown) == (2, True)
+    assert not place.seed.exists()
+    assert not place.config.exists()
+
+
+def test_a_script_gets_the_built_in_wallet_and_no_words_in_its_output(host, tmp_path):
+    place, out = host(), tmp_path / "words"
+    printed = place.init("--no-start")
+    settings = yaml.safe_load(place.config.read_text())
+    assert ("wallet" not in settings["bitcoind"], settings["wallet"]["birthday_height"] > 0) == (True, True)
+    with pytest.raises(Refused, match="only at a terminal"):
+        lnnode("words", place.config)
+    printed += lnnode("words", place.config, "--out", out)
+    assert out.stat().st_mode & 0o777 == 0o600
+    assert seed_of(out.read_text()).hex() == place.seed.read_text().strip()
+    assert "recovery words (bip 39)" not in printed.lower()
+    assert out.read_text().strip() not in printed
+
+
+def test_a_seed_file_takes_up_a_restored_wallet_of_bitcoind_as_before(host, tmp_path):
+    (saved := tmp_path / "saved").write_text("ef" * 32)
+    host().init("--wallet", "lnnode", "--no-start")
+    for flags, wallet in (((), "lnnode"), (("--builtin-wallet",), None)):
+        place = host()
+        place.init("--seed", saved, "--no-start", *flags)
+        assert yaml.safe_load(place.config.read_text())["bitcoind"].get("wallet") == wallet
+
+
+def test_recover_writes_nothing_before_words_and_backup_fit(host, tmp_path):
+    place, words, backup = host(), tmp_path / "words", tmp_path / "channels.backup"
+    good = " ".join(words_of(b"a" * 32))
+    backup.write_bytes(pack(backup_secret(b"b" * 32), 1, ()))
+    for text, flags, says in (
+        (f"abandn {good.partition(' ')[2]}", (), 'word 1, "abandn", .* the nearest is "abandon"'),
+        (good, ("--backup", backup), "of another seed"),
+        (good, ("--birthday", 20_240_101), "above bitcoind's best block"),
+    ):
+        words.write_text(text)
+        with pytest.raises(Refused, match=says):
+            lnnode("recover", "--words-file", words, *place.init_flags, *flags)
+    assert not place.directory.exists()
+    place.init("--no-start")
+    before = place.files()
+    with pytest.raises(Refused, match="never overwritten"):
+        lnnode("recover", "--words-file", words, *place.init_flags)
+    with pytest.raises(Refused, match="alias: only for setting a node up"):
+        lnnode("recover", place.config, "--alias", "x")
+    assert place.files() == before
+
+
+def test_recover_at_a_terminal_asks_again_for_a_mistyped_word(host):
+    place, words = host(), words_of(bytes(32))
+    with Terminal("recover", "--words", *place.init_flags, "--no-start") as terminal:
+        terminal.answer("Word 1: ", "abandon abandon abondon abandon")
+        assert 'word 3, "abondon"' in terminal.answer("Word 3: ", " ".join(words[2:]))
+    assert terminal.status == 0, terminal.shown
+    assert place.seed.read_text().strip() == "00" * 32

@@ -4,6 +4,7 @@ import asyncio
 import re
 import shutil
 from pathlib import Path
+from subprocess import PIPE, STDOUT
 
 import pytest
 from cluster_network import build_network
@@ -17,7 +18,7 @@ from lnsim.stages.cluster.cluster import Cluster
 pytestmark = pytest.mark.e2e
 
 MANUAL = Path(__file__).parents[2] / "docs" / "operate" / "backup-recovery.md"
-COMMAND = re.compile(r"^ *((?:lnnode|install|systemctl) .*)$", re.MULTILINE)
+COMMAND = re.compile(r"^ *(lnnode .*)$", re.MULTILINE)
 PEERS = ["alice", "bob"]
 FEES_SAT = 5_000  # of each channel
 BACK_S = 120.0
@@ -29,33 +30,32 @@ def drill() -> list[str]:
 
 
 class Site(Cluster):
-    """An operator's host: /var/lib/lnnode, /etc/lnnode and the user lnnode are the test's, and so is systemd's part."""
+    """A host that was configured by hand, on bitcoind's wallet: /var/lib/lnnode and /etc/lnnode are the test's."""
 
     async def _start_hub(self) -> None:
         self.safe = self.directory / "elsewhere"
         self.safe.mkdir()
         await self.start_chain(dict.fromkeys((HUB, *PEERS), Purse()))
-        await self.run("systemctl start lnnode-backend lnnode-frontend@1")
+        await self.start_units()
+
+    async def start_units(self) -> None:
+        await self.start_backend({"channel_backup": {"command": f"cat > {self.safe}/channels.backup"}})
+        await self.start_frontend("f1", {})
 
     async def run(self, line: str) -> str:
-        if line.startswith("systemctl start "):
-            assert line.split()[2:] == ["lnnode-backend", "lnnode-frontend@1"]
-            await self.start_backend({"channel_backup": {"command": f"cat > {self.safe}/channels.backup"}})
-            await self.start_frontend("f1", {})
-            return ""
         here = {
             "/var/lib/lnnode": str(self.directory / HUB),
             "/etc/lnnode": str(self.directory),
-            "-o lnnode ": "",
+            "lnnode recover": f"lnnode recover {self.directory}/backend.yaml",
             "NODE_ID@HOST:PORT": f"{self.peers[0].node_id}@{self.peers[0].address}",
         }
         for theirs, ours in here.items():
             line = line.replace(theirs, ours)
-        words = [*command("lnnode"), *line.split()[1:]] if line.startswith("lnnode ") else line.split()
+        argv = [*command("lnnode"), *line.split()[1:]]
         process = await asyncio.create_subprocess_exec(
-            *words, cwd=self.safe, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+            *argv, cwd=self.safe, stdin=PIPE, stdout=PIPE, stderr=STDOUT
         )
-        said, _ = await process.communicate()
+        said, _ = await process.communicate((self.safe / "words").read_bytes() if "--words" in argv else b"")
         assert process.returncode == 0, f"{line}: {said.decode()}"
         return said.decode()
 
@@ -64,15 +64,14 @@ class Site(Cluster):
         return await chain.wallet_msat(HUB) // 1_000
 
     async def lose_the_disk(self) -> None:
-        """The seed was copied on the first day, and the backup with each channel."""
-        shutil.copy(self.directory / HUB / "seed", self.safe)
+        """The words were written down on the first day, and the backup with each channel."""
+        await self.run("lnnode words /etc/lnnode/backend.yaml --out words")
         await self.supervisor.stop(["f1", "backend"])
         shutil.rmtree(self.directory / HUB)
-        (self.directory / HUB).mkdir()
 
 
 async def test_every_balance_is_back_after_the_drill(tmp_path) -> None:
-    copy, install, start, look, _ = drill()
+    copy, restore, look, _ = drill()
     site = Site(tmp_path, 1, PEERS, lambda *_: None)
     try:
         await site.start()
@@ -84,8 +83,8 @@ async def test_every_balance_is_back_after_the_drill(tmp_path) -> None:
         assert (site.directory / HUB / "copy.sqlite").stat().st_size
         await site.lose_the_disk()
 
-        for line in (install, start):
-            await site.run(line)
+        assert "Start the node" in await site.run(restore)
+        await site.start_units()
 
         async def done() -> bool:
             await site.mine(1)
@@ -100,7 +99,7 @@ async def test_every_balance_is_back_after_the_drill(tmp_path) -> None:
 
 
 async def test_without_the_backup_a_peer_brings_it(tmp_path) -> None:
-    _, install, start, _, ask = drill()
+    *_, ask = drill()
     site = Site(tmp_path, 1, PEERS, lambda *_: None)
     try:
         await site.start()
@@ -113,13 +112,8 @@ async def test_without_the_backup_a_peer_brings_it(tmp_path) -> None:
         await wait_until(kept, BACK_S, "the peers have a copy")
         await site.lose_the_disk()
         (site.safe / "channels.backup").unlink()
-        await site.run(install.replace(" channels.backup", ""))
-        await site.run(start)
         await site.run(ask)
-
-        async def known() -> bool:
-            return len(await site.api.call("recover")) == count
-
-        await wait_until(known, BACK_S, "the peer has brought it")
+        await site.start_units()
+        assert f"{count} channels lost" in await site.run(ask.replace(" --words", ""))
     finally:
         await site.stop()

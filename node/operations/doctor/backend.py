@@ -88,6 +88,7 @@ def contents(config: BackendConfig) -> "Contents":
 
 async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
     from node.backend.store.identity import CHAIN_HASHES  # noqa: PLC0415 - a frontend never needs it
+    from node.operations.doctor import wallet  # noqa: PLC0415 - as above
     from node.operations.doctor.fallbacks import fallbacks  # noqa: PLC0415 - as above
     from node.standalone import chain_client  # noqa: PLC0415 - as above
 
@@ -108,13 +109,8 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
                 int.from_bytes(block[TIME_AT : TIME_AT + TIME_SIZE], "little") - now_s, config.network
             )
         yield await _mempool(client, config.bitcoind.zmq)
-        balance_sat = await client.wallet_balance()
-        yield good(f'wallet: "{config.bitcoind.wallet}" is loaded, {balance_sat} sat')
-        if await client.is_wallet_locked():
-            yield warn(
-                f'wallet: "{config.bitcoind.wallet}" is locked, no channel can be opened',
-                "unlock it with bitcoin-cli walletpassphrase",
-            )
+        async for finding in wallet.examine(config, client):
+            yield finding
     except (Refused, TimeoutError) as error:
         yield (warn if has_fallback else bad)(
             f"chain: {str(error) or 'no answer in time'}",

@@ -6,6 +6,7 @@ from contextlib import closing
 
 import psycopg
 
+from node.backend.chain.wallet import choice
 from node.backend.store.engine import HANDOVER
 from node.backend.store.lease import READ, connect, refusal
 from node.backend.store.postgres_store import VERSION_KEY
@@ -90,7 +91,7 @@ def contents(url: str) -> Contents:
                 )
             facts = {
                 key: bytes(value)
-                for key, value in db.execute(FACTS, (["node_id", VERSION_KEY, COPY, HANDOVER],))
+                for key, value in db.execute(FACTS, (["node_id", VERSION_KEY, COPY, HANDOVER, choice.KEY],))
             }
             ((epoch, commits, holder, left_s),) = db.execute(READ).fetchall()
     except psycopg.Error as error:
@@ -103,6 +104,7 @@ def contents(url: str) -> Contents:
         COPY in facts,
         holder if left_s > 0 else "",
         facts.get(HANDOVER),
+        facts.get(choice.KEY),
     )
 
 

@@ -27,6 +27,7 @@ class Contents(Struct, frozen=True):
     is_copy: bool = False
     leader: str = ""  # HOSTNAME:PID of the backend whose lease is running
     handover: bytes | None = None  # the mark of `lnnode db migrate`
+    wallet_kind: bytes | None = None
 
 
 def node_id_of(config: BackendConfig) -> NodeId:

@@ -41,6 +41,7 @@ class Bitcoind(Struct, frozen=True):
 
     config: BitcoindConfig
     network: str
+    height: int = 0  # of its best header: it may still be downloading blocks
 
 
 def choose(given: BitcoindConfig, local: Iterable[Endpoint], network: str) -> Bitcoind:
@@ -95,7 +96,7 @@ def _named(
             raise Refused(
                 f"bitcoind at {given.url}: no credentials; give {flag}-user and {flag}-password{cookie}"
             )
-        user = config.user or typer.prompt(f"bitcoind's RPC user at {given.url}")
+        user = config.user or typer.prompt(f"{given.url}: bitcoind's RPC user")
         password = config.password or typer.prompt(f"bitcoind's RPC password for {user}", hide_input=True)
         config = replace(config, user=user, password=password)
     try:
@@ -113,11 +114,12 @@ def _completed(given: BitcoindConfig, found: Endpoint) -> BitcoindConfig:
 
 
 def _probe(config: BitcoindConfig, wanted: str) -> Bitcoind:
-    name = _call(config, "getblockchaininfo")["chain"]
+    info = _call(config, "getblockchaininfo")
+    name = info["chain"]
     network = CHAINS[name].network if name in CHAINS else name
     if wanted not in ("", network):
         raise Refused(f"is on {network}, and --network says {wanted}")
-    return Bitcoind(replace(config, zmq=config.zmq or _zmq(config)), network)
+    return Bitcoind(replace(config, zmq=config.zmq or _zmq(config)), network, info["headers"])
 
 
 def _zmq(config: BitcoindConfig) -> str:
@@ -132,6 +134,14 @@ def _zmq(config: BitcoindConfig) -> str:
     if scheme == "tcp" and host in ("*", "0.0.0.0", "[::]"):  # noqa: S104 - read, not bound
         return f"tcp://{join_address(urlsplit(config.url).hostname or '', int(port))}"
     return endpoint.replace("unix:", "ipc://", 1)
+
+
+def has_wallet(config: BitcoindConfig, name: str) -> bool:
+    try:
+        _call(config, "getwalletinfo", wallet=name, timeout_s=WALLET_TIMEOUT_S)
+    except Refused:  # also with -disablewallet, and with an rpcwhitelist that lacks the call
+        return False
+    return True
 
 
 def create_wallet(config: BitcoindConfig) -> None:

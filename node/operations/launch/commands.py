@@ -1,16 +1,22 @@
 """The options of `lnnode init` and `lnnode join`. Each imports what it needs when it runs."""
 
+import inspect
 import ipaddress
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import wraps
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from node.errors import Refused
+from node.operations.asking import declare
 from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import BitcoindConfig, FallbackConfig
+
+if TYPE_CHECKING:
+    from node.operations.launch.init import Restore
 
 PEER_PORT = 9735
 MAX_PORT = 65_000  # the other listeners lie above it
@@ -51,8 +57,18 @@ Wait = Annotated[float, typer.Option("--wait", min=0, help="Seconds to wait for 
 
 
 def register(app: typer.Typer) -> None:
-    for command in (init, join):
-        app.command(rich_help_panel="Setup")(command)
+    @wraps(init)
+    def command(**options: Any) -> None:
+        init(**options)
+
+    declare(command, init_options())
+    for each in (command, join):
+        app.command(rich_help_panel="Setup")(each)
+
+
+def init_options() -> list[inspect.Parameter]:
+    """`recover` takes them too."""
+    return [each for each in inspect.signature(init).parameters.values() if each.name != "restore"]
 
 
 def init(
@@ -92,7 +108,9 @@ def init(
     fallback_password: Annotated[
         str, typer.Option(envvar="LNNODE_FALLBACK_PASSWORD", help="RPC password of the fallbacks.")
     ] = "",
-    wallet: Annotated[str, typer.Option(help="bitcoind wallet to use or create. Default: lnnode.")] = "",
+    wallet: Annotated[
+        str, typer.Option(help="Use or create this wallet of bitcoind, instead of the built-in one.")
+    ] = "",
     seed: Annotated[Path | None, typer.Option(help="Seed file of a node that is being restored.")] = None,
     name: Name = "",
     address: Address = "",
@@ -101,8 +119,13 @@ def init(
     directory: Directory = None,
     start: Start = True,
     wait_s: Wait = WAIT_S,
+    builtin_wallet: Annotated[
+        bool,
+        typer.Option("--builtin-wallet", help="With --seed: use the built-in wallet, whatever bitcoind has."),
+    ] = False,
+    restore: "Restore | None" = None,
 ) -> None:
-    """Set up and start a new node on this host. It is safe to repeat, and never overwrites a seed."""
+    """Set up and start a new node on this host, and show its recovery words. Safe to repeat; never overwrites a seed."""
     from node.operations.launch import init as steps  # noqa: PLC0415 - loads much
     from node.operations.launch.host import Host  # noqa: PLC0415 - as above
 
@@ -111,6 +134,8 @@ def init(
     if (fallback_user and not fallback_url) or (fallback_password and not fallback_user):
         raise Refused("--fallback-user needs --fallback-url, and --fallback-password needs both")
     fallbacks = tuple(FallbackConfig(url, fallback_user, fallback_password) for url in fallback_url or ())
+    if wallet and builtin_wallet:
+        raise Refused("--wallet: names a wallet of bitcoind; leave it or --builtin-wallet out")
     cookie = str(bitcoind_cookie.expanduser().absolute()) if bitcoind_cookie else ""
     wishes = steps.Wishes(
         name=name,
@@ -130,9 +155,10 @@ def init(
         port=port,
         start=start,
         wait_s=wait_s,
+        builtin_wallet=builtin_wallet,
     )
     with _file_errors():
-        steps.init(Host(directory), wishes)
+        steps.init(Host(directory), wishes, restore)
 
 
 def join(

@@ -2,6 +2,7 @@
 
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from operator import attrgetter
 from pathlib import Path
@@ -14,7 +15,7 @@ from msgspec import Struct
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.errors import Refused
 from node.operations.doctor import backend as doctor_backend
-from node.operations.launch import bitcoin_conf, bitcoind, join, seed
+from node.operations.launch import bitcoin_conf, bitcoind, join, seed, words
 from node.operations.launch.host import Host, any_address, bindable, is_public, own_addresses
 from node.operations.launch.ports import ADMIN, JOIN, LINK, Allocation
 from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
@@ -43,10 +44,21 @@ class Wishes(Struct, frozen=True, kw_only=True):
     port: int
     start: bool
     wait_s: float
+    builtin_wallet: bool = False
 
 
-def init(host: Host, wishes: Wishes) -> None:
+class Restore(Struct, frozen=True):
+    """What `lnnode recover` sets the node up from."""
+
+    seed: bytes
+    birthday_height: int | None
+    backup: bytes  # the static channel backup; may be empty
+    follow: Callable[[Path], None]  # called with its configuration while the node runs
+
+
+def init(host: Host, wishes: Wishes, restore: Restore | None = None) -> None:
     service = Service.backend(host, standby=False)
+    given = restore.seed if restore else seed.read(wishes.seed_file) if wishes.seed_file else None
     if service.config.exists():
         config = load(BackendConfig, service.config, {})
         _check_unchanged(config, wishes, service.config)
@@ -57,9 +69,12 @@ def init(host: Host, wishes: Wishes) -> None:
                 "`lnnode doctor` checks it (docs/operate/manual-setup.md)"
             )
         service.prepare()
-        seed.keep(service, config, wishes.seed_file)
+        seed.keep(service, config, given)
     else:
-        config = _configure(service, wishes)
+        config = _configure(service, wishes, given, restore.birthday_height if restore else None)
+    if restore and restore.backup:
+        with host.acting_as(service.user):
+            seed.place_backup(config, restore.backup)
     # On PostgreSQL whoever comes first leads: after a failover this backend has to wait its turn.
     service = Service.backend(host, standby=bool(config.database))
     service.install()
@@ -69,12 +84,14 @@ def init(host: Host, wishes: Wishes) -> None:
             bitcoind.check_credentials(BitcoindConfig(each.url, each.user, each.password, each.cookie_file))
     examined(service, is_final=not wishes.start)
     if wishes.start:
-        _start(service, config, wishes)
+        _start(service, config, wishes, restore)
     else:
         say("nothing was started; repeat this command without --no-start")
 
 
-def _configure(service: Service, wishes: Wishes) -> BackendConfig:
+def _configure(
+    service: Service, wishes: Wishes, given: bytes | None, birthday_height: int | None
+) -> BackendConfig:
     """Nothing is created until the flags, bitcoind and the database have been checked."""
     address = wishes.address or _address()
     places = (
@@ -84,7 +101,7 @@ def _configure(service: Service, wishes: Wishes) -> BackendConfig:
     )
     chain = bitcoind.choose(wishes.bitcoind, bitcoin_conf.endpoints(places), wishes.network)
     say(f"bitcoind answers at {chain.config.url}, on {chain.network}")
-    rpc = msgspec.structs.replace(chain.config, wallet=chain.config.wallet or bitcoind.WALLET)
+    rpc = msgspec.structs.replace(chain.config, wallet=_bitcoind_wallet(chain.config, wishes))
     others = [
         bitcoind.fallback(each, bitcoin_conf.endpoints(places), chain.network)
         for each in wishes.bitcoind.fallbacks
@@ -96,17 +113,39 @@ def _configure(service: Service, wishes: Wishes) -> BackendConfig:
         "bitcoind": _section(rpc, *others),
     }
     config = checked(BackendConfig, settings, "lnnode init")
-    wanted = seed.plan(config, wishes.seed_file)
-    if seed.has_run(config) and not wishes.bitcoind.wallet:
+    wanted = seed.plan(config, given)
+    if birthday_height is not None and birthday_height > chain.height:
         raise Refused(
-            f"{config.directory} holds the data of a node; name its wallet in bitcoind with --wallet"
+            f"--birthday: {birthday_height} is above bitcoind's best block, {chain.height}; give a block height, "
+            "or wait until bitcoind has the headers"
+        )
+    if seed.has_run(config) and not (wishes.bitcoind.wallet or wishes.builtin_wallet):
+        raise Refused(
+            f"{config.directory} holds the data of a node; name its wallet in bitcoind with --wallet, or give "
+            "--builtin-wallet"
         )
     service.prepare()
-    bitcoind.create_wallet(rpc)
+    if rpc.wallet:
+        bitcoind.create_wallet(rpc)
+    if wanted is None:
+        wanted, birthday_height = seed.create(0 if rpc.wallet else chain.height), chain.height
+    if not rpc.wallet and birthday_height is not None:
+        settings["wallet"] = {"birthday_height": birthday_height}
     seed.write(service, config.directory, wanted)
     usable = [bitcoind.usable_by(each, service.host, service.user) for each in (rpc, *others)]
     service.configure(settings | {"bitcoind": _section(*usable)})
     return load(BackendConfig, service.config, {})
+
+
+def _bitcoind_wallet(config: BitcoindConfig, wishes: Wishes) -> str:
+    """Its name; empty for the built-in wallet. With a seed file, `init` has always taken up a restored wallet."""
+    is_restored = wishes.seed_file and not wishes.builtin_wallet and not config.wallet
+    if is_restored and bitcoind.has_wallet(config, bitcoind.WALLET):
+        say(
+            f"bitcoind has a wallet {bitcoind.WALLET!r}; to use the seed's own instead, give --builtin-wallet"
+        )
+        return bitcoind.WALLET
+    return config.wallet
 
 
 def _settings(service: Service, wishes: Wishes, address: str) -> dict[str, Any]:
@@ -164,6 +203,10 @@ def _check_unchanged(config: BackendConfig, wishes: Wishes, path: Path) -> None:
         "database": wishes.database,
         **{f"bitcoind.{field}": value for field, value in _section(wishes.bitcoind).items()},
     }
+    if wishes.builtin_wallet and config.bitcoind.wallet:
+        raise Refused(
+            f"{path} names a wallet of bitcoind; `lnnode migrate-wallet` moves a node to the built-in one"
+        )
     if config.bitcoind.user:  # the cookie only served to set it up
         wanted.pop("bitcoind.cookie_file", None)
     others = [field for field, value in wanted.items() if value and value != attrgetter(field)(config)]
@@ -178,7 +221,7 @@ def _check_unchanged(config: BackendConfig, wishes: Wishes, path: Path) -> None:
         )
 
 
-def _start(service: Service, config: BackendConfig, wishes: Wishes) -> None:
+def _start(service: Service, config: BackendConfig, wishes: Wishes, restore: Restore | None) -> None:
     api = api_of(config)
     with ExitStack() as stack:
         stack.enter_context(service.running(config.admin))
@@ -201,11 +244,17 @@ def _start(service: Service, config: BackendConfig, wishes: Wishes) -> None:
             frontends.append(join.enrol_frontend(service.host, token, asked))
         for each in frontends:
             join.serve(each, stack, wishes.wait_s)
+        if restore:
+            restore.follow(service.config)
         examined(service)
+        is_builtin = call(api, "walletstatus")["kind"] == "builtin"
         line = f"lnnode join {call(api, 'token', role='frontend')['token']}"
     say(f"\nnode {members['node_id']} on {config.network}")
+    if not restore and not words.is_terminal():
+        say("Run `lnnode words` at a terminal, and write the recovery words down.")
+    besides = "" if is_builtin else " and bitcoind's wallet"
     say(
-        f"Back up {config.directory / seed.FILE} and bitcoind's wallet before you send funds (docs/operate/backup-recovery.md)."
+        f"Back up the static channel backup{besides} before you send funds (docs/operate/backup-recovery.md)."
     )
     if not config.announce_addresses:
         say(f"It announces no address; for inbound peers, set announce_addresses in {service.config}.")

@@ -4,27 +4,30 @@ import os
 import secrets
 from pathlib import Path
 
+import typer
+
 from node.backend.store import identity, watermark
 from node.backend.store.sqlite_store import DATABASE
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.operations.doctor import backend as doctor_backend
+from node.operations.launch import words
 from node.operations.launch.service import Service, say
 from node.runtime.config.model import BackendConfig
 from node.wire.ids import NodeId
 
 FILE = identity.SEED_FILE
-TRACES = (DATABASE, watermark.FILE, "channels.backup")  # of a node that has run here
+BACKUP_FILE = "channels.backup"
+TRACES = (DATABASE, watermark.FILE, BACKUP_FILE)  # of a node that has run here
 
 
-def plan(config: BackendConfig, source: Path | None) -> bytes:
-    """The seed that is there, that of `source`, or a new one. Changes nothing. Raises Refused."""
+def plan(config: BackendConfig, given: bytes | None) -> bytes | None:
+    """The seed that is there, or the given one; None for a node that is new. Changes nothing. Raises Refused."""
     path = config.directory / FILE
     present = read(path) if os.path.lexists(path) else None
-    given = read(source) if source else None
     if present and given and present != given:
-        raise Refused(f"--seed: {path} holds another seed, and is never overwritten")
+        raise Refused(f"{path} holds the seed of another node, and is never overwritten")
     owner = doctor_backend.contents(config).node_id if config.database else None
     if seed := present or given:
         identity.check_owner(owner, NodeId(public_key(node_secret(seed))))
@@ -32,24 +35,49 @@ def plan(config: BackendConfig, source: Path | None) -> bytes:
     if owner is not None:
         raise Refused(
             f"--database: holds the node {owner.hex()}; to add a standby to it, use `lnnode token --role standby` "
-            "and `lnnode join`; to restore it, give its seed with --seed"
+            "and `lnnode join`; to restore it, give its seed with --seed, or run `lnnode recover --words`"
         )
     if has_run(config):
         raise Refused(
-            f"{config.directory} holds the data of a node, but no seed; give that node's seed with --seed"
+            f"{config.directory} holds the data of a node, but no seed; give that node's seed with --seed, "
+            "or run `lnnode recover --words`"
         )
-    return secrets.token_bytes(identity.SEED_SIZE)
+    return None
+
+
+def create(birthday_height: int) -> bytes:
+    """At a terminal, it exists only once its words are confirmed. Elsewhere the output may be a log, and gets none."""
+    seed = secrets.token_bytes(identity.SEED_SIZE)
+    if words.is_terminal():
+        try:
+            words.show_and_confirm(seed, birthday_height)
+        except typer.Abort:
+            raise Refused("no node was created; discard these words, and repeat this command") from None
+        say("the recovery words are confirmed")
+    return seed
 
 
 def has_run(config: BackendConfig) -> bool:
     return any((config.directory / name).exists() for name in TRACES)
 
 
-def keep(service: Service, config: BackendConfig, source: Path | None) -> None:
+def keep(service: Service, config: BackendConfig, given: bytes | None) -> None:
     """Of a host that is configured already: a seed that has gone missing is restored, never replaced by a new one."""
-    if source is None and not os.path.lexists(config.directory / FILE):
-        raise Refused(f"{config.directory / FILE} is missing; give this node's seed with --seed")
-    write(service, config.directory, plan(config, source))
+    is_known = given is not None or os.path.lexists(config.directory / FILE)
+    if not is_known or (seed := plan(config, given)) is None:
+        raise Refused(
+            f"{config.directory / FILE} is missing; give this node's seed with --seed, or run `lnnode recover --words`"
+        )
+    write(service, config.directory, seed)
+
+
+def place_backup(config: BackendConfig, sealed: bytes) -> None:
+    """Where the backend reads it at its start. One that is there stays: it may know other channels."""
+    named = config.channel_backup.file
+    path = Path(named).expanduser() if named else config.directory / BACKUP_FILE
+    if not os.path.lexists(path):
+        identity.write_durably(path, sealed)
+        say(f"wrote {path}")
 
 
 def write(service: Service, directory: Path, seed: bytes) -> None:

@@ -1,0 +1,152 @@
+"""Coin control: UTXOs, leases, labels, and fee bumps of the wallet's transactions."""
+
+from datetime import UTC, datetime
+from typing import Annotated, Any
+
+import typer
+
+from node.errors import Invalid, Missing, Refused
+from node.inputs.amounts import parse_sat
+from node.inputs.text import printable
+from node.operations.asking import Node, asks
+from node.operations.daily import (
+    SHOWN,
+    AsJson,
+    Count,
+    SatPerVbyte,
+    Yes,
+    ask_first,
+    per_kw,
+    print_json,
+    print_table,
+    spending,
+)
+
+HOLDER = "operator"  # of the leases that `freeze` takes
+FROZEN_S = 100 * 365 * 86_400
+LISTED_OUTPUTS = 10_000
+
+Utxo = Annotated[str, typer.Argument(metavar="TXID:OUTPUT", help="As in `lnnode coins`.")]
+Txid = Annotated[str, typer.Argument(help="As in `lnnode transactions`.")]
+
+
+def register(app: typer.Typer) -> None:
+    for command in (coins, transactions, label, freeze, unfreeze, bump_tx, abandon, split_reserve):
+        app.command(rich_help_panel="On-chain wallet")(asks(command))
+
+
+def coins(node: Node, as_json: AsJson = False) -> None:
+    """List the wallet's UTXOs. `open` and `withdraw` spend chosen ones with --coin."""
+    seen = node("coins")
+    if as_json:
+        print_json(seen)
+        return
+    print_table(
+        ("UTXO", "sat", "confirmations", "note"),
+        (
+            (f"{each['txid']}:{each['output']}", f"{each['sat']:,}", str(each["confirmations"]), _note(each))
+            for each in seen
+        ),
+        "no UTXOs; send funds to `lnnode address`",
+        aside=("note", "UTXO"),
+    )
+
+
+def _note(coin: dict[str, Any]) -> str:
+    holder = coin["lease"] and coin["lease"]["holder"]
+    lease = "frozen" if holder == HOLDER else holder and f"leased by {holder[:16]}"
+    return printable("; ".join(filter(None, (lease, coin.get("label")))))
+
+
+def transactions(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
+    """List the wallet's on-chain transactions."""
+    seen = node("transactions", count=LISTED_OUTPUTS)[:count]
+    if as_json:
+        print_json(seen)
+        return
+    print_table(
+        ("time", "txid", "sat", "fee", "confirmations", "label"),
+        (
+            (
+                f"{datetime.fromtimestamp(each['time_s'], UTC):%Y-%m-%d %H:%M}",
+                each["txid"],
+                f"{each['sat']:+,}",
+                f"{each['fee_sat']:,}" if each["fee_sat"] else "-",
+                "replaced" if each["replaced"] else str(each["confirmations"]),
+                printable(each["label"]),
+            )
+            for each in reversed(seen)
+        ),
+        "no transactions",
+        aside=("label", "txid"),
+    )
+
+
+def label(
+    node: Node, txid: Txid, text: Annotated[str, typer.Argument(help="It replaces an earlier label.")]
+) -> None:
+    """Label a transaction of the wallet, and with it its UTXOs."""
+    node("label", txid=txid, label=text, overwrite=True)
+    typer.echo("labelled")
+
+
+def freeze(node: Node, utxo: Utxo) -> None:
+    """Keep a UTXO out of opens and withdrawals. A fee bump for a force close may still spend it."""
+    node("lease", coin=utxo, holder=HOLDER, for_s=FROZEN_S)
+    typer.echo("frozen until `lnnode unfreeze`")
+
+
+def unfreeze(node: Node, utxo: Utxo) -> None:
+    """Let the wallet spend a frozen UTXO again."""
+    node("release", coin=utxo, holder=HOLDER)
+    typer.echo("unfrozen")
+
+
+def bump_tx(
+    node: Node,
+    txid: Txid,
+    sat_per_vbyte: Annotated[float, typer.Argument(min=1, help="New feerate in sat/vB.")],
+    cpfp: Annotated[bool, typer.Option("--cpfp", help="Add a child, also where RBF is possible.")] = False,
+    max_fee: Annotated[str | None, typer.Option(metavar="AMOUNT", help="Fee limit.")] = None,
+    less_fee: Annotated[
+        bool, typer.Option("--from-amount", help="With RBF, take the added fee out of the amount sent.")
+    ] = False,
+    yes: Yes = False,
+) -> None:
+    """Speed up an unconfirmed transaction: a withdrawal by RBF, a channel funding or a deposit by CPFP."""
+    limits = {
+        "feerate_per_kw": per_kw(sat_per_vbyte),
+        "max_fee_sat": max_fee and parse_sat(max_fee, "--max-fee"),
+    }
+    found = node("transactiondetails", txids=[txid])
+    if not found:
+        raise Missing(f"txid: the wallet has no such transaction: {txid}; see `lnnode transactions`")
+    name = found[0]["txid"]
+    is_funding = any(each["funding_txid"] == name for each in node("channels"))
+    if not (cpfp or is_funding) and all(each["ours"] for each in found[0]["inputs"]):
+        ask_first(f"Replace {name} by one that pays {sat_per_vbyte:g} sat/vB?", yes=yes)
+        made = node("rbf", txid=name, less_fee=less_fee, **limits)
+        typer.echo(f"replaced by {made['txid']}, with a fee of {made['fee_sat']:,} sat")
+        return
+    if less_fee:
+        raise Invalid("--from-amount: applies to RBF, and this transaction gets a child (CPFP); leave it out")
+    ours = {index: each["sat"] for index, each in enumerate(found[0]["outputs"]) if each["ours"]}
+    if not ours:
+        raise Refused(f"txid: {name} has no output of the wallet, so no child can pay for it (CPFP)")
+    ask_first(f"Add a child that raises {name} to {sat_per_vbyte:g} sat/vB?", yes=yes)
+    made = node("cpfp", coin=f"{name}:{max(ours, key=ours.__getitem__)}", **limits)
+    typer.echo(f"its child {made['txid']} pays a fee of {made['fee_sat']:,} sat")
+
+
+def abandon(node: Node, txid: Txid, yes: Yes = False) -> None:
+    """Free the UTXOs of a withdrawal that has left the mempool. It can still confirm, until one of them is spent."""
+    ask_first(f"Abandon {txid}? If you pay again from other UTXOs, both may confirm.", yes=yes)
+    node("abandon", txid=txid)
+    typer.echo("abandoned")
+
+
+def split_reserve(node: Node, sat_per_vbyte: SatPerVbyte = None, yes: Yes = False) -> None:
+    """Split the anchor reserve into several UTXOs, so that force closes can be bumped at the same time."""
+    ask_first("Pay an on-chain fee to split the anchor reserve?", yes=yes)
+    made = node("splitreserve", **spending(sat_per_vbyte, None))
+    typer.echo(f"split by {made['txid']}, with a fee of {made['fee_sat']:,} sat")

@@ -1,0 +1,83 @@
+"""The doctor's look at the on-chain wallet: the one that the database names, whatever the configuration says."""
+
+import asyncio
+import sqlite3
+from collections.abc import AsyncIterator, Iterator
+from contextlib import closing, suppress
+from typing import Any
+
+from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.wallet import choice
+from node.backend.store.sqlite_store import DATABASE
+from node.errors import Refused
+from node.operations.doctor.backend import contents
+from node.operations.doctor.finding import Finding, bad, good, warn
+from node.operations.wallet_upkeep import migration_text, rescan_text
+from node.runtime.config.model import BackendConfig
+from node.runtime.http.api_client import api_of, call
+
+ANSWER_S = 5.0
+
+
+async def examine(config: BackendConfig, client: Bitcoind) -> AsyncIterator[Finding]:
+    """Raises Refused where bitcoind's wallet is needed and does not answer."""
+    status = await asyncio.to_thread(_status, config)
+    stored = status["kind"] if status else await asyncio.to_thread(_stored_kind, config)
+    kind = choice.kind_of(config, stored)
+    if config.wallet.kind not in ("", kind):
+        finding = warn if kind == "builtin" and config.bitcoind.wallet else bad
+        yield finding(
+            f"wallet.kind: is {config.wallet.kind}, and the node's wallet is {kind}", "remove the setting"
+        )
+    if kind == "builtin":
+        yield good("wallet: built in; the recovery words restore it")
+    else:
+        name = config.bitcoind.wallet
+        yield good(f'wallet: "{name}" is loaded, {await client.bitcoind_wallet.wallet_balance()} sat')
+        if await client.bitcoind_wallet.is_wallet_locked():
+            yield warn(
+                f'wallet: "{name}" is locked, no channel can be opened',
+                "unlock it with bitcoin-cli walletpassphrase",
+            )
+    for each in _under_way(status) if status else ():
+        yield each
+
+
+def _under_way(status: dict[str, Any]) -> Iterator[Finding]:
+    if rescan := status["rescan"]:
+        yield warn(
+            f"wallet: rescanning, {rescan_text(rescan)}",
+            "the balance may be incomplete until it ends; blockfilterindex=1 in bitcoin.conf speeds it up",
+        )
+    if (held := status["reserve_utxos"]) is not None and held < status["wanted_reserve_utxos"]:
+        yield warn(
+            f"wallet: the anchor reserve is {held} confirmed UTXOs, and {status['wanted_reserve_utxos']} let several "
+            "force closes be bumped at once",
+            "run `lnnode split-reserve`, or send funds to `lnnode address`",
+        )
+    if migration := status["migration"]:
+        yield warn(
+            f"wallet: migration: {migration_text(migration)}",
+            "keep bitcoind's wallet loaded and backed up until `lnnode migrate-wallet --finish` has passed",
+        )
+
+
+def _status(config: BackendConfig) -> dict[str, Any] | None:
+    """None unless a backend of this release leads here."""
+    try:
+        return dict(call(api_of(config), "walletstatus", answer_s=ANSWER_S))
+    except Refused:
+        return None
+
+
+def _stored_kind(config: BackendConfig) -> choice.Kind | None:
+    """None also where the database cannot be read: another check says so."""
+    with suppress(Refused, sqlite3.Error):
+        if config.database:
+            found = contents(config)
+            return choice.kind_in(found.wallet_kind, has_node=found.node_id is not None)
+        place = (config.directory / DATABASE).absolute().as_uri()
+        with closing(sqlite3.connect(f"{place}?mode=ro", uri=True, timeout=0)) as db:
+            meta = dict(db.execute("SELECT key, value FROM meta WHERE key IN (?, 'node_id')", (choice.KEY,)))
+        return choice.kind_in(meta.get(choice.KEY), has_node="node_id" in meta)
+    return None

@@ -1,0 +1,275 @@
+"""`lnnode words` and `lnnode recover`: the node's secret on paper, and the way back from it."""
+
+import inspect
+import json
+import os
+import shlex
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from node.errors import Invalid, MalformedMessage, Refused
+from node.inputs.text import printable
+from node.operations.asking import Node, declare
+from node.operations.daily import Yes, ask_first
+from node.operations.database import become_owner
+from node.operations.launch import commands as launch
+from node.operations.wallet_upkeep import POLL_S, follow_rescan, for_core
+from node.runtime.config.default_files import find_node_configs
+from node.runtime.config.model import load_backend
+
+PEER_STORAGE_S = 10.0  # a peer brings it right after init
+NOT_FOR_RECOVERY = ("seed", "builtin_wallet")  # options of `init`
+
+FromWords = Annotated[
+    bool, typer.Option("--words", help="Ask for the recovery words, or read them from standard input.")
+]
+WordsFile = Annotated[Path | None, typer.Option(help="Read the recovery words from this file.")]
+Config = Annotated[Path | None, typer.Argument(help="The node's configuration. By default, this host's.")]
+
+
+def register(app: typer.Typer) -> None:
+    *own, _ = inspect.signature(recover).parameters.values()
+    declare(recover, [*own, *_setup_options()])
+    for command in (words, export_keys, recover):
+        app.command(rich_help_panel="Backup and recovery")(command)
+
+
+def _setup_options() -> list[inspect.Parameter]:
+    return [each for each in launch.init_options() if each.name not in NOT_FOR_RECOVERY]
+
+
+def words(
+    config: Config = None,
+    out: Annotated[
+        Path | None, typer.Option(help="Write them to this new file, with mode 0600, instead.")
+    ] = None,
+    yes: Yes = False,
+) -> None:
+    """Show the 24 recovery words of this host's seed. They restore the node key, channel keys and built-in wallet."""
+    from node.crypto.mnemonic import words_of  # noqa: PLC0415 - a frontend never needs it
+    from node.operations.launch import seed  # noqa: PLC0415 - as above
+    from node.operations.launch import words as screen  # noqa: PLC0415 - as above
+
+    settings = load_backend(config or next(iter(find_node_configs()), None))
+    secret = seed.read(settings.directory / seed.FILE)
+    if out is not None:
+        _write_secret(out, " ".join(words_of(secret)))
+        typer.echo(f"wrote {out}. {screen.WARNING}")
+    elif screen.is_terminal():
+        ask_first("Show the words that control all funds of this node?", yes=yes)
+        screen.show(secret, settings.wallet.birthday_height)
+    else:
+        raise Refused(
+            "recovery words are shown only at a terminal, so that no log gets them; or use --out FILE"
+        )
+    if settings.bitcoind.wallet:
+        typer.echo(
+            f"They do not cover coins in bitcoind's wallet {settings.bitcoind.wallet!r}; see `lnnode wallet`."
+        )
+
+
+def export_keys(
+    out: Annotated[Path, typer.Argument(help="New file to write, with mode 0600.")],
+    config: Config = None,
+    from_words: FromWords = False,
+    words_file: WordsFile = None,
+    network: Annotated[str, typer.Option(help="Bitcoin network. By default, the configuration's.")] = "",
+) -> None:
+    """Write the built-in wallet's private descriptors for `bitcoin-cli importdescriptors`. The node need not run."""
+    from node.bitcoin.addresses import PREFIXES  # noqa: PLC0415 - a frontend never needs it
+    from node.operations.launch import seed  # noqa: PLC0415 - as above
+    from node.operations.launch.words import read_seed  # noqa: PLC0415 - as above
+    from node.wallet.keys import Keychain  # noqa: PLC0415 - as above
+
+    config = config or next(iter(find_node_configs()), None)
+    network = network or (load_backend(config).network if config else "")
+    if network not in PREFIXES:
+        raise Invalid(f"--network: {network!r:.40} is not a network; use one of {', '.join(PREFIXES)}")
+    has_words = from_words or words_file is not None
+    secret = read_seed(words_file) if has_words else seed.read(load_backend(config).directory / seed.FILE)
+    found = Keychain(secret, network).descriptors(private=True)
+    _write_secret(out, json.dumps([for_core(each.text, is_change=each.is_change) for each in found]))
+    typer.echo(
+        f"wrote {out}; whoever has it can spend the wallet's coins. Import it into a blank wallet with:"
+    )
+    typer.echo(f"  bitcoin-cli -rpcwallet=NAME -stdin importdescriptors < {shlex.quote(str(out))}")
+
+
+def _write_secret(path: Path, text: str) -> None:
+    with open(path, "x", encoding="ascii", opener=partial(os.open, mode=0o600)) as file:
+        file.write(text + "\n")
+
+
+def recover(
+    config: Config = None,
+    backup: Annotated[Path | None, typer.Argument(help="A static channel backup to import.")] = None,
+    peer: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="NODE_ID@HOST:PORT of a peer that may hold our backup in peer storage. Repeatable."
+        ),
+    ] = None,
+    *,
+    from_words: FromWords = False,
+    words_file: WordsFile = None,
+    backup_file: Annotated[
+        Path | None, typer.Option("--backup", help="The static channel backup, without naming CONFIG.")
+    ] = None,
+    birthday: Annotated[
+        int | None,
+        typer.Option(
+            min=0, help="Block height to rescan from. By default, the earliest that can hold coins."
+        ),
+    ] = None,
+    **setup: Any,
+) -> None:
+    """Recover a node from its words and static channel backup, and show the progress. Safe to repeat.
+
+    With words, on a host without a configuration, it sets the node up as `init` does, and takes the same options.
+    """
+    if backup and backup_file:
+        raise Invalid("--backup: a backup is named already; give one at a time")
+    backup = backup or backup_file
+    follow = partial(_follow, backup=backup, peers=peer or (), birthday=birthday)
+    directory = setup.get("directory")
+    here = [directory.expanduser() / "backend.yaml"] if directory else find_node_configs()
+    found = config or next((each for each in here if each.exists()), None)
+    has_words = from_words or words_file is not None
+    if has_words and config is None and (found is None or load_backend(found).cluster.is_managed):
+        _set_up(_checked(words_file, backup), birthday, follow, setup)
+        return
+    if found is None:
+        raise Refused(
+            "this host has no configuration in /etc/lnnode or ~/.lnnode; name the node's file, or restore the "
+            "node here with --words"
+        )
+    _refuse_setup(setup, found)
+    if not has_words or _put_back(found, *_checked(words_file, backup), birthday):
+        follow(found)
+
+
+def _refuse_setup(setup: dict[str, Any], config: Path) -> None:
+    # the first finds the node, and the environment may set the others for other commands
+    ignored = ("directory", "database", "bitcoind_password", "fallback_password")
+    if given := [
+        each.name
+        for each in _setup_options()
+        if each.name not in ignored and setup.get(each.name) not in (each.default, None, [])
+    ]:
+        raise Invalid(
+            f"{', '.join(given)}: only for setting a node up from --words, and {config} exists; edit that"
+        )
+
+
+def _checked(words_file: Path | None, backup: Path | None) -> tuple[bytes, bytes]:
+    """The seed, and the backup that it opens, before anything is written."""
+    from node.backend.recovery.static_backups import read_backup  # noqa: PLC0415 - a frontend never needs it
+    from node.backend.store.identity import backup_secret  # noqa: PLC0415 - as above
+    from node.channel.static_backup import unpack  # noqa: PLC0415 - as above
+    from node.crypto.derivation import node_secret  # noqa: PLC0415 - as above
+    from node.crypto.keys import public_key  # noqa: PLC0415 - as above
+    from node.operations.launch.words import read_seed  # noqa: PLC0415 - as above
+
+    sealed = read_backup(backup) if backup else b""
+    seed = read_seed(words_file)
+    typer.echo(f"the words are those of node {public_key(node_secret(seed)).hex()}")
+    if backup:
+        try:
+            count = len(unpack(backup_secret(seed), sealed).channels)
+        except MalformedMessage as error:
+            raise Invalid(f"{backup}: {error}; check that words and backup are of one node") from error
+        typer.echo(f"{backup} names {count} channels")
+    return seed, sealed
+
+
+def _set_up(
+    secrets: tuple[bytes, bytes], birthday: int | None, follow: Callable[[Path], None], setup: dict[str, Any]
+) -> None:
+    from node.operations.launch.init import Restore  # noqa: PLC0415 - loads much
+
+    seed, sealed = secrets
+    launch.init(**setup, restore=Restore(seed, birthday, sealed, follow))
+
+
+def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) -> bool:
+    """Seed and backup, for a configuration that was written by hand. Returns whether the node runs."""
+    from node.backend.store.identity import write_durably  # noqa: PLC0415 - a frontend never needs it
+    from node.operations.launch import seed  # noqa: PLC0415 - as above
+    from node.runtime.http.api_client import NobodyAnswers  # noqa: PLC0415 - as above
+
+    settings, node = load_backend(config), Node("", config=config)
+    seed.plan(settings, secret)
+    if not (path := settings.directory / seed.FILE).exists():
+        settings.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        become_owner(settings.directory)
+        write_durably(path, secret.hex().encode() + b"\n")
+        typer.echo(f"wrote {path}")
+    try:
+        node("getinfo")
+    except NobodyAnswers:
+        if sealed:
+            become_owner(settings.directory)
+            seed.place_backup(settings, sealed)
+        if birthday not in (None, settings.wallet.birthday_height):
+            typer.echo(f"Set `wallet: {{birthday_height: {birthday}}}` in {config}.")
+        typer.echo("Start the node, then repeat this command without the words.")
+        return False
+    return True
+
+
+def _follow(config: Path, *, backup: Path | None, peers: Sequence[str], birthday: int | None) -> None:
+    node = Node("", config=config)
+    status = node("walletstatus")
+    if birthday is not None and (status["birthday_height"] is None or birthday < status["birthday_height"]):
+        node("rescan", from_height=birthday)
+    channels = _import(node, backup)
+    failures = _connect(node, peers)
+    for _ in range(int(PEER_STORAGE_S / POLL_S) if len(failures) < len(peers) else 0):
+        if channels := node("recover"):
+            break
+        time.sleep(POLL_S)
+    if status["kind"] == "builtin":
+        follow_rescan(node)
+        channels = node("recover")
+    for channel in channels:
+        typer.echo(f"{channel['channel_id']}  with {channel['node_id']}: {channel['state']}")
+    done, seen = sum(channel["state"] == "done" for channel in channels), node("wallet")
+    name = "built in" if status["kind"] == "builtin" else repr(status["name"])
+    sat = seen["confirmed_sat"] + seen["unconfirmed_sat"]
+    typer.echo(
+        f"{len(channels)} channels lost, {done} of them done; the wallet is {name}, and has {sat:,} sat"
+    )
+    if done < len(channels):
+        typer.echo("Keep the node running, and repeat `lnnode recover` until every channel is done.")
+    elif not channels and not node("channels"):
+        typer.echo("If the node had channels, name their backup with --backup, or a former peer with --peer.")
+    if failures:
+        raise Refused("; ".join(failures))
+
+
+def _import(node: Node, backup: Path | None) -> list[dict[str, Any]]:
+    """The channels that are being recovered."""
+    try:
+        return list(node("recover", source=str(backup.absolute()) if backup else ""))
+    except Refused:
+        if backup is None or not backup.is_file():
+            raise
+        # the backend's user, or its unit, may not see the file
+        node("restorebackup", backups=[backup.read_bytes().hex()])
+        return list(node("recover"))
+
+
+def _connect(node: Node, peers: Sequence[str]) -> list[str]:
+    """Why some could not be reached; one that answers is enough."""
+    failures = []
+    for each in peers:
+        try:
+            node("connect", node_id=each)
+        except Refused as error:
+            failures.append(printable(f"--peer {each}: {error}"))
+    return failures
