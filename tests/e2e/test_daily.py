@@ -2,17 +2,20 @@
 
 import asyncio
 import csv
+import io
 import json
-import os
+import sys
+import tempfile
+from contextlib import redirect_stderr, redirect_stdout
 from decimal import Decimal
 
 import pytest
 import pytest_asyncio
 
 from lnsim.chain.model import DEPTH
-from lnsim.process.process import command
 from lnsim.process.waiting import wait_until
 from lnsim.stages.cluster.cluster import Cluster
+from node.cli import main
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -30,17 +33,21 @@ async def cluster(tmp_path_factory):
 
 
 async def lnnode(cluster, *arguments, status=0):
-    """What it prints, good or bad."""
-    process = await asyncio.create_subprocess_exec(
-        *(*command("lnnode"), *arguments),
-        env={**os.environ, "LNNODE_API": f"unix:{cluster.directory / 'hub' / 'api.sock'}"},
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    said, _ = await process.communicate()
-    assert process.returncode == status, said.decode()
-    return said.decode().strip()
+    """What it prints, good or bad. In a thread: a new interpreter for each command would take most of the time."""
+
+    def run():
+        with tempfile.TemporaryFile("w+", buffering=1) as out, pytest.MonkeyPatch.context() as patch:
+            patch.setenv("LNNODE_API", f"unix:{cluster.directory / 'hub' / 'api.sock'}")
+            patch.setattr(sys, "argv", ["lnnode", *arguments])
+            patch.setattr(sys, "stdin", io.StringIO())
+            with redirect_stdout(out), redirect_stderr(out), pytest.raises(SystemExit) as ended:
+                main()
+            out.seek(0)
+            return ended.value.code, out.read()
+
+    code, said = await asyncio.to_thread(run)
+    assert code == status, said
+    return said.strip()
 
 
 async def test_a_day(cluster):

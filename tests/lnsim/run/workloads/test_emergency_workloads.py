@@ -23,6 +23,8 @@ from node.backend.recovery.recovery import Recovery
 from node.errors import Refused
 from node.payment import htlc, relay
 
+pytestmark = pytest.mark.exploration
+
 SEED = 7
 TOPOLOGY = Topology(
     cluster=ClusterSpec(frontends=1, channels={"to_self_delay": 20}, wallet=WalletSpec()),

@@ -9,6 +9,8 @@ from lnsim.run.runner import Origin
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChainSpec, ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
 
+pytestmark = pytest.mark.exploration
+
 SEED = 7
 ANCHOR_SAT = 330
 FREE_BLOCKS, FULL_BLOCKS = ChainSpec(), ChainSpec(min_feerate_per_kw=500)
