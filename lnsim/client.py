@@ -1,4 +1,3 @@
 """The client of a running node. It needs no extra."""
 
 from node.client import *  # noqa: F403 - this is its public path
-from node.client import __all__  # noqa: F401 - as above

@@ -299,6 +299,7 @@ class Balance(Struct, frozen=True):
     unconfirmed_sat: int
     kept_for_closes_sat: int
     free_sat: int
+    immature_sat: int = 0
 
 
 class Address(Struct, frozen=True):

@@ -169,7 +169,7 @@ def _classes(module) -> list[type]:
         for each in vars(module).values()
         if isinstance(each, type) and each.__module__ == module.__name__
     ]
-    assert {each.__name__ for each in found} <= set(client.__all__), "export it in node/client/__init__.py"
+    assert {each.__name__ for each in found} <= set(vars(client)), "export it in node/client/__init__.py"
     return found
 
 
