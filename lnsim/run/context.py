@@ -1,26 +1,30 @@
-"""What every workload of a run is given."""
+"""What every workload of a run is given, and what workloads have in common."""
 
 import asyncio
 import random
+from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
 
+from lnsim.metrics.recorder import MarkKind
 from lnsim.process.api_client import Node
 from lnsim.run.checks.ledger import Ledger
 from lnsim.run.figures import Rates
 from lnsim.run.payment_log import PaymentLog
-from lnsim.run.timing import Clock
+from lnsim.run.timing import Clock, repeat
 from lnsim.scenario.scopes import end_s
 from lnsim.scenario.stage import PeerNode, Stage, Swarm
-from lnsim.scenario.workloads import HUB, Lasting
+from lnsim.scenario.workloads import HUB, Fault, Lasting, Timed
 
 T = TypeVar("T")
+S = TypeVar("S", bound=Timed)
+F = TypeVar("F", bound=Fault)
 
 
 class Context(Struct, eq=False):
-    """Mutable, for a run that a person directs."""
+    """Mutable where faults, or a person, hold something up."""
 
     stage: Stage
     ledger: Ledger
@@ -29,6 +33,7 @@ class Context(Struct, eq=False):
     background: "Tasks"  # what goes on beside a workload: payments in flight
     payment_log: PaymentLog | None = None
     logs_routes: bool = True  # which costs a call for each payment
+    block_stalls: int = 0  # while there is any, no block comes by the chain's interval
     is_paused: bool = False  # payments at a rate are not offered
 
     def end_s(self, workload: Lasting) -> float:
@@ -59,6 +64,37 @@ class Context(Struct, eq=False):
         swarm = self.stage.groups[group].swarm
         assert swarm is not None, f"{group} is no group of light peers: the file's check let it through"
         return swarm
+
+
+class Entry(Generic[S]):
+    """Runs the entry that is `number` among a scenario's workloads."""
+
+    chance = ""  # what it draws; part of the name of its generator, so that a seed keeps its meaning
+    counters: Sequence[str] = ()  # told also where they stay at 0
+
+    def __init__(self, context: Context, spec: S, number: int) -> None:
+        self._context = context
+        self._spec = spec
+        self._stage = context.stage
+        self._ledger = context.ledger
+        self._recorder = context.stage.recorder
+        self._draw = context.draw(number, self.chance)
+        for name in self.counters:
+            self._recorder.count(name, 0)
+
+    def _mark(self, text: str, for_s: float | None = None, kind: MarkKind = "fault") -> None:
+        self._recorder.mark(kind, text, None if for_s is None else self._context.clock.now_s() + for_s)
+
+
+class Repeated(Entry[F], ABC):
+    """Acts at its start, and again each `every_s`."""
+
+    async def run(self) -> None:
+        spec, end_s = self._spec, self._stage.scenario.duration_s
+        await repeat(self._context.clock, spec.start_s, spec.every_s, end_s, self._act)
+
+    @abstractmethod
+    async def _act(self) -> None: ...
 
 
 class Tasks:

@@ -31,7 +31,7 @@ from lnsim.run.payment_log import PaymentLog
 from lnsim.run.script import Scripted, ScriptFailed
 from lnsim.run.timing import Clock
 from lnsim.run.workloads.bitcoind_faults import BitcoindFault
-from lnsim.run.workloads.blocks import ChainEvent, Miner
+from lnsim.run.workloads.blocks import ChainEvent, mine_every
 from lnsim.run.workloads.channel_churn import Churn
 from lnsim.run.workloads.data_loss import Recovering
 from lnsim.run.workloads.faults import Fault, Offline, Rolling
@@ -76,7 +76,6 @@ class Run:
         self.stage = stage
         self.phase = "starting"
         self.context: Context | None = None  # once the workloads begin
-        self._miner: Miner | None = None
         self._first_block: int | None = None  # that the books read; None: as far back as a reorg may go
         self._origin = origin
         self._say = say
@@ -114,9 +113,7 @@ class Run:
         finally:
             self.phase = "stopping"
             await self.stage.stop()
-        self._complaints[:0] = (
-            self.stage.complaints
-        )  # what was noticed as it happened is nearest to the cause
+        self._complaints[:0] = self.stage.complaints  # what was noticed as it happened is nearest the cause
         left = self.stage.left_over()
         self._checks.append(Check("no process left behind", left == 0))
         if left:
@@ -227,8 +224,7 @@ class Run:
         if timeline is None:
             beside = [asyncio.create_task(context.rates.run()), asyncio.create_task(self._sample())]
             if (interval_s := self.stage.scenario.topology.chain.block_interval_s) is not None:
-                self._miner = Miner(context, interval_s)
-                beside.append(asyncio.create_task(self._miner.run()))
+                beside.append(asyncio.create_task(mine_every(context, interval_s)))
         try:
             await (timeline or self._play)(context)
             self.phase = "settling"
@@ -249,7 +245,7 @@ class Run:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._judging())
             for number, workload in enumerate(self.stage.scenario.workloads):
-                group.create_task(_runner(context, workload, number, self._miner), name=f"workload {number}")
+                group.create_task(_runner(context, workload, number), name=f"workload {number}")
 
     async def _bury(self, context: Context) -> None:
         """Payments may hang on the chain, and end with its blocks."""
@@ -308,9 +304,7 @@ def _first(failures: BaseException) -> BaseException:
     return failures
 
 
-def _runner(
-    context: Context, workload: wl.Workload, number: int, miner: Miner | None
-) -> Coroutine[Any, Any, None]:
+def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[Any, Any, None]:
     match workload:
         case wl.Payments():
             return Paying(context, workload, number).run()
@@ -325,13 +319,13 @@ def _runner(
         case wl.Kill() | wl.Restart() | wl.Pause() | wl.LinkFault() | wl.SlowDisk() | wl.DatabaseAway():
             return Fault(context, workload, number).run()
         case wl.TorRestart() | wl.TorKill() | wl.TorControlCut() | wl.TorCircuits():
-            return OnionFault(context, workload).run()
+            return OnionFault(context, workload, number).run()
         case wl.ForceClose() | wl.Cheat() | wl.Withhold() | wl.Contest() | wl.StuckHtlcs():
             return ByForce(context, workload, number).run()
         case wl.RpcErrors() | wl.BitcoindRestart() | wl.WalletFault():
-            return BitcoindFault(context, workload).run()
+            return BitcoindFault(context, workload, number).run()
         case wl.DataLoss():
-            return Recovering(context, workload).run()
+            return Recovering(context, workload, number).run()
         case wl.PeerOffline():
             return Offline(context, workload, number).run()
         case wl.Withdraw():
@@ -339,9 +333,9 @@ def _runner(
         case wl.InvalidHtlcs():
             return InvalidOffers(context, workload, number).run()
         case wl.RollingRestart():
-            return Rolling(context, workload).run()
+            return Rolling(context, workload, number).run()
         case wl.Mine() | wl.Reorg() | wl.FeeSpike() | wl.BlockStall():
-            return ChainEvent(context, workload, miner).run()
+            return ChainEvent(context, workload, number).run()
         case _:
             assert_never(workload)
 

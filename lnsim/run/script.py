@@ -113,9 +113,8 @@ class Scripted:
         name, nodes = name_of(spec), context.names(spec.payers)
         cashier = Cashier(context, name, spec.timeout_s)
         counters = {f"{name}.{figure}" for figure in counters_of(self._file)}
-        for (
-            line
-        ) in context.stage.scenario.expect:  # a counter of the file starts at 0; a misspelt one has no value
+        # a counter of the file starts at 0; a misspelt one has no value
+        for line in context.stage.scenario.expect:
             if (metric := parse(line).metric) in counters:
                 context.stage.recorder.count(metric, 0)
         self._activities = [Activity() for _ in range(spec.users)]

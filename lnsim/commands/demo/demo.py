@@ -162,8 +162,8 @@ class Demo(Run):
             if self._tor is not None:
                 await self._tor.look()
             is_theft = self._thieves.theft is not None
-            if self._miner is not None:  # a theft mines its own blocks, at a pace that a person can follow
-                self._miner.stalls = int(is_theft)
+            if self.context is not None:  # a theft mines its own blocks, at a pace that a person can follow
+                self.context.block_stalls = int(is_theft)
             await self._watch.look(LOOK_S, tells_blocks=self.phase == "running" and not is_theft)
         await asyncio.Event().wait()
 

@@ -90,11 +90,8 @@ async def pay(ledger: Ledger, payer: str, payee: str) -> str:
     except CallFailed as failure:
         ledger.unknown(payer)
         return str(failure)
-    if paid["status"] != "settled":
-        ledger.failed(payer, payee, paid["payment_hash"])
-        return f"payment {paid['payment_hash'][:8]}: {paid['reason']}"
-    ledger.settled(payer, payee, AMOUNT_MSAT, int(paid["fee_msat"] or 0), paid["payment_hash"])
-    return ""
+    is_settled = ledger.book(payer, payee, AMOUNT_MSAT, paid)
+    return "" if is_settled else f"payment {paid['payment_hash'][:8]}: {paid['reason']}"
 
 
 def can_pay(payer: str, payee: str, channels: Channels) -> bool:

@@ -22,9 +22,7 @@ PHASE_OPEN = "normal"
 PHASE_CLOSING = "closing"  # the closing transaction is out, or on its way
 PHASE_FORCED = "force_closed"  # by one side alone, or a thief
 PHASE_CLOSED = "closed"  # and deep enough
-MAX_REORG = (
-    100  # what a scenario may ask for: blocks that were there before the run and may hold others after it
-)
+MAX_REORG = 100  # that a scenario may ask for: blocks from before the run may hold others after it
 MAX_ROUNDING_MSAT = 2_000  # of a channel that closes: whole satoshis go to each side's wallet
 VAGUE = "within_msat"  # of a channel whose owner tells its balances no finer; missing where it does
 

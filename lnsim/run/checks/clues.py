@@ -23,11 +23,10 @@ async def clues(ledger: Ledger) -> list[str]:
 
 
 async def _contradictions(ledger: Ledger) -> AsyncIterator[str]:
-    names = {node_id: name for name, node_id in ledger.node_ids.items()}
     passed: Counter[tuple[int, int]] = Counter()
     for payer, node in ledger.nodes.items():
         for payment in await _listed(node, "payments"):
-            payee = names.get(payment["destination"], "")
+            payee = ledger.names.get(payment["destination"], "")
             is_paid = await _is_paid(ledger.nodes, payee, payment["payment_hash"])
             is_settled = payment["status"] == "settled"
             amounts_msat = payment["amount_msat"] + payment["fee_msat"], payment["amount_msat"]

@@ -22,6 +22,7 @@ class Ledger:
         """`hub_alone`: nobody else forwards; otherwise nobody here knows whose the fees of a payment are."""
         self.nodes = nodes
         self.node_ids = node_ids
+        self.names = {node_id: name for name, node_id in node_ids.items()}
         self.hub_alone = hub_alone
         self.has_guests = False  # others may have paid through these nodes, and nobody knows what
         self.earned_msat = 0  # in fees, by nodes that don't say how much of it each
@@ -57,6 +58,14 @@ class Ledger:
         self._totals[payee].update(received_msat=amount_msat)
         if self.hub_alone:
             self._totals[HUB].update(forward_fees_msat=fee_msat)
+
+    def book(self, payer: str, payee: str, amount_msat: int, result: Mapping[str, Any]) -> bool:
+        """The payer's answer to a payment; whether it has settled."""
+        if result["status"] != "settled":
+            self.failed(payer, payee, result["payment_hash"])
+            return False
+        self.settled(payer, payee, amount_msat, int(result["fee_msat"] or 0), result["payment_hash"])
+        return True
 
     def totals(self, name: str) -> dict[str, int]:
         """What the settled payments of the run were to this node, by the names that its own books have for it."""
@@ -125,9 +134,8 @@ class Ledger:
     async def learn_unclaimed(self, taken: Collection[Taken] = ()) -> None:
         """Whose channel ended by force may take a payment for failed that arrived: its payee knows, or the chain does."""
         for payment_hash, (payer, payee) in self._failed.items() if self.forced else ():
-            if (
-                payer == HUB
-            ):  # it decides by what it learns downstream, and has no excuse but what the chain shows
+            # the hub decides by what it learns downstream, and has no excuse but what the chain shows
+            if payer == HUB:
                 amount_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=True)
             else:
                 amount_msat = await self._arrived_msat(payment_hash, payee, taken)
@@ -136,9 +144,7 @@ class Ledger:
                 self.moved_msat[HUB] -= amount_msat
                 self.moved_msat[payee] += amount_msat
         for payment_hash, payee in self.contested.items():
-            if (
-                payment_hash not in self._failed
-            ):  # paid, and yet taken back: who shows preimages late may lose
+            if payment_hash not in self._failed:  # paid, and yet taken back: a late preimage may lose
                 lost_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=False)
                 self.moved_msat[HUB] += lost_msat
                 self.moved_msat[payee] -= lost_msat
@@ -179,12 +185,9 @@ class Ledger:
             if found["status"] == "settled" and found["parts"] > 1:
                 most_msat = (found["parts"] - 1) * MAX_TRIMMED_MSAT
                 self.returnable_msat[payer] += min(most_msat, found["amount_msat"] + found["fee_msat"])
-                payee = self._name_of(found["destination"])
+                payee = self.names.get(found["destination"], "")
                 if found["amount_msat"] <= MAX_TRIMMED_MSAT and await self._is_keysend(payee, found):
                     self.repeated_msat[payee] += (found["parts"] - 1) * found["amount_msat"]
-
-    def _name_of(self, node_id: str) -> str:
-        return next((name for name, each in self.node_ids.items() if each == node_id), "")
 
     async def _is_keysend(self, payee: str, payment: Mapping[str, Any]) -> bool:
         if payee not in self.nodes:
@@ -197,7 +200,6 @@ class Ledger:
 
     async def learn_unknown(self) -> int:
         """Ask payers what became of payments that we had no answer for; how many of them had settled."""
-        names = {node_id: name for name, node_id in self.node_ids.items()}
         learnt = 0
         for payer in sorted(self._unknown):
             for found in await self.nodes[payer].call("payments", count=MAX_ASKED):
@@ -207,12 +209,8 @@ class Ledger:
                     continue  # an older database may never learn how it ended
                 if found["status"] == "pending":
                     raise CallFailed(f"{payer}: payment {found['payment_hash'][:8]} has no end")
-                payee = names[found["destination"]]
-                if found["status"] == "settled":
-                    learnt += 1
-                    self.settled(payer, payee, found["amount_msat"], found["fee_msat"], found["payment_hash"])
-                else:
-                    self.failed(payer, payee, found["payment_hash"])
+                payee = self.names[found["destination"]]
+                learnt += self.book(payer, payee, found["amount_msat"], found)
         self._unknown.clear()
         return learnt
 

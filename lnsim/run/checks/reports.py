@@ -66,13 +66,12 @@ def _changed_invoices(invoices: Reports, excused: Collection[str]) -> Iterator[s
 def _disagreements(
     ledger: Ledger, payments: Reports, invoices: Reports, taken: Collection[Taken], dust_msat: int
 ) -> Iterator[str]:
-    names = {node_id: name for name, node_id in ledger.node_ids.items()}
     received = {(name, invoice["payment_hash"]): invoice for name, invoice in invoices}
     last = {(name, payment["payment_hash"]): payment for name, payment in payments}
     paid = {payment_hash for (_, payment_hash), payment in last.items() if payment["status"] == SETTLED}
     has_lost_data = ledger.recoverable_msat is not None
     for (payer, payment_hash), payment in last.items():
-        payee = names.get(payment["destination"], "")
+        payee = ledger.names.get(payment["destination"], "")
         invoice = received.get((payee, payment_hash))
         # whoever contests an HTLC or cheats does so behind the back of its own node
         if invoice is None or payment_hash in ledger.contested or {payer, payee} & ledger.stakes_msat.keys():

@@ -4,9 +4,8 @@ import asyncio
 from typing import assert_never
 
 from lnsim.process.api_client import CallFailed
-from lnsim.run.context import Context
+from lnsim.run.context import Repeated
 from lnsim.run.host import host_of
-from lnsim.run.timing import repeat
 from lnsim.scenario import workloads as wl
 
 ALARMED = "an unusable wallet raises an alarm"
@@ -14,20 +13,13 @@ ALARM_S = 12.0  # for a hub that is up all the time: it looks at bitcoind every 
 POLL_S = 1.0
 
 
-class BitcoindFault:
+class BitcoindFault(Repeated[wl.BitcoindFault]):
     """Runs one `rpc_errors`, `bitcoind_restart` or `wallet_fault` entry."""
 
-    def __init__(self, context: Context, spec: wl.BitcoindFault) -> None:
-        self._context = context
-        self._spec = spec
-        context.stage.recorder.count("bitcoind.failed_calls", 0)  # told also where there is none
-
-    async def run(self) -> None:
-        spec, end_s = self._spec, self._context.stage.scenario.duration_s
-        await repeat(self._context.clock, spec.start_s, spec.every_s, end_s, self._act)
+    counters = ("bitcoind.failed_calls",)
 
     async def _act(self) -> None:
-        spec, host = self._spec, host_of(self._context.stage)
+        spec, host = self._spec, host_of(self._stage)
         match spec:
             case wl.RpcErrors():
                 text, fault = f"{spec.share:.0%} of RPCs fail", host.rpc_errors(spec.share, spec.methods)
@@ -37,7 +29,7 @@ class BitcoindFault:
                 text, fault = f"wallet {spec.how}", host.wallet_fault(spec.how)
             case _:
                 assert_never(spec)
-        self._context.stage.recorder.mark("fault", text, self._context.clock.now_s() + spec.for_s)
+        self._mark(text, spec.for_s)
         # the hub loads an unloaded wallet by itself
         expects_alarm = isinstance(spec, wl.WalletFault) and spec.how != "unloaded" and spec.for_s > ALARM_S
         watching = asyncio.create_task(self._expect_alarm(text)) if expects_alarm else None
@@ -49,7 +41,7 @@ class BitcoindFault:
                 watching.cancel()
 
     async def _expect_alarm(self, fault: str) -> None:
-        violations = self._context.ledger.violations.setdefault(ALARMED, [])
+        violations = self._ledger.violations.setdefault(ALARMED, [])
         quiet_s = 0.0
         while quiet_s < ALARM_S:
             await asyncio.sleep(POLL_S)

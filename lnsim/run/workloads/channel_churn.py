@@ -2,12 +2,12 @@
 
 import asyncio
 import contextlib
-from typing import Any
 
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import wait_until
-from lnsim.run.context import Context
+from lnsim.run.context import Entry
 from lnsim.run.timing import ticks
+from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import ChannelChurn
 from node.errors import ErrorCode
@@ -19,16 +19,11 @@ POLL_S = 0.5
 MAX_EXCHANGE_S = 0.1  # in which the few messages of a close go to and fro
 
 
-class Churn:
+class Churn(Entry[ChannelChurn]):
     """Runs one `channel_churn` entry: open, wait until usable, leave it open for a while, close."""
 
-    def __init__(self, context: Context, spec: ChannelChurn, number: int) -> None:
-        self._context = context
-        self._recorder = context.stage.recorder
-        self._spec = spec
-        self._draw = context.draw(number, "who opens")
-        for figure in ("opened", "not_opened", "never_usable", "closed"):
-            self._recorder.count(f"channels.{figure}", 0)  # told also where there is none
+    chance = "who opens"
+    counters = tuple(f"channels.{figure}" for figure in COUNTS["channels"])
 
     async def run(self) -> None:
         context, spec = self._context, self._spec
@@ -38,13 +33,13 @@ class Churn:
             context.background.begin(self._one(self._draw.choice(nodes)), "channel churn")
 
     async def _one(self, node: PeerNode) -> None:
-        ledger, spec = self._context.ledger, self._spec
+        ledger, spec = self._ledger, self._spec
         capacity_sat = spec.capacity_sat
         push_msat = capacity_sat // PUSH_SHARE * 1_000  # whole satoshis: Electrum pushes nothing finer
         try:
             made = await node.call(
                 "open",
-                node_id=self._context.stage.hub_id,
+                node_id=self._stage.hub_id,
                 funding_sat=capacity_sat,
                 push_msat=push_msat,
                 announce=False,
@@ -71,7 +66,7 @@ class Churn:
         if self._spec.interrupted and self._draw.random() < self._spec.interrupted:
             await asyncio.sleep(self._draw.uniform(0.0, MAX_EXCHANGE_S))
             with contextlib.suppress(CallFailed):  # it is away already
-                await node.call("disconnect", node_id=self._context.stage.hub_id)
+                await node.call("disconnect", node_id=self._stage.hub_id)
 
     async def _close(self, node: PeerNode, channel_id: str) -> None:
         """Again until it took: the link may be down just then."""
@@ -83,7 +78,7 @@ class Churn:
                 return error.error_code == ErrorCode.CHANNEL_NOT_FOUND
             return True
 
-        self._context.ledger.closed.add(channel_id)
+        self._ledger.closed.add(channel_id)
         try:
             await wait_until(asked, CLOSE_TIMEOUT_S, "closed", POLL_S)
         except CallFailed as error:
@@ -92,10 +87,6 @@ class Churn:
             self._recorder.count("channels.closed")
 
     async def _usable(self, node: PeerNode, channel_id: str) -> bool:
-        found = await _channel(node, channel_id)
-        return bool(found and found["usable"])
-
-
-async def _channel(node: PeerNode, channel_id: str) -> dict[str, Any] | None:
-    channels = await node.call("channels")
-    return next((channel for channel in channels if channel["channel_id"] == channel_id), None)
+        return any(
+            each["channel_id"] == channel_id and each["usable"] for each in await node.call("channels")
+        )

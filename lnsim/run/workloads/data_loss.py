@@ -6,7 +6,7 @@ from typing import Any
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.books import PHASE_FORCED, PHASE_OPEN
-from lnsim.run.context import Context
+from lnsim.run.context import Entry
 from lnsim.run.host import host_of
 from lnsim.scenario.workloads import HUB, DataLoss
 from node.channel.model import State
@@ -17,12 +17,8 @@ POLL_S = 0.5
 REMOVING = frozenset(state.name.lower() for state in State if state > State.COMMITTED)
 
 
-class Recovering:
+class Recovering(Entry[DataLoss]):
     """Runs the `data_loss` entry."""
-
-    def __init__(self, context: Context, spec: DataLoss) -> None:
-        self._context = context
-        self._spec = spec
 
     async def run(self) -> None:
         context, spec = self._context, self._spec
@@ -42,14 +38,14 @@ class Recovering:
         context.ledger.lost_data(wallet_msat + sum(settled) - await self._being_removed_msat(were_open))
         if spec.again_after_s is not None:
             await context.clock.until(spec.start_s + spec.for_s + spec.again_after_s)
-            context.stage.recorder.mark("fault", "data loss again")
+            self._mark("data loss again")
             await host.lose_disk("static_backup", spec.for_s)
         await context.clock.until(context.stage.scenario.duration_s)
         await wait_until(self._is_decided, DECIDED_TIMEOUT_S, "every channel resumed or closed", POLL_S)
 
     async def _being_removed_msat(self, channel_ids: set[str]) -> int:
         """HTLCs that a channel's balances count as resolved, while a commitment may still hold them."""
-        peers = (node for name, node in self._context.ledger.nodes.items() if name != HUB)
+        peers = (node for name, node in self._ledger.nodes.items() if name != HUB)
         htlcs = [htlc for node in peers for htlc in (await node.call("htlcs"))["htlcs"]]
         return sum(
             h["amount_msat"] for h in htlcs if h["channel_id"] in channel_ids and h["state"] in REMOVING
@@ -57,7 +53,7 @@ class Recovering:
 
     async def _peers_channels(self) -> list[tuple[str, dict[str, Any]]]:
         """With the hub, as the peers see them."""
-        ledger = self._context.ledger
+        ledger = self._ledger
         return [
             (name, channel)
             for name, node in ledger.nodes.items()
@@ -66,7 +62,7 @@ class Recovering:
         ]
 
     async def _is_decided(self) -> bool:
-        ledger = self._context.ledger
+        ledger = self._ledger
         try:
             channels = await self._peers_channels()
             own = {c["channel_id"]: c for c in await ledger.nodes[HUB].call("channels")}

@@ -5,8 +5,7 @@ from typing import assert_never
 
 from lnsim.peers.gauges import answered
 from lnsim.process.waiting import wait_until
-from lnsim.run.context import Context
-from lnsim.run.timing import repeat
+from lnsim.run.context import Entry, Repeated
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.stage import LinkState
 
@@ -15,18 +14,10 @@ LINK_STATES = {"cut": LinkState.CUT, "clog": LinkState.CLOGGED, "delay": LinkSta
 BACK_TIMEOUT_S = 60.0  # for a process to come back before the next one goes
 
 
-class Fault:
+class Fault(Repeated[Simple]):
     """Runs one entry that disturbs a process, a link or the disk, once or again and again."""
 
-    def __init__(self, context: Context, spec: Simple, number: int) -> None:
-        self._context = context
-        self._stage = context.stage
-        self._spec = spec
-        self._draw = context.draw(number, "what is hit")
-
-    async def run(self) -> None:
-        spec, end_s = self._spec, self._stage.scenario.duration_s
-        await repeat(self._context.clock, spec.start_s, spec.every_s, end_s, self._act)
+    chance = "what is hit"
 
     async def _act(self) -> None:
         spec = self._spec
@@ -78,50 +69,35 @@ class Fault:
         info = None if self._stage.hub is None else await answered(self._stage.hub.call("getinfo"))
         return {status["id"] for status in info["frontends"] if status["sessions"]} if info else set()
 
-    def _mark(self, text: str, for_s: float | None = None) -> None:
-        now_s = self._context.clock.now_s()
-        self._stage.recorder.mark("fault", text, None if for_s is None else now_s + for_s)
 
-
-class Offline:
+class Offline(Repeated[wl.PeerOffline]):
     """Runs one `peer_offline` entry."""
 
-    def __init__(self, context: Context, spec: wl.PeerOffline, number: int) -> None:
-        self._context = context
-        self._spec = spec
-        self._draw = context.draw(number, "who is offline")
-
-    async def run(self) -> None:
-        spec, end_s = self._spec, self._context.stage.scenario.duration_s
-        await repeat(self._context.clock, spec.start_s, spec.every_s, end_s, self._act)
+    chance = "who is offline"
 
     async def _act(self) -> None:
         context, for_s = self._context, self._spec.for_s
         node = self._draw.choice(context.whole(self._spec.group))
-        context.stage.recorder.mark("fault", f"{node.name} is offline", context.clock.now_s() + for_s)
+        self._mark(f"{node.name} is offline", for_s)
         await node.call("fall_silent")
         await asyncio.sleep(for_s)
         await node.call("speak_again")
 
 
-class Rolling:
+class Rolling(Entry[wl.RollingRestart]):
     """One process after the other, each only when the last is back: how an upgrade goes."""
 
-    def __init__(self, context: Context, spec: wl.RollingRestart) -> None:
-        self._context = context
-        self._spec = spec
-
     async def run(self) -> None:
-        stage = self._context.stage
+        stage = self._stage
         await self._context.clock.until(self._spec.start_s)
         for what in (*stage.frontends, *((wl.BACKEND,) if self._spec.backend else ())):
-            stage.recorder.mark("fault", f"restart {what}")
+            self._mark(f"restart {what}")
             await stage.restart(what)
             await self._back(what)
             await asyncio.sleep(self._spec.pause_s)
 
     async def _back(self, what: str) -> None:
         async def is_up() -> bool:
-            return self._context.stage.is_up(what)
+            return self._stage.is_up(what)
 
         await wait_until(is_up, BACK_TIMEOUT_S, f"{what} back")

@@ -11,9 +11,8 @@ from msgspec import Struct
 from lnsim.process.api_client import CallFailed, Node, Unreachable
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.books import PHASE_OPEN
-from lnsim.run.context import Context
+from lnsim.run.context import Repeated
 from lnsim.run.host import host_of
-from lnsim.run.timing import repeat
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import MAX_DURATION_S
 from lnsim.scenario.stage import PeerNode, chain_of
@@ -31,6 +30,7 @@ ALARM_BLOCKS = 15  # before the expiry of its HTLCs
 RACE_S = 1.0  # for the hub to broadcast its commitment and a CPFP child, before a block takes the peer's
 INVOICE_EXPIRY_S = 3_600
 REASON = "lnsim closes it on purpose"
+FIGURES = ("forced", "cheated", "withheld", "contested", "given_way", "nothing_to_steal", "stuck_htlcs")
 OVER = (ErrorCode.CHANNEL_NOT_FOUND, ErrorCode.CHANNEL_CLOSED)  # somebody else has closed it
 
 
@@ -42,23 +42,20 @@ class Held(Struct, frozen=True):
     channels: tuple[str, ...]
 
 
-class ByForce:
+class ByForce(Repeated[wl.ByForce]):
     """Runs one entry that ends channels."""
 
-    def __init__(self, context: Context, spec: wl.ByForce, number: int) -> None:
-        self._context = context
-        self._recorder = context.stage.recorder
-        self._spec = spec
-        self._draw = context.draw(number, "whose channel")
-        self._peers = list(context.whole(spec.group))
-        for figure in FIGURES:
-            self._recorder.count(figure, 0)  # told also where there is none
+    chance = "whose channel"
+    counters = tuple(f"closes.{figure}" for figure in FIGURES)
+
+    @property
+    def _peers(self) -> Sequence[PeerNode]:
+        return self._context.whole(self._spec.group)
 
     async def run(self) -> None:
-        spec, end_s = self._spec, self._context.stage.scenario.duration_s
-        watching = asyncio.create_task(self._remember()) if isinstance(spec, wl.Cheat) else None
+        watching = asyncio.create_task(self._remember()) if isinstance(self._spec, wl.Cheat) else None
         try:
-            await repeat(self._context.clock, spec.start_s, spec.every_s, end_s, self._act)
+            await super().run()
         finally:
             if watching is not None:
                 watching.cancel()
@@ -108,7 +105,7 @@ class ByForce:
                 return error.error_code in OVER
             return True
 
-        self._context.ledger.ended_by_force(node.name, channel_id)
+        self._ledger.ended_by_force(node.name, channel_id)
         self._mark(f"{HUB if by_hub else node.name} closes a channel by force")
         await wait_until(asked, ASK_TIMEOUT_S, "closed by force", POLL_S)
         self._recorder.count("closes.forced")
@@ -129,9 +126,7 @@ class ByForce:
                     theft = await node.call("cheat")
                 except CallFailed:
                     continue
-                self._context.ledger.cheated(
-                    node.name, theft["channel_id"], theft["stake_msat"], theft["txid"]
-                )
+                self._ledger.cheated(node.name, theft["channel_id"], theft["stake_msat"], theft["txid"])
                 self._mark(f"{node.name} publishes a revoked commitment")
                 return True
             return False
@@ -176,7 +171,7 @@ class ByForce:
             payment_hash=payment_hash,
         )
         call = partial(self._context.node(payer).call, "pay", bolt11=made["bolt11"])
-        paying = self._pay(payer, node.name, amount_msat, payment_hash, call)
+        paying = self._pay(payer, node.name, amount_msat, call)
         self._context.background.begin(paying, "withheld payment")
         try:
             await wait_until(lambda: _holds(node, payment_hash), HELD_TIMEOUT_S, "held", POLL_S)
@@ -197,7 +192,7 @@ class ByForce:
         if not held:
             return
         way, by_hub = self._draw.choice(spec.ways), self._draw.random() < 1 / 2
-        self._context.ledger.contested |= {each.payment_hash: node.name for each in held}
+        self._ledger.contested |= {each.payment_hash: node.name for each in held}
         for channel_id in dict.fromkeys(channel for each in held for channel in each.channels):
             await self._close(node, channel_id, by_hub=by_hub)
         self._mark(f"{node.name} fights for {len(held)} HTLCs: {way}")
@@ -219,9 +214,9 @@ class ByForce:
         payer, payee = (node.name, HUB) if spec.direction == "incoming" else (HUB, node.name)
         (channel,) = (c for c in await node.call("channels") if c["channel_id"] == channel_id)
         hop = {
-            "node_id": self._context.ledger.node_ids[payee],
+            "node_id": self._ledger.node_ids[payee],
             "short_channel_id": channel["short_channel_id"],
-            "cltv_expiry": await chain_of(self._context.stage).height() + spec.expiry_blocks,
+            "cltv_expiry": await chain_of(self._stage).height() + spec.expiry_blocks,
         }
         orders = [
             (self._draw.randbytes(32), self._draw.randint(*spec.amount_msat)) for _ in range(spec.htlcs)
@@ -242,11 +237,11 @@ class ByForce:
             self._context.background.begin(self._expect_alarm(channel_id, hop["cltv_expiry"]), "alarm")
         if spec.by == "race":
             await asyncio.sleep(RACE_S)
-            host_of(self._context.stage).mine_commitment(node.name, channel_id)
+            host_of(self._stage).mine_commitment(node.name, channel_id)
 
     async def _expect_alarm(self, channel_id: str, expiry_height: int) -> None:
         """Until the commitment confirms; should its HTLCs come close to their expiry first, the operator must be told."""
-        hub, violations = self._context.node(HUB), self._context.ledger.violations.setdefault(LATE_ALARM, [])
+        hub, violations = self._context.node(HUB), self._ledger.violations.setdefault(LATE_ALARM, [])
         while True:
             await asyncio.sleep(POLL_S)
             try:
@@ -279,7 +274,7 @@ class ByForce:
             order = {"payment_hash": payment_hash, "hops": [hop], "payment_secret": secret}
             call = partial(self._context.node(payer).call, "sendtoroute", **order)
             paying = self._context.background.begin(
-                self._pay(payer, payee, hop["amount_msat"], payment_hash, call), "stuck payment"
+                self._pay(payer, payee, hop["amount_msat"], call), "stuck payment"
             )
 
             async def has_arrived() -> bool:
@@ -311,7 +306,7 @@ class ByForce:
         """Gone until its channels are history. Those without the HTLC would wait for ever: the operator closes them."""
         channels = {c["channel_id"]: None for c in await node.call("channels")}
         for channel_id in holding:
-            self._context.ledger.ended_by_force(node.name, channel_id)
+            self._ledger.ended_by_force(node.name, channel_id)
         await node.call("fall_silent")
         self._mark(f"{node.name} is gone with a payment")
         for channel_id in channels:
@@ -343,7 +338,7 @@ class ByForce:
         return bool(left)
 
     async def _connected(self, node: PeerNode) -> bool:
-        stage = self._context.stage
+        stage = self._stage
         try:
             await node.call("connect", node_id=stage.hub_id, address=stage.hub_address)
         except CallFailed:
@@ -351,35 +346,12 @@ class ByForce:
         return True
 
     async def _pay(
-        self, payer: str, payee: str, amount_msat: int, payment_hash: str, call: Callable[[], Awaitable[Any]]
+        self, payer: str, payee: str, amount_msat: int, call: Callable[[], Awaitable[Any]]
     ) -> None:
-        ledger = self._context.ledger
         try:
-            result: dict[str, Any] = await call()
+            self._ledger.book(payer, payee, amount_msat, await call())
         except CallFailed:
-            ledger.unknown(payer)
-            return
-        if result["status"] == "settled":
-            ledger.settled(payer, payee, amount_msat, int(result["fee_msat"] or 0), payment_hash)
-        else:
-            ledger.failed(payer, payee, payment_hash)
-
-    def _mark(self, text: str) -> None:
-        self._recorder.mark("fault", text)
-
-
-FIGURES = tuple(
-    f"closes.{figure}"
-    for figure in (
-        "forced",
-        "cheated",
-        "withheld",
-        "contested",
-        "given_way",
-        "nothing_to_steal",
-        "stuck_htlcs",
-    )
-)
+            self._ledger.unknown(payer)
 
 
 async def _holds(node: Node, payment_hash: str) -> bool:

@@ -2,10 +2,9 @@
 
 import asyncio
 import hashlib
-from typing import Any
 
 from lnsim.process.api_client import CallFailed, Unreachable
-from lnsim.run.context import Context
+from lnsim.run.context import Entry
 from lnsim.scenario.workloads import Hodl
 from node.errors import ErrorCode
 
@@ -14,17 +13,11 @@ RETRY_S = 0.5
 TIMEOUT_MARGIN_S = 60.0  # of the payer's patience, beyond the time that is held
 
 
-class Holding:
+class Holding(Entry[Hodl]):
     """Keeps `in_flight` held payments going, each with its own holder."""
 
-    def __init__(self, context: Context, spec: Hodl, number: int) -> None:
-        self._context = context
-        self._recorder = context.stage.recorder
-        self._spec = spec
-        self._draw = context.draw(number, "who holds")
-        self._payers, self._payees = context.names(spec.payers), context.names(spec.payees)
-        for figure in ("settled", "failed", "unknown"):
-            self._recorder.count(f"hodl.{figure}", 0)  # told also where there is none
+    chance = "who holds"
+    counters = ("hodl.settled", "hodl.failed", "hodl.unknown")
 
     async def run(self) -> None:
         context, spec = self._context, self._spec
@@ -45,10 +38,13 @@ class Holding:
 
     async def _hold(self) -> bool:
         """One payment from offer to end; False where it was never held, as a node was away or refused."""
-        draw, ledger = self._draw, self._context.ledger
+        draw, ledger = self._draw, self._ledger
         began_s = self._context.clock.now_s()
-        payer = draw.choice(self._payers)
-        payee = draw.choice([name for name in self._payees if name != payer] or self._payees)
+        payer, payees = (
+            draw.choice(self._context.names(self._spec.payers)),
+            self._context.names(self._spec.payees),
+        )
+        payee = draw.choice([name for name in payees if name != payer] or payees)
         preimage, amount_msat = draw.randbytes(32), draw.randint(*self._spec.amount_msat)
         payment_hash, claims = hashlib.sha256(preimage).hexdigest(), draw.random() >= self._spec.fail
         self._recorder.count("hodl.attempted")
@@ -65,28 +61,20 @@ class Holding:
             self._context.background.begin(
                 self._release(payee, payment_hash, preimage.hex() if claims else "", ended), "release"
             )
-            result = await self._pay(payer, made["bolt11"])
+            timeout_s = self._spec.hold_s + TIMEOUT_MARGIN_S
+            result = await self._context.node(payer).call("pay", bolt11=made["bolt11"], timeout_s=timeout_s)
         except CallFailed:
             ledger.unknown(payer)
             self._recorder.count("hodl.unknown")
             return False
         finally:
             ended.set()
-        if result["status"] == "settled":
+        if ledger.book(payer, payee, amount_msat, result):
             self._recorder.count("hodl.settled")
-            ledger.settled(payer, payee, amount_msat, int(result["fee_msat"] or 0), payment_hash)
         else:
             self._recorder.count("hodl.failed")
             self._recorder.fail(f"hodl: {result.get('reason')}")
-            ledger.failed(payer, payee, payment_hash)
         return self._context.clock.now_s() - began_s >= self._spec.hold_s
-
-    async def _pay(self, payer: str, bolt11: str) -> dict[str, Any]:
-        timeout_s = self._spec.hold_s + TIMEOUT_MARGIN_S
-        result: dict[str, Any] = await self._context.node(payer).call(
-            "pay", bolt11=bolt11, timeout_s=timeout_s
-        )
-        return result
 
     async def _release(self, payee: str, payment_hash: str, preimage: str, ended: asyncio.Event) -> None:
         """Claim or fail after the time to hold. If the payment has `ended` and nothing came, cancel the invoice."""
@@ -101,14 +89,14 @@ class Holding:
             except CallFailed as error:
                 if preimage and error.error_code == ErrorCode.INVOICE_NOT_HELD:
                     # After a loss of data, "not held" does not mean "not yet".
-                    if not ended.is_set() and self._context.ledger.recoverable_msat is None:
+                    if not ended.is_set() and self._ledger.recoverable_msat is None:
                         await asyncio.sleep(RETRY_S)  # the HTLC is still on its way
                         continue
                     preimage = ""  # nothing came: the payer failed
-                    if self._context.ledger.recoverable_msat is not None:
-                        self._context.ledger.cancelled_blindly.add(payment_hash)
+                    if self._ledger.recoverable_msat is not None:
+                        self._ledger.cancelled_blindly.add(payment_hash)
                     continue
-                if self._context.ledger.recoverable_msat is not None and not isinstance(error, Unreachable):
+                if self._ledger.recoverable_msat is not None and not isinstance(error, Unreachable):
                     return  # the invoice was lost with the database
                 await asyncio.sleep(RETRY_S)  # away: ask again
             else:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from lnsim.peers.worker.offer import Offer, OnionHop
 from lnsim.process.api_client import CallFailed
-from lnsim.run.context import Context
+from lnsim.run.context import Context, Entry
 from lnsim.run.timing import ticks
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB, InvalidHtlcs
@@ -32,21 +32,19 @@ FINAL_CODES = {"final_cltv": 18, "final_amount": 19}
 BUSY, UNAVAILABLE = 0x2002, (0x1007, 0x1014, 0x400A)
 
 
-class InvalidOffers:
+class InvalidOffers(Entry[InvalidHtlcs]):
     """Runs one `invalid_htlcs` entry."""
 
+    chance = "which rule"
+    counters = ("invalid_htlcs.rejected", "invalid_htlcs.inconclusive")
+
     def __init__(self, context: Context, spec: InvalidHtlcs, number: int) -> None:
-        self._context = context
-        self._recorder = context.stage.recorder
-        self._spec = spec
-        self._draw = context.draw(number, "which rule")
+        super().__init__(context, spec, number)
         self._hub = context.node(HUB)
         self._fees = msgspec.convert(
             context.stage.scenario.topology.cluster.backend.get("fees", {}), FeeConfig
         )
         self._violations = context.ledger.violations.setdefault(ENFORCED, [])
-        for figure in ("rejected", "inconclusive"):
-            self._recorder.count(f"invalid_htlcs.{figure}", 0)  # told also where there is none
 
     async def run(self) -> None:
         context, spec = self._context, self._spec
@@ -85,10 +83,11 @@ class InvalidOffers:
 
     async def _forward(self, peer: PeerNode, way: str) -> Offer:
         """A keysend through the hub, wrong in this way. Raises CallFailed."""
-        ledger, fees = self._context.ledger, self._fees
-        names = {node_id: name for name, node_id in ledger.node_ids.items()}
+        ledger, fees = self._ledger, self._fees
         onward = [
-            c for c in await self._hub.call("channels") if c["node_id"] in names.keys() - {peer.node_id}
+            c
+            for c in await self._hub.call("channels")
+            if c["node_id"] in ledger.names.keys() - {peer.node_id}
         ]
         channel, height = self._usable(onward), await self._height()
         blocks = -REORG_BLOCKS if way == "expiry_too_soon" else FINAL_BLOCKS
@@ -100,7 +99,7 @@ class InvalidOffers:
         offer = await self._to_hub(peer, hashlib.sha256(preimage).hexdigest(), AMOUNT_MSAT + fee_msat, expiry)
         offer = replace(offer, hops=(*offer.hops, last), keysend_preimage=preimage.hex())
         if way == "replay":
-            await self._pay(peer, names[last.node_id], offer)
+            await self._pay(peer, ledger.names[last.node_id], offer)
         return offer
 
     async def _final(self, peer: PeerNode, way: str) -> Offer:
@@ -128,7 +127,7 @@ class InvalidOffers:
 
     async def _to_hub(self, peer: PeerNode, payment_hash: str, amount_msat: int, cltv_expiry: int) -> Offer:
         """An HTLC whose onion ends at the hub. Raises CallFailed."""
-        hub_id = self._context.stage.hub_id
+        hub_id = self._stage.hub_id
         channel = self._usable(await peer.call("channels", node_id=hub_id))
         return Offer(
             channel_id=channel["channel_id"],
@@ -141,7 +140,7 @@ class InvalidOffers:
 
     async def _pay(self, peer: PeerNode, payee: str, offer: Offer) -> None:
         """The valid payment that comes first. Raises CallFailed unless it settles."""
-        answer, ledger = await _offer(peer, offer), self._context.ledger
+        answer, ledger = await _offer(peer, offer), self._ledger
         if answer["status"] != "settled":
             ledger.failed(peer.name, payee, offer.payment_hash)
             raise CallFailed(answer["reason"])

@@ -2,25 +2,16 @@
 
 from typing import assert_never
 
-from lnsim.run.context import Context
-from lnsim.run.timing import repeat
+from lnsim.run.context import Repeated
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.stage import onion_of
 
 
-class OnionFault:
+class OnionFault(Repeated[wl.TorFault]):
     """Runs one entry that disturbs tor, or what lntor has to it, once or again and again."""
 
-    def __init__(self, context: Context, spec: wl.TorFault) -> None:
-        self._context = context
-        self._spec = spec
-
-    async def run(self) -> None:
-        spec, end_s = self._spec, self._context.stage.scenario.duration_s
-        await repeat(self._context.clock, spec.start_s, spec.every_s, end_s, self._act)
-
     async def _act(self) -> None:
-        spec, onion = self._spec, onion_of(self._context.stage)
+        spec, onion = self._spec, onion_of(self._stage)
         match spec:
             case wl.TorRestart():
                 self._mark("restart tor")
@@ -36,7 +27,3 @@ class OnionFault:
                 await onion.close_circuits()
             case _:
                 assert_never(spec)
-
-    def _mark(self, text: str, for_s: float | None = None) -> None:
-        now_s = self._context.clock.now_s()
-        self._context.stage.recorder.mark("fault", text, None if for_s is None else now_s + for_s)
