@@ -4,7 +4,8 @@ import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, cast
+from types import UnionType
+from typing import Any, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 import yaml
@@ -22,6 +23,8 @@ from node.runtime.config.model import BackendConfig
 from tor.config import Check, Service
 
 MAX_FILE_BYTES = MAX_TEXT_BYTES
+FROM_THE_FILE = ("name", "claim")  # its name and its first comment
+WORKLOADS = {kind.__struct_config__.tag: kind for kind in get_args(Workload)}
 PATH = re.compile(r"([A-Za-z_]\w*)|\[(\d+)\]|\.")
 NUMBERED = re.compile(r"\.(\d+)(?=[.\[]|$)")  # workloads.0.rate_per_s is understood too
 
@@ -43,7 +46,7 @@ def load(path: Path, overrides: Sequence[str] = (), varied: str = "", *, text: s
     except Invalid as error:
         raise Refused(f"{path}: {error}") from error
     except msgspec.ValidationError as error:
-        raise Refused(f"{path}: {explain(_exact(error, raw), raw)}") from error
+        raise Refused(f"{path}: {_explain(error, raw)}") from error
     scenario = msgspec.structs.replace(
         scenario,
         name=path.stem,
@@ -100,7 +103,7 @@ def dump(scenario: Scenario) -> str:
     """A file that `load` reads back as this scenario; what is at its default is left out."""
     comment = "".join(f"# {line}\n" for line in scenario.claim.splitlines())
     raw = msgspec.to_builtins(scenario)
-    body = {key: value for key, value in raw.items() if key not in ("name", "claim")}
+    body = {key: value for key, value in raw.items() if key not in FROM_THE_FILE}
     plain = _without_defaults(scenario, body)
     return comment + yaml.safe_dump(plain, sort_keys=False, default_flow_style=None, width=100)
 
@@ -142,35 +145,48 @@ def claim_of(text: str) -> str:
     return "\n".join(lines).strip()
 
 
-def explain(error: msgspec.ValidationError, raw: Any = None) -> str:
+def _explain(error: msgspec.ValidationError, raw: Any) -> str:
     """The field's path, what is wrong there, and where it helps what would be right."""
-    message, _, where = str(error).partition(" - at `")
-    path = where.rstrip("`").removeprefix("$").removeprefix(".") or "top level"
-    kind = _at(raw, path)
-    if "unknown field" in message and (known := _fields(path, kind)):
+    message, path = located(error)
+    if path.startswith(".topology.peers[...]"):  # msgspec does not say which group
+        for name, spec in raw["topology"]["peers"].items():
+            try:
+                msgspec.convert(spec, PeersSpec)
+            except msgspec.ValidationError as found:
+                message, path = located(found, f".topology.peers.{name}")
+                break
+    if "unknown field" in message and (known := _fields(raw, _keys(path))):
         message += f"; known here: {', '.join(known)}"
     if "Invalid value" in message and path.endswith(".run"):
-        message += f"; known workloads: {', '.join(sorted(_workloads()))}"
-    return f"{path}: {message}"
+        message += f"; known workloads: {', '.join(sorted(WORKLOADS))}"
+    return f"{path.removeprefix('.') or 'top level'}: {message}"
 
 
-def _exact(error: msgspec.ValidationError, raw: dict[str, Any]) -> msgspec.ValidationError:
-    """The error with the name of the group that it is about, which msgspec leaves open: topology.peers[...]."""
-    if "$.topology.peers[...]" not in str(error):
-        return error
-    for name, spec in raw["topology"]["peers"].items():
-        try:
-            msgspec.convert(spec, PeersSpec)
-        except msgspec.ValidationError as found:
-            message, _, where = str(found).partition(" - at `")
-            where = where.rstrip("`").removeprefix("$")
-            return msgspec.ValidationError(f"{message} - at `$.topology.peers.{name}{where}`")
-    return error
+def located(error: msgspec.ValidationError, within: str = "") -> tuple[str, str]:
+    """What is wrong, and the path of its field."""
+    message, _, where = str(error).partition(" - at `$")
+    return message, within + where.rstrip("`")
+
+
+def _fields(raw: Any, keys: Sequence[str | int]) -> list[str]:
+    """The names that would be right at this place of the file."""
+    kind: Any = Scenario
+    for key in keys:
+        raw = raw[key]
+        if get_origin(kind) is dict:
+            kind = get_args(kind)[1]
+        elif get_origin(kind) is tuple:
+            kind = get_args(kind)[0]
+        else:
+            kind = get_type_hints(kind)[key]
+        if isinstance(kind, UnionType):  # a workload, or a section that may be None
+            kind = WORKLOADS[raw["run"]] if kind == Workload else get_args(kind)[0]
+    return [name for name in kind.__struct_fields__ if kind is not Scenario or name not in FROM_THE_FILE]
 
 
 def _parsed(text: str, path: Path) -> dict[str, Any]:
     raw = parse_mapping(text, str(path), "duration_s: 30")
-    for name in ("name", "claim"):
+    for name in FROM_THE_FILE:
         if name in raw:
             raise Refused(f"{path}: {name}: comes from the file itself; leave it out")
     return raw
@@ -210,76 +226,20 @@ def _keys(path: str) -> list[str | int]:
     return [int(number) if number else name for name, number in PATH.findall(dotted) if name or number]
 
 
-def _at(raw: Any, path: str) -> str:
-    """The `run` of the workload that a path is in."""
-    keys = _keys(path)
-    if keys[:1] == ["workloads"] and len(keys) > 1 and isinstance(keys[1], int):
-        entries = raw.get("workloads", ()) if isinstance(raw, Mapping) else ()
-        entry = entries[keys[1]] if keys[1] < len(entries) else {}
-        return str(entry.get("run", "")) if isinstance(entry, Mapping) else ""
-    return ""
-
-
-def _workloads() -> dict[str, type[msgspec.Struct]]:
-    entries = msgspec.inspect.type_info(Scenario)
-    assert isinstance(entries, msgspec.inspect.StructType)
-    (field,) = (each for each in entries.fields if each.name == "workloads")
-    assert isinstance(field.type, msgspec.inspect.VarTupleType)
-    union = field.type.item_type
-    assert isinstance(union, msgspec.inspect.UnionType)
-    kinds = [each for each in union.types if isinstance(each, msgspec.inspect.StructType)]
-    return {str(kind.tag): kind.cls for kind in kinds}
-
-
-def _fields(path: str, run: str) -> tuple[str, ...]:
-    """The names that would be right at a path."""
-    keys = _keys(path) if path != "top level" else []
-    if run and run not in _workloads():
-        return ()
-    kind: Any = msgspec.inspect.type_info(_workloads()[run] if run else Scenario)
-    for key in keys[2:] if run else keys:
-        kind = _below(kind, key)
-    if not isinstance(kind, msgspec.inspect.StructType):
-        return ()
-    from_the_file = ("name", "claim") if kind.cls is Scenario else ()
-    return tuple(name for name in kind.cls.__struct_fields__ if name not in from_the_file)
-
-
-def _below(kind: Any, key: str | int) -> Any:
-    if isinstance(kind, msgspec.inspect.DictType):
-        return kind.value_type
-    if isinstance(kind, msgspec.inspect.VarTupleType):
-        return kind.item_type
-    if isinstance(kind, msgspec.inspect.StructType):
-        kind = next((field.type for field in kind.fields if field.name == key), None)
-    if isinstance(kind, msgspec.inspect.UnionType):  # "or None"
-        kind = next((each for each in kind.types if isinstance(each, msgspec.inspect.StructType)), None)
-    return kind
-
-
 def _without_defaults(value: Any, raw: Any) -> Any:
     if isinstance(value, msgspec.Struct) and isinstance(raw, dict):
-        kept = (
-            dict.fromkeys((value.__struct_config__.tag_field or "",)) if value.__struct_config__.tag else {}
-        )
-        defaults = _defaults(type(value))
+        defaults = {
+            each.name: each.default if each.default_factory is msgspec.NODEFAULT else each.default_factory()
+            for each in msgspec.structs.fields(value)
+        }
         return {
             name: _without_defaults(getattr(value, name, None), each)
             for name, each in raw.items()
-            if name in kept or name not in defaults or getattr(value, name) != defaults[name]
+            if name not in defaults
+            or getattr(value, name) != defaults[name]  # a workload's `run` is no field
         }
     if isinstance(value, dict) and isinstance(raw, dict):
         return {name: _without_defaults(value[name], raw[name]) for name in raw}
     if isinstance(value, tuple) and isinstance(raw, list | tuple):
         return [_without_defaults(each, plain) for each, plain in zip(value, raw, strict=True)]
     return raw
-
-
-def _defaults(kind: type[msgspec.Struct]) -> dict[str, Any]:
-    info = msgspec.inspect.type_info(kind)
-    assert isinstance(info, msgspec.inspect.StructType)
-    return {field.name: _default(field) for field in info.fields}
-
-
-def _default(field: msgspec.inspect.Field) -> Any:
-    return field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
