@@ -3,6 +3,7 @@
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Annotated, NoReturn
 
 import typer
@@ -14,6 +15,20 @@ BAD_USAGE = 2  # what the user can put right
 INTERRUPTED = 130
 MAX_SEED = 1_000_000
 
+TargetNode = Annotated[
+    str,
+    typer.Option(metavar="NODE_ID@HOST:PORT", help="Test a running node of any implementation instead."),
+]
+ChainUrl = Annotated[
+    str, typer.Option(metavar="URL", help="http://USER:PASSWORD@HOST:PORT, the target's regtest RPC.")
+]
+ChainCookie = Annotated[
+    Path | None, typer.Option(help="bitcoind's .cookie file, instead of a user and password.")
+]
+Seed = Annotated[int | None, typer.Option(help="RNG seed. Default: the file's, or a random one.")]
+Overrides = Annotated[
+    list[str] | None, typer.Option("--set", help="Override a scenario field: PATH=VALUE. Repeatable.")
+]
 Bitcoind = Annotated[
     bool, typer.Option("--bitcoind", help="Start Bitcoin Core on regtest in place of the embedded chain.")
 ]
@@ -31,7 +46,7 @@ def fail(text: str, status: int = BAD_USAGE) -> NoReturn:
 
 @contextmanager
 def refusing() -> Iterator[None]:
-    """What is refused within ends the command, in one line."""
+    """What is refused within ends the command, in one line. Also a decorator."""
     try:
         yield
     except Refused as error:

@@ -6,17 +6,16 @@ from typing import Annotated
 import typer
 from rich.console import Console
 
+from lnsim.commands.options import FALLS_SHORT, fail, refusing
 from lnsim.report import compare_page, compare_table, directory
 from lnsim.report.compare import ADVISED_RUNS, MAX_NOTABLE, Comparison, regressions
 from lnsim.report.compare import compare as compare_results
-from node.errors import Refused
 
-REGRESSED = 1
-WRONG_FILE = 2
 MIN_GATE_RUNS = 3  # a side: with fewer, the test misses even large regressions
 PAGE = "compare.html"
 
 
+@refusing()
 def compare(
     run1: Annotated[Path, typer.Argument(help="A --report directory, or a directory of several.")],
     run2: Annotated[Path, typer.Argument(help="The run or runs to compare it with.")],
@@ -39,13 +38,9 @@ def compare(
     """Test two sets of runs for significant changes. Make five runs a side."""
     if tolerance and not fail_on_regression:
         raise typer.BadParameter("has no effect alone; add --fail-on-regression", param_hint="--tolerance")
-    try:
-        comparison = compare_results(directory.read_all(run1), directory.read_all(run2))
-        if report is not None:
-            directory.write_page(compare_page.render(comparison), report / PAGE)
-    except Refused as error:
-        typer.echo(f"lnsim: {error}", err=True)
-        raise typer.Exit(WRONG_FILE) from None
+    comparison = compare_results(directory.read_all(run1), directory.read_all(run2))
+    if report is not None:
+        directory.write_file(compare_page.render(comparison).encode(), report / PAGE)
     Console().print(compare_table.render(comparison))
     if report is not None:
         typer.echo(f"report: {report / PAGE}")
@@ -56,13 +51,10 @@ def compare(
 def _gate(comparison: Comparison, tolerance: float) -> None:
     if found := regressions(comparison, tolerance):
         more = f" and {len(found) - MAX_NOTABLE} more" if len(found) > MAX_NOTABLE else ""
-        typer.echo(f"lnsim: regression: {', '.join(found[:MAX_NOTABLE])}{more}", err=True)
-        raise typer.Exit(REGRESSED)
+        fail(f"regression: {', '.join(found[:MAX_NOTABLE])}{more}", FALLS_SHORT)
     if min(comparison.runs) < MIN_GATE_RUNS:
         first, second = comparison.runs
-        typer.echo(
-            f"lnsim: --fail-on-regression: too few runs to tell ({first} and {second}); "
-            f"it needs {MIN_GATE_RUNS} a side, and {ADVISED_RUNS} are advised",
-            err=True,
+        fail(
+            f"--fail-on-regression: too few runs to tell ({first} and {second}); "
+            f"it needs {MIN_GATE_RUNS} a side, and {ADVISED_RUNS} are advised"
         )
-        raise typer.Exit(WRONG_FILE)

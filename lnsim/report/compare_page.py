@@ -4,19 +4,18 @@ from collections.abc import Iterable
 from html import escape
 
 from lnsim.report.compare import Comparison, Difference, headline, notable
-from lnsim.report.compare_table import LEGEND, cells, evidence, sign
+from lnsim.report.compare_table import COLUMNS, LEGEND, evidence, sides, sign
 from lnsim.report.html import (
-    figure_data,
-    marks_part,
+    cells,
     metric_name,
-    missing_plotly,
     moment,
+    note,
     page,
-    panel_part,
+    plots,
+    table,
     verdict_words,
 )
 from lnsim.report.overlay import distributions, marks, over_time
-from lnsim.report.panels import Panel
 from lnsim.report.result import RunResult
 
 
@@ -28,15 +27,13 @@ def render(comparison: Comparison) -> str:
         _head(comparison),
         _conditions(comparison),
         f"<h2>Key metrics</h2>{_table(notable(comparison))}",
-        f'<p class="note">{LEGEND}</p>',
-        '<p class="note">The plots show the first run of each side.</p>' if max(comparison.runs) > 1 else "",
-        missing_plotly(),
-        f"<h2>Over time</h2>{marks_part(happened)}{_plots(panels, 0)}" if panels else "",
-        f"<h2>Latency distributions</h2>{_plots(shapes, len(panels))}" if shapes else "",
+        note(LEGEND),
+        note("The plots show the first run of each side.") if max(comparison.runs) > 1 else "",
+        plots(panels, shapes, happened, stacked=True),
         f"<h2>All metrics</h2><details><summary>{len(comparison.differences)} figures</summary>{_table(comparison.differences)}</details>",
     ]
-    data = figure_data([*panels, *shapes], happened, max(one.duration_s, two.duration_s))
-    return page(f"{one.name} and {two.name}", "".join(body), data)
+    duration_s = max(one.duration_s, two.duration_s)
+    return page(f"{one.name} and {two.name}", body, [*panels, *shapes], happened, duration_s)
 
 
 def _head(comparison: Comparison) -> str:
@@ -58,33 +55,15 @@ def _run(kind: str, which: str, result: RunResult) -> str:
 
 def _conditions(comparison: Comparison) -> str:
     if not comparison.conditions:
-        return '<p class="note">Scenario, seed, versions and machine were the same.</p>'
-    rows = "".join(
-        f'<tr><td>{escape(each.what)}</td><td class="words">{escape(each.one)}</td><td class="words">{escape(each.two)}</td></tr>'
-        for each in comparison.conditions
-    )
-    return f'<h2>What differs</h2><div class="wide"><table><tr><th></th><th>first</th><th>second</th></tr>{rows}</table></div>'
+        return note("Scenario, seed, versions and machine were the same.")
+    rows = [cells([each.what]) + cells((each.one, each.two), kind="words") for each in comparison.conditions]
+    return table("What differs", ("", "first", "second"), rows)
 
 
 def _table(differences: Iterable[Difference]) -> str:
-    rows = "".join(map(_difference, differences))
-    if not rows:
-        return '<p class="note">No figure that is good or bad has changed.</p>'
-    return (
-        '<div class="wide"><table><tr><th>metric</th><th>first</th><th>second</th><th>change</th>'
-        "<th>interval</th><th>p</th><th></th></tr>"
-        f"{rows}</table></div>"
-    )
-
-
-def _difference(each: Difference) -> str:
-    one, two = map(escape, cells(each))
-    judged = "".join(
-        f'<td class="{each.judgement}">{escape(cell)}</td>' for cell in (sign(each), *evidence(each))
-    )
-    return f"<tr><td>{metric_name(each.metric)}</td><td>{one}</td><td>{two}</td>{judged}</tr>"
-
-
-def _plots(panels: list[Panel], first: int) -> str:
-    plots = "".join(panel_part(panel, number) for number, panel in enumerate(panels, first))
-    return f'<div class="columns stacked">{plots}</div>'
+    rows = [
+        f"<td>{metric_name(each.metric)}</td>{cells(sides(each))}"
+        + cells((sign(each), *evidence(each)), kind=each.judgement)
+        for each in differences
+    ]
+    return table("", ("metric", *COLUMNS), rows) or note("No figure that is good or bad has changed.")

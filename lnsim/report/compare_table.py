@@ -8,6 +8,7 @@ from rich.text import Text
 from lnsim.report.compare import KEY_ALPHA, OTHER_ALPHA, Comparison, Difference, headline, notable
 from lnsim.report.quantity import told
 from lnsim.report.result import RunResult
+from lnsim.report.verdict import DIM
 
 STYLES = {"better": "green", "worse": "bold red", "same": "bright_black", "unsure": "yellow", "other": ""}
 VERDICTS = {"better": "better", "worse": "worse", "same": "~", "unsure": "?", "other": ""}
@@ -15,14 +16,12 @@ LEGEND = (
     "~ no significant change, ? too few runs to tell. Intervals are 95 % for each metric alone. p is adjusted for the "
     f"number of metrics, and significant up to {KEY_ALPHA} for key metrics and {OTHER_ALPHA} for the others."
 )
-DIM = "bright_black"
+COLUMNS = ("first", "second", "change", "interval", "p", "")
 
 
 def render(comparison: Comparison) -> RenderableType:
     titles = map(_title, ("first ", "second"), (comparison.one, comparison.two), comparison.runs)
-    parts = [Text(), *titles, Text()]
-    parts += [Text(headline(comparison), "bold"), Text()]
-    rows: list[RenderableType] = [*parts]
+    rows: list[RenderableType] = [Text(), *titles, Text(), Text(headline(comparison), "bold"), Text()]
     if comparison.conditions:
         rows += [_conditions(comparison), Text()]
     told_first = notable(comparison)
@@ -62,32 +61,21 @@ def evidence(each: Difference) -> tuple[str, str, str]:
     return interval, p_value, VERDICTS[each.judgement]
 
 
-def cells(each: Difference) -> tuple[str, str]:
+def sides(each: Difference) -> tuple[str, str]:
     """Both figures, of an expectation with whether it held."""
-    one, two = value(each.metric, each.one), value(each.metric, each.two)
+    one, two = ("-" if it is None else told(each.metric.split()[0], it) for it in (each.one, each.two))
     if each.held is None:
         return one, two
     signs = ["✓" if held else "✗" for held in each.held]
     return f"{signs[0]} {one}", f"{signs[1]} {two}"
 
 
-def value(metric: str, number: float | None) -> str:
-    return "-" if number is None else told(metric.split(maxsplit=1)[0], number)
-
-
 def _title(which: str, result: RunResult, runs: int) -> Text:
+    title = Text.assemble((f"{which}  ", DIM), (result.name, "bold"))
     if runs > 1:
-        return Text.assemble(
-            (f"{which}  ", DIM), (result.name, "bold"), (f"   {result.mode}, {runs} runs", DIM)
-        )
-    word, style = ("passed", "green") if result.holds else ("failed", "red")
-    return Text.assemble(
-        (f"{which}  ", DIM),
-        (result.name, "bold"),
-        " ",
-        (word, style),
-        (f"   {result.mode}, seed {result.seed}", DIM),
-    )
+        return title.append(f"   {result.mode}, {runs} runs", DIM)
+    title.append(*((" passed", "green") if result.holds else (" failed", "red")))
+    return title.append(f"   {result.mode}, seed {result.seed}", DIM)
 
 
 def _conditions(comparison: Comparison) -> Table:
@@ -100,13 +88,13 @@ def _conditions(comparison: Comparison) -> Table:
 def _figures(differences: list[Difference]) -> Table:
     table = Table(box=None, pad_edge=False, header_style=DIM, collapse_padding=True)
     table.add_column("metric", overflow="fold")
-    for name in ("first", "second", "change", "interval", "p", ""):
+    for name in COLUMNS:
         table.add_column(name, justify="right", no_wrap=True)
     for each in differences:
         style = STYLES[each.judgement]
         table.add_row(
             Text(each.metric),
-            *cells(each),
+            *sides(each),
             *(Text(cell, style) for cell in (sign(each), *evidence(each))),
         )
     return table

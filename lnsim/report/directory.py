@@ -17,12 +17,8 @@ def write(result: RunResult, directory: Path) -> Path:
     """Write result.json and report.html, and return the page's path. Raises Refused where they cannot be written."""
     page = directory / PAGE
     write_file(to_json(result), directory / RESULT)
-    write_page(render(result), page)
+    write_file(render(result).encode(), page)
     return page
-
-
-def write_page(text: str, file: Path) -> None:
-    write_file(text.encode(), file)
 
 
 def write_file(data: bytes, file: Path) -> None:
@@ -58,10 +54,6 @@ def read(path: Path) -> RunResult:
         raise Refused(
             f"{file}: {error.strerror}; write one with `lnsim run SCENARIO --report {path}`"
         ) from None
-    return _decode(data, file)
-
-
-def _decode(data: bytes, file: Path) -> RunResult:
     try:
         result = msgspec.json.decode(data, type=RunResult)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -40,61 +40,94 @@ MAX_ROWS = 50  # of a table of forwards
 def render(result: RunResult) -> str:
     """The whole page. Without plotly it has the tables and says what is missing."""
     panels, shapes = over_time(result), distributions(result)
+    reasons = [
+        cells([why], kind="words") + f"<td>{count:,.0f}</td>"
+        for why, count in failures(result.metrics).items()
+    ]
     body = [
         _head(result),
         _checks(result),
         _complaints(result.complaints),
-        _warnings(result.warnings),
-        _parts(result),
-        _failures(result.metrics),
+        *map(note, result.warnings),
+        table("By workload and stage", ("payments", "when", *COLUMNS), [cells(row) for row in parts(result)]),
+        table("Failed payments by reason", (), reasons),
         _forwards(result.metrics),
-        missing_plotly(),
-        _over_time(panels, result.marks),
-        _distributions(shapes, len(panels)),
+        plots(panels, shapes, result.marks),
         _all_metrics(result.metrics),
         _scenario(result.scenario),
         _origin(result),
     ]
     word = "passed" if result.holds else "failed"
-    data = figure_data([*panels, *shapes], result.marks, result.duration_s)
-    return page(f"{result.name} {word}", "".join(body), data)
+    return page(f"{result.name} {word}", body, [*panels, *shapes], result.marks, result.duration_s)
 
 
-def page(title: str, body: str, data: str) -> str:
+def page(
+    title: str,
+    body: Iterable[str],
+    panels: Sequence[Panel] = (),
+    marks: Sequence[Mark] = (),
+    duration_s: float = 0.0,
+) -> str:
+    """The plots in `body` name their `panels` by number."""
+    data = _figure_data(panels, marks, duration_s)
     return (
         '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">'
         f'<meta http-equiv="Content-Security-Policy" content="{POLICY}">'
         '<meta name="viewport" content="width=device-width, initial-scale=1">'
         f'<title>{escape(title)}</title><link rel="icon" href="data:,"><style>{_part("page.css")}</style></head>\n'
-        f"<body><main>{body}<footer>Written by lnsim.</footer></main>\n"
+        f"<body><main>{''.join(body)}<footer>Written by lnsim.</footer></main>\n"
         f'<script type="application/json" id="data">{data}</script>\n'
         f"<script>{_plotly()}</script>\n<script>{_part('page.js')}</script></body></html>\n"
     )
 
 
-def figure_data(panels: list[Panel], marks: list[Mark], duration_s: float) -> str:
+def _figure_data(panels: Sequence[Panel], marks: Sequence[Mark], duration_s: float) -> str:
     """What the page's script draws, as JSON that can't end the element it stands in."""
     last_s = max(
         (x for panel in panels if not panel.log for trace in panel.traces for x in trace.x), default=0.0
     )
-    data = {
-        "panels": panels,
-        "marks": marks,
-        "duration_s": max(duration_s, last_s),
-        "max_lanes": MAX_LANES,
-    }
+    data = {"panels": panels, "marks": marks, "duration_s": max(duration_s, last_s), "max_lanes": MAX_LANES}
     text = msgspec.json.encode(data).decode()
     return text.replace("<", "\\u003c").replace(">", "\\u003e").replace("&", "\\u0026")
 
 
-def panel_part(panel: Panel, number: int) -> str:
+def table(title: str, head: Iterable[str], rows: Sequence[str]) -> str:
+    """`rows` are cells as HTML; nothing without any."""
+    lines = "".join(f"<tr>{row}</tr>" for row in (cells(head, "th"), *rows) if row)
+    return f'{title and f"<h2>{title}</h2>"}<div class="wide"><table>{lines}</table></div>' if rows else ""
+
+
+def cells(texts: Iterable[str], tag: str = "td", kind: str = "") -> str:
+    opening = f'{tag} class="{kind}"' if kind else tag
+    return "".join(f"<{opening}>{escape(text)}</{tag}>" for text in texts)
+
+
+def note(text: str) -> str:
+    return f'<p class="note">{escape(text)}</p>'
+
+
+def plots(panels: list[Panel], shapes: list[Panel], marks: list[Mark], *, stacked: bool = False) -> str:
+    """Those over time, then the distributions. `stacked`: in columns, each with its table below it."""
+    drawn = [_panel(panel, number) for number, panel in enumerate([*panels, *shapes])]
+    timed, shaped = "".join(drawn[: len(panels)]), "".join(drawn[len(panels) :])
+    columns = '<div class="columns stacked">' if stacked else '<div class="columns">'
+    timed = f"{columns}{timed}</div>" if stacked else timed
+    parts = (
+        missing_plotly(),
+        f"<h2>Over time</h2>{_marks(marks)}{timed}" if panels else "",
+        f"<h2>Latency distributions</h2>{columns}{shaped}</div>" if shapes else "",
+    )
+    return "".join(parts)
+
+
+def _panel(panel: Panel, number: int) -> str:
     return (
         f'<section class="panel"><h3>{escape(panel.title)}</h3><div class="plot" data-panel="{number}"></div>'
-        f"<table><tr><th></th>{_cells(panel.columns, 'th')}</tr>{''.join(map(row_part, panel.rows))}</table></section>"
+        f"<table><tr><th></th>{cells(panel.columns, 'th')}</tr>{''.join(map(_row, panel.rows))}</table></section>"
     )
 
 
-def marks_part(marks: list[Mark]) -> str:
+def _marks(marks: list[Mark]) -> str:
     if not marks:
         return ""
     faults = sum(mark.kind == "fault" for mark in marks)
@@ -175,63 +208,23 @@ def _check(check: Check) -> str:
     return f'<li class="{kind}"><span class="sign">{sign}</span><span>{text}</span><span class="value">{escape(found(check))}</span></li>'
 
 
-def _parts(result: RunResult) -> str:
-    rows = "".join(f"<tr>{_cells(row, 'td')}</tr>" for row in parts(result))
-    head = _cells(("payments", "when", *COLUMNS), "th")
-    return (
-        f'<h2>By workload and stage</h2><div class="wide"><table><tr>{head}</tr>{rows}</table></div>'
-        if rows
-        else ""
-    )
-
-
-def _failures(metrics: Mapping[str, float]) -> str:
-    rows = "".join(
-        f'<tr><td class="words">{escape(reason)}</td><td>{count:,.0f}</td></tr>'
-        for reason, count in failures(metrics).items()
-    )
-    return f'<h2>Failed payments by reason</h2><div class="wide"><table>{rows}</table></div>' if rows else ""
-
-
 def _forwards(metrics: Mapping[str, float]) -> str:
     nodes = list(forwards.by_node(metrics))
     if all(count == "0" for _, count, *_ in nodes):
         return ""
-    return _table("Forwards by node", forwards.OF_NODES, nodes) + _table(
+    return _first_rows("Forwards by node", forwards.OF_NODES, nodes) + _first_rows(
         "Forwards by channel of the hub", forwards.OF_CHANNELS, list(forwards.by_channel(metrics))
     )
 
 
-def _table(title: str, head: Iterable[str], rows: Sequence[Iterable[str]]) -> str:
-    if not rows:
-        return ""
-    body = "".join(f"<tr>{_cells(row, 'td')}</tr>" for row in rows[:MAX_ROWS])
-    more = f'<p class="note">The other {len(rows) - MAX_ROWS} are under "All metrics".</p>'
-    table = f'<div class="wide"><table><tr>{_cells(head, "th")}</tr>{body}</table></div>'
-    return f"<h2>{title}</h2>{table}{more if len(rows) > MAX_ROWS else ''}"
+def _first_rows(title: str, head: Iterable[str], rows: Sequence[Iterable[str]]) -> str:
+    more = note(f'The other {len(rows) - MAX_ROWS} are under "All metrics".') if len(rows) > MAX_ROWS else ""
+    return table(title, head, [cells(row) for row in rows[:MAX_ROWS]]) + more
 
 
 def _complaints(complaints: Iterable[str]) -> str:
     items = "".join(f"<li>{escape(complaint)}</li>" for complaint in complaints)
     return f'<div class="complaints"><h3>Errors</h3><ul class="plain">{items}</ul></div>' if items else ""
-
-
-def _warnings(warnings: Iterable[str]) -> str:
-    return "".join(f'<p class="note">{escape(warning)}</p>' for warning in warnings)
-
-
-def _over_time(panels: list[Panel], marks: list[Mark]) -> str:
-    if not panels:
-        return ""
-    plots = "".join(panel_part(panel, number) for number, panel in enumerate(panels))
-    return f"<h2>Over time</h2>{marks_part(marks)}{plots}"
-
-
-def _distributions(panels: list[Panel], first: int) -> str:
-    if not panels:
-        return ""
-    plots = "".join(panel_part(panel, number) for number, panel in enumerate(panels, first))
-    return f'<h2>Latency distributions</h2><div class="columns">{plots}</div>'
 
 
 def _all_metrics(metrics: Mapping[str, float]) -> str:
@@ -270,11 +263,7 @@ def _facts(facts: Mapping[str, str]) -> str:
     return f"<dl>{''.join(lines)}</dl>" if facts else ""
 
 
-def row_part(row: Row) -> str:
+def _row(row: Row) -> str:
     colour = escape(row.colour)
     swatch = f'<span class="swatch" style="background-color:var(--{colour})"></span>' if colour else ""
-    return f"<tr><td>{swatch}{escape(row.name)}</td>{_cells(row.cells, 'td')}</tr>"
-
-
-def _cells(cells: Iterable[str], tag: str) -> str:
-    return "".join(f"<{tag}>{escape(cell)}</{tag}>" for cell in cells)
+    return f"<tr><td>{swatch}{escape(row.name)}</td>{cells(row.cells)}</tr>"

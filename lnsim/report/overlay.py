@@ -16,11 +16,11 @@ from lnsim.report.panels import (
     bars,
     distributed,
     distribution_title,
-    figures,
-    line,
     spelled,
+    spread,
+    timed_panel,
 )
-from lnsim.report.quantity import number, seconds
+from lnsim.report.quantity import number
 from lnsim.report.result import RunResult
 
 COLOURS = {"first": "blue", "second": "rose"}
@@ -35,12 +35,9 @@ def over_time(one: RunResult, two: RunResult) -> list[Panel]:
         parts = answers(question, names)
         for part, name in parts:
             title = f"{question.title}: {spelled(part)}" if len(parts) > 1 else question.title
-            having = {which: run.series[name] for which, run in runs.items() if name in run.series}
-            having = {which: series for which, series in having.items() if series.values}
-            traces = [line(which, COLOURS[which], series) for which, series in having.items()]
-            rows = [Row(which, COLOURS[which], figures(name, it.values)) for which, it in having.items()]
-            columns = ("min", "mean", "max")
-            panels.append(Panel(title, question.unit, traces, columns, rows, from_zero=question.from_zero))
+            found = ((which, run.series.get(name)) for which, run in runs.items())
+            lines = [(which, COLOURS[which], name, it) for which, it in found if it and it.values]
+            panels.append(timed_panel(question, title, lines))
     return panels
 
 
@@ -58,7 +55,13 @@ def distributions(one: RunResult, two: RunResult) -> list[Panel]:
         traces, rows = [], []
         for which, measured in having.items():
             traces.append(Trace(which, COLOURS[which], *bars(measured.histogram, whole), fill=True))
-            rows.append(Row(which, COLOURS[which], _figures(measured.histogram, unit)))
+            rows.append(
+                Row(
+                    which,
+                    COLOURS[which],
+                    (number(measured.histogram.count), *spread(measured.histogram, unit).values()),
+                )
+            )
         columns = ("count", *FIGURES, "max")
         panels.append(Panel(distribution_title(name), unit, traces, columns, rows, log=True))
     return panels
@@ -77,9 +80,3 @@ def _own(which: str, run: RunResult, other: RunResult) -> Iterator[Mark]:
     for mark in run.marks:
         if mark not in other.marks:
             yield replace(mark, text=f"{which}: {mark.text}")
-
-
-def _figures(histogram: Histogram, unit: str) -> tuple[str, ...]:
-    tell = seconds if unit == "s" else number
-    known = [tell(histogram.percentile(share)) for share in FIGURES.values()]
-    return (number(histogram.count), *known, tell(histogram.maximum))

@@ -75,7 +75,7 @@
     const hover = { s: "%{y:.3s}s", "/s": "%{y:,.1f}/s", "B/s": "%{y:.3s}B/s", MB: "%{y:,.1f} MB", ms: "%{y:.3~g} ms" }[panel.unit] ?? "%{y:,.3~f}";
     const traces = panel.traces.map((trace) => ({
       x: trace.x, y: trace.y, name: plain(trace.name), mode: "lines", connectgaps: false,
-      line: { color: ink(trace.colour), width: 1.6, dash: trace.dash ? "dot" : "solid" },
+      line: { color: ink(trace.colour), width: 1.6 },
       fill: trace.fill ? "tozeroy" : "none", fillcolor: clear(ink(trace.colour), 0.12), hovertemplate: hover,
     }));
     const yaxis = axis({ rangemode: panel.from_zero ? "tozero" : "normal", fixedrange: true, nticks: 5, ...number(panel.unit) });
@@ -104,7 +104,7 @@
     const ticks = logTicks(panel.traces, node.clientWidth);
     const traces = panel.traces.map((trace) => ({
       x: trace.x, y: trace.y, name: plain(trace.name), mode: "lines",
-      line: { color: ink(trace.colour), width: 1.4, shape: "hv", dash: trace.dash ? "dot" : "solid" },
+      line: { color: ink(trace.colour), width: 1.4, shape: "hv" },
       fill: trace.fill ? "tozeroy" : "none", fillcolor: clear(ink(trace.colour), 0.16),
       hovertemplate: "%{y:.3~g} %",
     }));

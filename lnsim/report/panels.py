@@ -3,6 +3,7 @@
 import math
 import re
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
 
 from msgspec import Struct
 
@@ -24,7 +25,6 @@ class Trace(Struct, frozen=True):
     x: list[float]
     y: list[float | None]
     fill: bool = False
-    dash: bool = False
 
 
 class Row(Struct, frozen=True):
@@ -107,7 +107,10 @@ TITLES = {
 
 def over_time(result: RunResult) -> list[Panel]:
     """Panels on one time axis; those without data are left out."""
-    panels = [_panel(question, result.series) for question in QUESTIONS]
+    series, panels = {name: each for name, each in result.series.items() if each.values}, []
+    for question in QUESTIONS:
+        lines = [(spelled(part), role(part), name, series[name]) for part, name in answers(question, series)]
+        panels.append(timed_panel(question, question.title, lines))
     return [panel for panel in panels if panel.traces]
 
 
@@ -138,35 +141,27 @@ def spelled(part: str) -> str:
     return part.replace("_", " ")
 
 
-def broken(series: Series) -> list[float | None]:
-    """Values with a hole where nothing was measured for long: a line drawn across it would be a lie."""
-    steps = sorted(after - before for before, after in zip(series.times, series.times[1:], strict=False))
-    usual = steps[len(steps) // 2] if steps else 0.0
-    values: list[float | None] = list(series.values)
-    for at in range(len(values) - 1, 0, -1):
-        if series.times[at] - series.times[at - 1] > max(3 * usual, 2.5):
-            values.insert(at, None)
-    return values
-
-
-def line(name: str, colour: str, series: Series, *, fill: bool = False, dash: bool = False) -> Trace:
-    values = broken(series)
-    times = iter(series.times)
+def line(name: str, colour: str, series: Series, *, fill: bool = False) -> Trace:
+    """With a hole where nothing was measured for long: a line drawn across it would be a lie."""
+    steps = sorted(after - before for before, after in pairwise(series.times))
+    longest_s = max(3 * steps[len(steps) // 2], 2.5) if steps else math.inf
     x: list[float] = []
-    for value in values:
-        x.append(next(times) if value is not None else x[-1])
-    return Trace(name, colour, [round(each, 3) for each in x], values, fill, dash)
+    y: list[float | None] = []
+    for at_s, value in zip(series.times, series.values, strict=True):
+        if x and at_s - x[-1] > longest_s:
+            x.append(x[-1])
+            y.append(None)
+        x.append(at_s)
+        y.append(value)
+    return Trace(name, colour, [round(each, 3) for each in x], y, fill)
 
 
-def _panel(question: Question, series: dict[str, Series]) -> Panel:
-    found = answers(question, (name for name, one in series.items() if one.values))
-    traces = [
-        line(spelled(part), role(part), series[name], fill=part in question.fill) for part, name in found
-    ]
-    rows = [Row(spelled(part), role(part), figures(name, series[name].values)) for part, name in found]
-    return Panel(
-        question.title, question.unit, traces, ("min", "mean", "max"), rows, from_zero=question.from_zero
-    )
+def timed_panel(question: Question, title: str, lines: Sequence[tuple[str, str, str, Series]]) -> Panel:
+    """Each line is its name, its colour, its metric and its series."""
+    filled = set(map(spelled, question.fill))
+    traces = [line(name, colour, series, fill=name in filled) for name, colour, _, series in lines]
+    rows = [Row(name, colour, figures(metric, series.values)) for name, colour, metric, series in lines]
+    return Panel(title, question.unit, traces, ("min", "mean", "max"), rows, from_zero=question.from_zero)
 
 
 def answers(question: Question, names: Iterable[str]) -> list[tuple[str, str]]:
@@ -191,14 +186,17 @@ def figures(metric: str, values: Sequence[float]) -> tuple[str, ...]:
 
 def _distribution(name: str, unit: str, histogram: Histogram) -> Panel:
     x, y = bars(histogram)
-    tell = seconds if unit == "s" else number
-    figures = {key: histogram.percentile(share) for key, share in FIGURES.items()} | {
-        "max": histogram.maximum
-    }
-    rows = [Row(key, "", (tell(value),)) for key, value in figures.items()]
+    rows = [Row(key, "", (value,)) for key, value in spread(histogram, unit).items()]
     title = distribution_title(name)
     trace = Trace(title, "blue", x, y, fill=True)
     return Panel(title, unit, [trace], (f"{histogram.count:,} times",), rows, log=True)
+
+
+def spread(histogram: Histogram, unit: str) -> dict[str, str]:
+    """Its percentiles and its maximum, in words."""
+    tell = seconds if unit == "s" else number
+    percentiles = {key: tell(histogram.percentile(share)) for key, share in FIGURES.items()}
+    return percentiles | {"max": tell(histogram.maximum)}
 
 
 def distribution_title(name: str) -> str:

@@ -1,7 +1,6 @@
 """`lnsim capacity FILE`: the highest payment rate at which a scenario holds."""
 
 import math
-import secrets
 import shlex
 from pathlib import Path
 from typing import Annotated
@@ -10,9 +9,18 @@ import msgspec
 import typer
 from msgspec.structs import replace
 
-from lnsim.commands.capacity.page import COLUMNS, answer, cells, render
+from lnsim.commands.capacity.page import COLUMNS, answer, render, row_of
 from lnsim.commands.capacity.search import Trial, rate_of, search
-from lnsim.commands.run.command import FALLS_SHORT, MAX_SEED, WRONG_FILE, ChainCookie, ChainUrl, TargetNode
+from lnsim.commands.options import (
+    FALLS_SHORT,
+    ChainCookie,
+    ChainUrl,
+    Overrides,
+    Seed,
+    TargetNode,
+    chosen_seed,
+    refusing,
+)
 from lnsim.commands.run.execute import Where, execute
 from lnsim.commands.run.show import Quiet
 from lnsim.report import directory as reports
@@ -21,24 +29,22 @@ from lnsim.report.result import RunResult
 from lnsim.scenario.library import find
 from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import Scenario
-from node.errors import Refused
 
 ROW = "{:>9} {:>9} {:>9} {:>9}  {}"
 
 
+@refusing()
 def capacity(
     file: Annotated[Path, typer.Argument(help="The scenario. The search starts at its rate_per_s.")],
     *,
-    seed: Annotated[int | None, typer.Option(help="RNG seed. Default: the file's, or a random one.")] = None,
+    seed: Seed = None,
     max_rate: Annotated[
         float | None, typer.Option(min=0.01, help="Offer at most this many payments/s.")
     ] = None,
     report: Annotated[
         Path | None, typer.Option(help="Write report.html, capacity.json and each run's report here.")
     ] = None,
-    set_: Annotated[
-        list[str] | None, typer.Option("--set", help="Override a scenario field: PATH=VALUE. Repeatable.")
-    ] = None,
+    set_: Overrides = None,
     world: Annotated[
         bool, typer.Option("--world", help="Use virtual time, where CPU is free: finds protocol limits only.")
     ] = False,
@@ -50,28 +56,23 @@ def capacity(
 
     Exits with 0 if it finds one, 1 if not, 2 if the file is invalid.
     """
-    try:
-        file = find(file)
-        scenario = load(file, set_ or ())
-        rate_of(scenario)
-        where = Where.of(
-            world=world, target=target, chain=chain, chain_cookie=chain_cookie, ray="", listen="", web=False
-        )
-        if report is not None:
-            writable(report, "--report")
-        seed = scenario.seed if seed is None else seed
-        chosen = secrets.randbelow(MAX_SEED) if seed is None else seed
-        subject = f"{scenario.name}, {where.mode} mode, seed {chosen}"
-        typer.echo(f"{subject}, {scenario.duration_s:g} s for each rate\n{ROW.format(*COLUMNS)}")
-        found = search(scenario, lambda each: _run(each, chosen, where, report), _tell, max_rate or math.inf)
-        typer.echo("\n".join(["", *answer(found)]))
-        if report is not None:
-            reports.write_file(msgspec.json.encode(found), report / "capacity.json")
-            reports.write_page(render(found, subject), report / reports.PAGE)
-            typer.echo(f"report: {report / reports.PAGE}")
-    except Refused as error:
-        typer.echo(f"lnsim: {error}", err=True)
-        raise typer.Exit(WRONG_FILE) from None
+    file = find(file)
+    scenario = load(file, set_ or ())
+    rate_of(scenario)
+    where = Where.of(
+        world=world, target=target, chain=chain, chain_cookie=chain_cookie, ray="", listen="", web=False
+    )
+    if report is not None:
+        writable(report, "--report")
+    chosen = chosen_seed(seed, scenario.seed)
+    subject = f"{scenario.name}, {where.mode} mode, seed {chosen}"
+    typer.echo(f"{subject}, {scenario.duration_s:g} s for each rate\n{ROW.format(*COLUMNS)}")
+    found = search(scenario, lambda each: _run(each, chosen, where, report), _tell, max_rate or math.inf)
+    typer.echo("\n".join(["", *answer(found)]))
+    if report is not None:
+        reports.write_file(msgspec.json.encode(found), report / "capacity.json")
+        reports.write_file(render(found, subject).encode(), report / reports.PAGE)
+        typer.echo(f"report: {report / reports.PAGE}")
     if found.sustained is None or found.stopped:
         raise typer.Exit(FALLS_SHORT)
 
@@ -89,4 +90,4 @@ def _run(scenario: Scenario, seed: int, where: Where, report: Path | None) -> Ru
 
 
 def _tell(trial: Trial) -> None:
-    typer.echo(ROW.format(*cells(trial)))
+    typer.echo(ROW.format(*row_of(trial)))

@@ -5,7 +5,7 @@ from html import escape
 import msgspec
 
 from lnsim.commands.capacity.search import Capacity, Trial
-from lnsim.report.html import figure_data, missing_plotly, page
+from lnsim.report.html import cells, missing_plotly, note, page, table
 from lnsim.report.quantity import number, seconds
 
 COLUMNS = ("rate", "settled", "p50", "p99", "outcome")
@@ -50,7 +50,7 @@ def answer(capacity: Capacity) -> list[str]:
     return [*lines, *warnings]
 
 
-def cells(trial: Trial) -> tuple[str, ...]:
+def row_of(trial: Trial) -> tuple[str, ...]:
     """One for each of COLUMNS."""
     latencies = ("-" if value is None else seconds(value) for value in (trial.p50_s, trial.p99_s))
     rates = (f"{number(value)}/s" for value in (trial.rate_per_s, trial.settled_per_s))
@@ -61,15 +61,12 @@ def render(capacity: Capacity, subject: str) -> str:
     trials = sorted(capacity.trials, key=lambda each: each.rate_per_s)
     points = [(each.settled_per_s, each.p50_s, each.p99_s, not each.shortfall) for each in trials]
     headline, *notes = answer(capacity)
-    head = "".join(f"<th>{name}</th>" for name in COLUMNS)
-    rows = ("".join(f"<td>{escape(cell)}</td>" for cell in cells(each)) for each in trials)
     body = [
         f'<header><div class="eyebrow">{escape(subject)}</div><h1>{escape(headline)}</h1></header>',
-        *(f'<p class="note">{escape(note)}.</p>' for note in notes),
+        *(note(f"{text}.") for text in notes),
         '<h2>Latency against throughput</h2><p class="note">A cross marks a rate that was not sustained.</p>',
         missing_plotly() or '<div id="curve" style="height: 380px"></div>',
-        f'<h2>Runs</h2><div class="wide"><table><tr>{head}</tr>',
-        *(f"<tr>{row}</tr>" for row in rows),
-        f"</table></div><script>const points = {msgspec.json.encode(points).decode()};{PLOT}</script>",
+        table("Runs", COLUMNS, [cells(row_of(each)) for each in trials]),
+        f"<script>const points = {msgspec.json.encode(points).decode()};{PLOT}</script>",
     ]
-    return page(headline, "".join(body), figure_data([], [], 0.0))
+    return page(headline, body)

@@ -37,6 +37,7 @@ demo_app = typer.Typer(
 
 
 @demo_app.callback()
+@refusing()
 def demo(
     context: typer.Context,
     *,
@@ -75,28 +76,27 @@ def demo(
         return
     from lnsim.commands.demo.demo import Stopped, perform  # noqa: PLC0415 - the other commands start no node
 
-    with refusing():
-        options = Options(
-            for_s=duration(for_) if for_ else None,
-            seed=chosen_seed(seed),
-            peers=peers,
-            frontends=frontends,
-            rate_per_s=rate,
-            faults=tuple(fault(text) for text in kill or ()),
-            tor=tor,
-            web=web,
-            neighbours=implementations(with_),
-            bitcoind=bitcoind,
-        )
-        check_faults(options)
-        has_terminal = sys.stdout.isatty() and sys.stdin.isatty()
-        show = _silence if json else live.live if has_terminal else _lines
-        try:
-            summary = asyncio.run(perform(options, partial(live.picture, picture) if picture else show))
-        except Stopped:
-            fail("stopped before the first payment", INTERRUPTED)
-        except CallFailed as error:
-            fail(str(error), FALLS_SHORT)
+    options = Options(
+        for_s=duration(for_) if for_ else None,
+        seed=chosen_seed(seed),
+        peers=peers,
+        frontends=frontends,
+        rate_per_s=rate,
+        faults=tuple(fault(text) for text in kill or ()),
+        tor=tor,
+        web=web,
+        neighbours=implementations(with_),
+        bitcoind=bitcoind,
+    )
+    check_faults(options)
+    has_terminal = sys.stdout.isatty() and sys.stdin.isatty()
+    show = _silence if json else live.live if has_terminal else _lines
+    try:
+        summary = asyncio.run(perform(options, partial(live.picture, picture) if picture else show))
+    except Stopped:
+        fail("stopped before the first payment", INTERRUPTED)
+    except CallFailed as error:
+        fail(str(error), FALLS_SHORT)
     if json:
         typer.echo(msgspec.json.encode(summary).decode())
     else:

@@ -10,14 +10,13 @@ from msgspec.structs import replace
 from lnsim.commands.importer.convert import Imported, convert
 from lnsim.commands.importer.formats import read
 from lnsim.commands.importer.neighbourhood import find_node
+from lnsim.commands.options import fail, refusing
 from lnsim.scenario.check import MAX_BETWEEN, check
 from lnsim.scenario.load import dump
 from lnsim.scenario.model import MAX_PEERS_WITH_CHANNELS
-from node.errors import Refused
-
-WRONG_FILE = 2
 
 
+@refusing()
 def import_network(
     graph: Annotated[
         Path,
@@ -36,18 +35,14 @@ def import_network(
     ] = 80,
 ) -> None:
     """Turn one node's neighbourhood into a scenario, with each channel's capacity and fees."""
+    network = read(graph)
+    imported = convert(network, find_node(network, node), max_nodes, max_channels)
+    check(imported.scenario)
     try:
-        network = read(graph)
-        imported = convert(network, find_node(network, node), max_nodes, max_channels)
-        check(imported.scenario)
         with file.open("x", encoding="utf-8") as created:
             created.write(_text(imported))
-    except Refused as error:
-        typer.echo(f"lnsim: {error}", err=True)
-        raise typer.Exit(WRONG_FILE) from None
     except OSError as error:
-        typer.echo(f"lnsim: {file}: {error.strerror}; name a new file in a writable directory", err=True)
-        raise typer.Exit(WRONG_FILE) from None
+        fail(f"{file}: {error.strerror}; name a new file in a writable directory")
     typer.echo("\n".join(imported.notes))
     typer.echo(f"\nwrote {file}; try: lnsim run {shlex.quote(str(file))} --world")
 

@@ -7,18 +7,18 @@ from typing import Annotated
 import typer
 from rich.console import Console
 
+from lnsim.commands.options import fail, refusing
 from lnsim.commands.record.history import Lnd, from_lnd, from_node
 from lnsim.commands.record.replay import scenario_of
 from lnsim.scenario.load import dump
-from node.errors import Refused
 from node.operations.asking import Node, asks
 from node.operations.durations import seconds
 
-WRONG = 2
 LND = Path("~/.lnd")
 
 
 @asks
+@refusing()
 def record(
     node: Node,
     file: Annotated[Path, typer.Argument(help="The scenario file to write.")],
@@ -34,27 +34,23 @@ def record(
     tls_cert: Annotated[Path, typer.Option(help="LND's certificate, with --lnd.")] = LND / "tls.cert",
 ) -> None:
     """Turn a node's forwarding history into an anonymized scenario."""
+    since_s = dt.datetime.now(dt.UTC).timestamp() - seconds(last)
+    lasts_s = seconds(lasts) if lasts else None
+    console = Console(stderr=True, highlight=False)
+
+    def progress(count: int) -> None:
+        console.print(f"{count:,} forwards read")
+
+    with console.status("reading the forwarding history"):
+        if lnd:
+            forwards = from_lnd(Lnd(lnd, macaroon, tls_cert), since_s, progress)
+        else:
+            forwards = from_node(node, since_s, progress)
+    scenario = scenario_of(forwards, lasts_s)
     try:
-        since_s = dt.datetime.now(dt.UTC).timestamp() - seconds(last)
-        lasts_s = seconds(lasts) if lasts else None
-        console = Console(stderr=True, highlight=False)
-
-        def progress(count: int) -> None:
-            console.print(f"{count:,} forwards read")
-
-        with console.status("reading the forwarding history"):
-            if lnd:
-                forwards = from_lnd(Lnd(lnd, macaroon, tls_cert), since_s, progress)
-            else:
-                forwards = from_node(node, since_s, progress)
-        scenario = scenario_of(forwards, lasts_s)
         file.write_text(dump(scenario))
-    except Refused as error:
-        typer.echo(f"lnsim: {error}", err=True)
-        raise typer.Exit(WRONG) from None
     except OSError as error:
-        typer.echo(f"lnsim: {file}: {error.strerror}; name another file", err=True)
-        raise typer.Exit(WRONG) from None
+        fail(f"{file}: {error.strerror}; name another file")
     typer.echo(
         f"{len(forwards):,} forwards between {len(scenario.topology.peers)} peers; replay them: lnsim run {file}"
     )

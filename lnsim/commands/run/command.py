@@ -1,32 +1,37 @@
 """`lnsim run FILE`: one scenario, in real processes or in one virtual world, and its verdict."""
 
 import re
-import secrets
 import shlex
 import sys
 from pathlib import Path
-from typing import Annotated, NoReturn
+from typing import Annotated
 
 import msgspec
 import typer
 from msgspec.structs import replace
 from rich.console import Console
 
+from lnsim.commands.options import (
+    FALLS_SHORT,
+    Bitcoind,
+    ChainCookie,
+    ChainUrl,
+    Overrides,
+    Seed,
+    TargetNode,
+    chosen_seed,
+    refusing,
+)
 from lnsim.commands.run.execute import Where, execute
-from lnsim.commands.run.show import Lines, Quiet, Screen, Show
+from lnsim.commands.run.show import Lines, Quiet, Screen
 from lnsim.report import directory as reports
 from lnsim.report import verdict
 from lnsim.report.outputs import Output, writable
-from lnsim.report.result import RunResult
 from lnsim.run.payment_log import payment_log
 from lnsim.scenario.library import ScenarioFile, find
 from lnsim.scenario.load import dump, load
-from node.errors import Refused
 from node.inputs.files import read_text
 
-FALLS_SHORT = 1
-WRONG_FILE = 2
-MAX_SEED = 1_000_000
 ON_BITCOIND = ("topology.chain.bitcoind=true", "modes=[cluster]")
 PASSWORD = re.compile(r"(?<=://)([^:/@]*):[^@]*@")  # of an RPC, in a URL: reports are shown to others
 
@@ -40,16 +45,6 @@ Outputs = Annotated[
 PaymentsFile = Annotated[
     Path | None, typer.Option(metavar="FILE", help="Write a line for each payment, as .csv or .jsonl.")
 ]
-TargetNode = Annotated[
-    str,
-    typer.Option(metavar="NODE_ID@HOST:PORT", help="Test a running node of any implementation instead."),
-]
-ChainUrl = Annotated[
-    str, typer.Option(metavar="URL", help="http://USER:PASSWORD@HOST:PORT, the target's regtest RPC.")
-]
-ChainCookie = Annotated[
-    Path | None, typer.Option(help="bitcoind's .cookie file, instead of a user and password.")
-]
 RayAddress = Annotated[
     str, typer.Option(metavar="ADDRESS", help="Run the peers on this Ray cluster: auto, or HOST:PORT.")
 ]
@@ -59,10 +54,11 @@ ListenHost = Annotated[
 ]
 
 
+@refusing()
 def run(
     file: ScenarioFile,
     *,
-    seed: Annotated[int | None, typer.Option(help="RNG seed. Default: the file's, or a random one.")] = None,
+    seed: Seed = None,
     world: Annotated[
         bool,
         typer.Option("--world", help="Run as a deterministic simulation, in one process on virtual time."),
@@ -78,9 +74,7 @@ def run(
     fail_fast: Annotated[
         bool, typer.Option("--fail-fast", help="Stop as soon as an expectation can no longer be met.")
     ] = False,
-    set_: Annotated[
-        list[str] | None, typer.Option("--set", help="Override a scenario field: PATH=VALUE. Repeatable.")
-    ] = None,
+    set_: Overrides = None,
     target: TargetNode = "",
     chain: ChainUrl = "",
     chain_cookie: ChainCookie = None,
@@ -89,44 +83,28 @@ def run(
         bool, typer.Option("--web", help="Serve the web dashboard on loopback during the run.")
     ] = False,
     listen: ListenHost = "",
-    bitcoind: Annotated[
-        bool, typer.Option("--bitcoind", help="Start Bitcoin Core on regtest in place of the embedded chain.")
-    ] = False,
+    bitcoind: Bitcoind = False,
 ) -> None:
     """Run a scenario. Exits with 0 if it passes, 1 if it fails, 2 if the file is invalid."""
-    try:
-        overrides = [*(set_ or ()), *(["fail_fast=true"] if fail_fast else [])]
-        overrides += ON_BITCOIND if bitcoind else ()
-        file = find(file)
-        scenario = load(file, overrides)
-        outputs = [Output.parse(each) for each in out or ()]
-        if report is not None:
-            writable(report, "--report")
-        where = Where.of(
-            world=world,
-            target=target,
-            chain=chain,
-            chain_cookie=chain_cookie,
-            ray=ray,
-            listen=listen,
-            web=web,
-        )
-        chosen = seed if seed is not None else scenario.seed
-        chosen = secrets.randbelow(MAX_SEED) if chosen is None else chosen
-        with payment_log(payments) as log:
-            result = execute(scenario, chosen, where, _again(chosen), Quiet() if json else _show(), log)
-        result = replace(result, scenario=dump(scenario) if overrides else read_text(file))
-        if report is not None:
-            reports.write(result, report)
-        for output in outputs:
-            output.write(result)
-    except Refused as error:
-        _fail(str(error))
-    _end(result, json=json, report=report)
-
-
-def _end(result: RunResult, *, json: bool, report: Path | None) -> None:
-    """Say what came of it, by the exit status too."""
+    overrides = [*(set_ or ()), *(["fail_fast=true"] if fail_fast else [])]
+    overrides += ON_BITCOIND if bitcoind else ()
+    file = find(file)
+    scenario = load(file, overrides)
+    outputs = [Output.parse(each) for each in out or ()]
+    if report is not None:
+        writable(report, "--report")
+    where = Where.of(
+        world=world, target=target, chain=chain, chain_cookie=chain_cookie, ray=ray, listen=listen, web=web
+    )
+    chosen = chosen_seed(seed, scenario.seed)
+    show = Quiet() if json else Screen() if sys.stdout.isatty() else Lines()
+    with payment_log(payments) as log:
+        result = execute(scenario, chosen, where, _again(chosen), show, log)
+    result = replace(result, scenario=dump(scenario) if overrides else read_text(file))
+    if report is not None:
+        reports.write(result, report)
+    for output in outputs:
+        output.write(result)
     if json:
         typer.echo(msgspec.json.encode(result).decode())
     else:
@@ -135,10 +113,6 @@ def _end(result: RunResult, *, json: bool, report: Path | None) -> None:
         typer.echo(f"report: {report / reports.PAGE}")
     if not result.holds:
         raise typer.Exit(FALLS_SHORT)
-
-
-def _show() -> Show:
-    return Screen() if sys.stdout.isatty() else Lines()
 
 
 def _again(seed: int) -> str:
@@ -154,8 +128,3 @@ def _again(seed: int) -> str:
             kept.append(each)
     kept = [PASSWORD.sub(r"\1:...@", each) for each in kept]
     return shlex.join(["lnsim", *kept, "--seed", str(seed)])
-
-
-def _fail(text: str) -> NoReturn:
-    typer.echo(f"lnsim: {text}", err=True)
-    raise typer.Exit(WRONG_FILE)

@@ -1,7 +1,6 @@
 """What `lnsim.run(scenario)` does."""
 
 import asyncio
-import secrets
 import shlex
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -10,7 +9,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from lnsim.commands.run.command import MAX_SEED
+from lnsim.commands.options import (
+    chosen_seed,
+)
 from lnsim.commands.run.execute import Where, execute
 from lnsim.commands.run.show import Quiet
 from lnsim.report import directory as reports
@@ -36,7 +37,7 @@ def run(
     scenario = load(path, settings, text=text)
     if report is not None:
         writable(Path(report), "report")
-    seed = next(each for each in (seed, scenario.seed, secrets.randbelow(MAX_SEED)) if each is not None)
+    seed = chosen_seed(seed, scenario.seed)
     options = [*(["--world"] if world else []), *(f"--set={each}" for each in settings), "--seed", str(seed)]
     arguments = scenario, seed, Where(world=world), shlex.join(["lnsim", "run", str(path), *options]), Quiet()
     if _is_in_event_loop():  # as in a notebook, and the run needs a loop of its own

@@ -1,23 +1,31 @@
 """`lnsim sweep FILE --vary PATH=A,B,C`: repeated, interleaved runs, and one table of them."""
 
-import secrets
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import fmean
-from typing import Annotated, NoReturn
+from typing import Annotated
 
 import typer
 from msgspec import Struct
 from msgspec.structs import replace
 from rich.console import Console
 
-from lnsim.commands.run.command import FALLS_SHORT, MAX_SEED, WRONG_FILE, ChainCookie, ChainUrl, TargetNode
+from lnsim.commands.options import (
+    FALLS_SHORT,
+    INTERRUPTED,
+    ChainCookie,
+    ChainUrl,
+    TargetNode,
+    chosen_seed,
+    fail,
+    refusing,
+)
 from lnsim.commands.run.execute import Where, execute
 from lnsim.commands.run.show import Quiet
 from lnsim.commands.sweep import page, store, summary
 from lnsim.commands.sweep.plan import Plan, Variant, plan
-from lnsim.report.directory import write_page
+from lnsim.report.directory import write_file
 from lnsim.report.outputs import writable
 from lnsim.report.result import RunResult
 from lnsim.report.time_left import spoken
@@ -25,9 +33,7 @@ from lnsim.run.runner import STOPPED
 from lnsim.scenario.library import ScenarioFile, find
 from lnsim.scenario.load import dump
 from lnsim.stages.target.target import check as check_target
-from node.errors import Refused
 
-INTERRUPTED = 130
 MAX_REPEAT = 100
 PAGE = "sweep.html"
 SHARED = "topology.cluster.channels"  # simulated peers have these settings too
@@ -41,6 +47,7 @@ class _Sweep(Struct, frozen=True):
     arguments: list[str]  # those that `lnsim run` takes too
 
 
+@refusing()
 def sweep(
     file: ScenarioFile,
     *,
@@ -69,7 +76,7 @@ def sweep(
 ) -> None:
     """Run a scenario with several values of one field. The same command resumes an interrupted sweep."""
     if len(vary) > 1:
-        _fail("--vary: a sweep varies one field; fix the others with --set", WRONG_FILE)
+        fail("--vary: a sweep varies one field; fix the others with --set")
     overrides = set_ or []
     arguments = [
         str(file),
@@ -88,18 +95,14 @@ def sweep(
         directory = report or Path(f"{first.name}-sweep")
         writable(directory, "--report")
         mode = where.mode if where.target is None else f"target {where.target.node_id}"
-        seed = store.begin(
-            directory, planned, mode, first.seed if seed is None else seed, secrets.randbelow(MAX_SEED)
-        )
+        seed = store.begin(directory, planned, mode, first.seed if seed is None else seed, chosen_seed())
         results = _run_all(_Sweep(planned, directory, where, seed, arguments), repeat, metric or ())
         found = summary.summarise(planned.path, results, metric or ())
         again = ["lnsim", "sweep", *arguments, "--vary", vary[0]]
         again += ["--repeat", str(repeat), "--seed", str(seed)]
-        write_page(page.render(found, shlex.join(again)), directory / PAGE)
-    except Refused as error:
-        _fail(str(error), WRONG_FILE)
+        write_file(page.render(found, shlex.join(again)).encode(), directory / PAGE)
     except KeyboardInterrupt:
-        _fail("stopped; the finished runs are kept, and the same command resumes", INTERRUPTED)
+        fail("stopped; the finished runs are kept, and the same command resumes", INTERRUPTED)
     Console().print(summary.render(found))
     typer.echo(f"report: {directory / PAGE}")
     if any(row.passed < row.runs for row in found.rows):
@@ -111,11 +114,11 @@ def _check_mode(planned: Plan, where: Where) -> None:
     first = planned.variants[0].scenario
     if where.target is not None:
         if planned.path.startswith("topology.cluster.") and not planned.path.startswith(SHARED):
-            _fail(f"--vary {planned.path}: a target is not started here; vary its load or peers", WRONG_FILE)
+            fail(f"--vary {planned.path}: a target is not started here; vary its load or peers")
         for variant in planned.variants:
             check_target(variant.scenario, has_chain=where.chain is not None)
     elif where.mode not in first.modes:
-        _fail(f"{first.name}: runs in {' and '.join(first.modes)} mode only (modes)", WRONG_FILE)
+        fail(f"{first.name}: runs in {' and '.join(first.modes)} mode only (modes)")
 
 
 def _run_all(job: _Sweep, repeat: int, metrics: Sequence[str]) -> dict[str, list[RunResult]]:
@@ -147,23 +150,11 @@ def _run_all(job: _Sweep, repeat: int, metrics: Sequence[str]) -> dict[str, list
 def _run_one(job: _Sweep, variant: Variant, turn: int) -> RunResult:
     """All values of a round share a seed, so that they see the same traffic as far as they can."""
     seed = job.seed + turn - 1
-    command = [
-        "lnsim",
-        "run",
-        *job.arguments,
-        "--set",
-        f"{job.plan.path}={variant.value}",
-        "--seed",
-        str(seed),
-    ]
+    setting = f"{job.plan.path}={variant.value}"
+    command = ["lnsim", "run", *job.arguments, "--set", setting, "--seed", str(seed)]
     result = execute(variant.scenario, seed, job.where, shlex.join(command), Quiet())
     if STOPPED in result.complaints:  # the run took the Ctrl-C, and is no sample
         raise KeyboardInterrupt
     result = replace(result, scenario=dump(variant.scenario))
     store.keep(job.directory, variant, turn, result)
     return result
-
-
-def _fail(text: str, status: int) -> NoReturn:
-    typer.echo(f"lnsim: {text}", err=True)
-    raise typer.Exit(status)

@@ -6,7 +6,7 @@ from importlib.resources import files
 import msgspec
 
 from lnsim.commands.sweep.summary import LEGEND, Row, Summary, cell
-from lnsim.report.html import figure_data, metric_name, missing_plotly, page
+from lnsim.report.html import metric_name, missing_plotly, note, page
 
 
 def render(summary: Summary, command: str) -> str:
@@ -19,12 +19,12 @@ def render(summary: Summary, command: str) -> str:
         f'<header><div class="eyebrow"><b>{escape(summary.name)}</b> · {escape(summary.mode)} mode · sweep</div>',
         f"<h1>{escape(summary.path)}</h1></header>",
         f'<div class="wide"><table><tr><th>value</th><th>passed</th>{head}</tr>{rows}</table></div><br>',
-        *(f'<p class="note">{escape(note)}</p>' for note in (LEGEND, *summary.notes)),
+        *map(note, (LEGEND, *summary.notes)),
         missing_plotly(),
         f'<h2>By value</h2><div class="columns stacked">{plots}</div>',
         f'<h2>Reproduce this sweep</h2><pre class="command">{escape(command)}</pre><script>{script}</script>',
     ]
-    return page(f"{summary.name}: {summary.path}", "".join(body), figure_data([], [], 0.0))
+    return page(f"{summary.name}: {summary.path}", body)
 
 
 def _row(summary: Summary, row: Row) -> str:

@@ -8,10 +8,10 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from lnsim.report.compare_table import DIM
 from lnsim.report.noise import MAX_OTHERS_SHARE, Estimate, estimate, others_share
 from lnsim.report.quantity import told
 from lnsim.report.result import RunResult
+from lnsim.report.verdict import DIM
 from lnsim.scenario.expectation import parse
 from node.errors import Refused
 

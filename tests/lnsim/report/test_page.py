@@ -12,7 +12,7 @@ from lnsim.metrics.histogram import Histogram
 from lnsim.metrics.recorder import Mark, Series
 from lnsim.metrics.window import Window
 from lnsim.report import html, verdict
-from lnsim.report.panels import bars, broken, distributions, line, over_time, role
+from lnsim.report.panels import bars, distributions, line, over_time, role
 from lnsim.report.result import Check
 
 HOSTILE = """</script><script>alert("1")</script><img src=x onerror='alert(2)'>&amp;"""
@@ -101,7 +101,7 @@ def test_one_process_has_one_colour_everywhere():
 
 def test_a_line_breaks_where_nothing_was_measured():
     series = Series([1.0, 2.0, 3.0, 9.0, 10.0], [5.0, 5.0, 5.0, 6.0, 6.0])
-    assert broken(series) == [5.0, 5.0, 5.0, None, 6.0, 6.0]
+    assert line("f1", "blue", series).y == [5.0, 5.0, 5.0, None, 6.0, 6.0]
     assert line("f1", "blue", series).x == [1.0, 2.0, 3.0, 3.0, 9.0, 10.0]
 
 
