@@ -1,8 +1,12 @@
-"""The page of two runs: verdicts, conditions, figures and plots side by side."""
+"""The page of two runs: verdicts, conditions and figures side by side, and plots with a line for each run."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from html import escape
 
+from msgspec.structs import replace
+
+from lnsim.metrics.histogram import Histogram
+from lnsim.metrics.recorder import Mark
 from lnsim.report.compare import Comparison, Difference, headline, notable
 from lnsim.report.compare_table import COLUMNS, LEGEND, evidence, sides, sign
 from lnsim.report.html import (
@@ -15,8 +19,24 @@ from lnsim.report.html import (
     table,
     verdict_words,
 )
-from lnsim.report.overlay import distributions, marks, over_time
+from lnsim.report.panels import (
+    FIGURES,
+    QUESTIONS,
+    Panel,
+    Row,
+    Trace,
+    answers,
+    bars,
+    distributed,
+    distribution_title,
+    spelled,
+    spread,
+    timed_panel,
+)
+from lnsim.report.quantity import number
 from lnsim.report.result import RunResult
+
+COLOURS = {"first": "blue", "second": "rose"}
 
 
 def render(comparison: Comparison) -> str:
@@ -67,3 +87,59 @@ def _table(differences: Iterable[Difference]) -> str:
         for each in differences
     ]
     return table("", ("metric", *COLUMNS), rows) or note("No figure that is good or bad has changed.")
+
+
+def over_time(one: RunResult, two: RunResult) -> list[Panel]:
+    """Of every series that either run has."""
+    runs = {"first": one, "second": two}
+    panels = []
+    for question in QUESTIONS:
+        names = {name for run in runs.values() for name, series in run.series.items() if series.values}
+        parts = answers(question, names)
+        for part, name in parts:
+            title = f"{question.title}: {spelled(part)}" if len(parts) > 1 else question.title
+            found = ((which, run.series.get(name)) for which, run in runs.items())
+            lines = [(which, COLOURS[which], name, it) for which, it in found if it and it.values]
+            panels.append(timed_panel(question, title, lines))
+    return panels
+
+
+def distributions(one: RunResult, two: RunResult) -> list[Panel]:
+    panels = []
+    for name in distributed(one.histograms | two.histograms):
+        found = {"first": one.histograms.get(name), "second": two.histograms.get(name)}
+        having = {
+            which: measured for which, measured in found.items() if measured and measured.histogram.count
+        }
+        whole = Histogram()
+        for measured in having.values():
+            whole.merge(measured.histogram)
+        unit = next(measured.unit for measured in having.values())
+        traces, rows = [], []
+        for which, measured in having.items():
+            traces.append(Trace(which, COLOURS[which], *bars(measured.histogram, whole), fill=True))
+            rows.append(
+                Row(
+                    which,
+                    COLOURS[which],
+                    (number(measured.histogram.count), *spread(measured.histogram, unit).values()),
+                )
+            )
+        columns = ("count", *FIGURES, "max")
+        panels.append(Panel(distribution_title(name), unit, traces, columns, rows, log=True))
+    return panels
+
+
+def marks(one: RunResult, two: RunResult) -> list[Mark]:
+    """What both had at the same moments once; the rest with the run's name."""
+    return [
+        *(mark for mark in one.marks if mark in two.marks),
+        *_own("first", one, two),
+        *_own("second", two, one),
+    ]
+
+
+def _own(which: str, run: RunResult, other: RunResult) -> Iterator[Mark]:
+    for mark in run.marks:
+        if mark not in other.marks:
+            yield replace(mark, text=f"{which}: {mark.text}")

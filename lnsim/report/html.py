@@ -10,9 +10,8 @@ from importlib.util import find_spec
 import msgspec
 
 from lnsim.metrics.recorder import Mark, failures
-from lnsim.report import forwards
 from lnsim.report.panels import Panel, Row, distributions, over_time
-from lnsim.report.parts import COLUMNS, parts
+from lnsim.report.parts import COLUMNS, OF_CHANNELS, OF_NODES, by_channel, by_node, parts
 from lnsim.report.quantity import seconds, told
 from lnsim.report.result import Check, RunResult
 from lnsim.report.verdict import COMPARED, found
@@ -209,11 +208,11 @@ def _check(check: Check) -> str:
 
 
 def _forwards(metrics: Mapping[str, float]) -> str:
-    nodes = list(forwards.by_node(metrics))
+    nodes = list(by_node(metrics))
     if all(count == "0" for _, count, *_ in nodes):
         return ""
-    return _first_rows("Forwards by node", forwards.OF_NODES, nodes) + _first_rows(
-        "Forwards by channel of the hub", forwards.OF_CHANNELS, list(forwards.by_channel(metrics))
+    return _first_rows("Forwards by node", OF_NODES, nodes) + _first_rows(
+        "Forwards by channel of the hub", OF_CHANNELS, list(by_channel(metrics))
     )
 
 

@@ -8,8 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from lnsim.metrics.recorder import failures
-from lnsim.report.forwards import earnings
-from lnsim.report.parts import COLUMNS, tally
+from lnsim.report.parts import COLUMNS, earnings, tally
 from lnsim.report.parts import parts as by_name
 from lnsim.report.quantity import seconds, told
 from lnsim.report.result import Check, RunResult

@@ -15,31 +15,27 @@ from lnsim.process.process import ProcessFailed
 from lnsim.report.result import Check, RunResult
 from lnsim.run.builder import Builder
 from lnsim.run.caveats import caveats
-from lnsim.run.checks import books, totals
-from lnsim.run.checks.afterwards import pay_all, within_policies
+from lnsim.run.checks import books
+from lnsim.run.checks.afterwards import leaks, pay_all, within_policies
 from lnsim.run.checks.burial import RELAYED_PER_KW, bury, wait_for_others
 from lnsim.run.checks.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
-from lnsim.run.checks.leaks import leaks
 from lnsim.run.checks.ledger import Ledger
-from lnsim.run.checks.reports import false_reports
+from lnsim.run.checks.reports import attribute_fees, false_reports, false_totals, read_totals
 from lnsim.run.context import Context, Tasks
-from lnsim.run.figures import SAMPLE_S, Rates
-from lnsim.run.forwards import count_forwards
+from lnsim.run.figures import SAMPLE_S, Rates, count_forwards
 from lnsim.run.host import Hosted
 from lnsim.run.judge import EndedEarly, Judge
 from lnsim.run.payment_log import PaymentLog
 from lnsim.run.script import Scripted, ScriptFailed
 from lnsim.run.timing import Clock
-from lnsim.run.workloads.bitcoind_faults import BitcoindFault
 from lnsim.run.workloads.blocks import ChainEvent, mine_every
 from lnsim.run.workloads.channel_churn import Churn
-from lnsim.run.workloads.data_loss import Recovering
-from lnsim.run.workloads.faults import Fault, Offline, Rolling
+from lnsim.run.workloads.faults import Fault, Offline, OnionFault, Rolling
 from lnsim.run.workloads.force_closes import ByForce
 from lnsim.run.workloads.hold_invoices import Holding
+from lnsim.run.workloads.host_faults import BitcoindFault, Recovering
 from lnsim.run.workloads.invalid_htlcs import InvalidOffers
 from lnsim.run.workloads.light import Crowd
-from lnsim.run.workloads.onion import OnionFault
 from lnsim.run.workloads.payments import Workload as Paying
 from lnsim.run.workloads.withdrawals import Withdrawing
 from lnsim.scenario import workloads as wl
@@ -142,7 +138,7 @@ class Run:
         ledger = Ledger(nodes, node_ids, hub_alone=hub_alone)
         ledger.first_block = self._first_block
         before = await books.read(nodes, stage.chain, ledger)
-        totals_before = await totals.read(nodes)
+        totals_before = await read_totals(nodes)
         self._clock.restart()
         self.judge.begin()
         if stage.scenario.topology.cluster.standby:
@@ -162,9 +158,9 @@ class Run:
         await ledger.learn_withdrawals()
         await self._count_losses(ledger, before, after)
         self.phase = "checking"
-        totals_after = await totals.read(nodes)
-        totals.attribute(totals_before, totals_after, ledger)
-        odd = list(totals.differences(totals_before, totals_after, ledger))
+        totals_after = await read_totals(nodes)
+        attribute_fees(totals_before, totals_after, ledger)
+        odd = list(false_totals(totals_before, totals_after, ledger))
         is_whole = ledger.recoverable_msat is None  # a lost database takes its totals along
         counted = [("every node's totals are those of its payments", odd)] if is_whole else []
         more = (*probed, *counted, *ledger.violations.items(), *await self._seen_inside(ledger, after))

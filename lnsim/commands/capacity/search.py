@@ -1,18 +1,21 @@
-"""Runs a scenario at one rate after another: double until it fails, then bisect."""
+"""Runs a scenario at one rate after another: double until it fails, then bisect, and name what was used up."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from typing import TypeGuard
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.commands.capacity.bottleneck import bottleneck
+from lnsim.peers.generator import BUSY_SHARE, FULL_SHARE
 from lnsim.report.result import RunResult
 from lnsim.report.verdict import found
+from lnsim.run.caveats import generator_lag
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.check import frontends
 from lnsim.scenario.model import Scenario
 from node.errors import Refused
+from node.runtime.config.model import ChannelConfig
 
 MAX_TRIALS = 20
 PRECISION = 0.03  # between the highest rate that held and the lowest that failed
@@ -20,6 +23,7 @@ MIN_PAYMENTS = 10  # fewer in a run say nothing
 # A short run hides a growing backlog from its percentiles, but not from its throughput.
 MIN_SETTLED_SHARE = 0.97
 SIGMAS = 3  # of the number in flight at the end, by which a run may be short besides
+NOTABLE_FAILURES = 0.01  # of the payments that started
 
 
 class Trial(Struct, frozen=True):
@@ -126,3 +130,48 @@ def _shortfall(result: RunResult, in_flight: float) -> str:
     ):
         return f"only {settled:,.0f} of {offered:,.0f} payments settled within the run"
     return ""
+
+
+def bottleneck(scenario: Scenario, metrics: Mapping[str, float]) -> str:
+    """Which resource an overloaded run had used up. What is inferred instead of measured says "probably"."""
+    return next(_measured(scenario, metrics), "") or _inferred(scenario, metrics)
+
+
+def _measured(scenario: Scenario, metrics: Mapping[str, float]) -> Iterator[str]:
+    for name in (wl.BACKEND, *frontends(scenario)):
+        if (cores := metrics.get(f"{name}.cpu_share.mean", 0.0)) >= BUSY_SHARE:
+            yield f"{name if name == wl.BACKEND else f'frontend {name}'} CPU ({cores:.2f} cores)"
+    if (cores := metrics.get("generator.busiest_share.mean", 0.0)) >= BUSY_SHARE:
+        yield f"the load generator ({cores:.2f} cores in one process); the node may do more"
+    if metrics.get("machine.busy_share.mean", 0.0) >= FULL_SHARE:
+        share = metrics.get("generator.machine_share.mean", 0.0)
+        yield f"this machine's CPU, of which the load generator took {share:.0%}"
+    if generator_lag(metrics):
+        yield "the load generator, which started payments late; the node may do more"
+
+
+def _inferred(scenario: Scenario, metrics: Mapping[str, float]) -> str:
+    in_flight, slots = metrics.get("payments.in_flight.max", 0.0), _slots(scenario)
+    if slots and in_flight >= slots:
+        return f"probably HTLC slots ({in_flight:,.0f} payments in flight, {slots:,} slots)"
+    if (failed := metrics.get("payments.failed", 0.0)) > NOTABLE_FAILURES * metrics.get(
+        "payments.started", 0
+    ):
+        return f"probably liquidity, or the HTLC slots of one channel ({failed:,.0f} payments failed)"
+    if metrics.get("payments.dropped"):
+        return "max_in_flight, with no measured resource used up; raise it to look further"
+    if "backend.commits_per_s.mean" in metrics:
+        commits_per_s = metrics["backend.commits_per_s.mean"]
+        return f"probably the disk or the network: no CPU was busy, at {commits_per_s:,.0f} commits/s"
+    return "the target, whose resources are not measured"
+
+
+def _slots(scenario: Scenario) -> int:
+    """How many payments the payers' channels with the hub can carry at once; 0 where that is not known."""
+    topology = scenario.topology
+    payers = {name for each in scenario.workloads if isinstance(each, wl.Payments) for name in each.payers}
+    if topology.channels or wl.HUB in payers:
+        return 0
+    groups = (topology.peers[name] for name in payers)
+    channels = sum(spec.count * spec.channels.each for spec in groups if spec.channels is not None)
+    return channels * topology.cluster.channels.get("max_accepted_htlcs", ChannelConfig().max_accepted_htlcs)

@@ -7,9 +7,8 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from lnsim.commands.importer.convert import Imported, convert
+from lnsim.commands.importer.convert import Imported, convert, find_node
 from lnsim.commands.importer.formats import read
-from lnsim.commands.importer.neighbourhood import find_node
 from lnsim.commands.options import fail, refusing
 from lnsim.scenario.check import MAX_BETWEEN, check
 from lnsim.scenario.load import dump

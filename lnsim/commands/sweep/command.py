@@ -23,7 +23,7 @@ from lnsim.commands.options import (
 )
 from lnsim.commands.run.execute import Where, execute
 from lnsim.commands.run.show import Quiet
-from lnsim.commands.sweep import page, store, summary
+from lnsim.commands.sweep import store, summary
 from lnsim.commands.sweep.plan import Plan, Variant, plan
 from lnsim.report.directory import write_file
 from lnsim.report.outputs import writable
@@ -100,7 +100,7 @@ def sweep(
         found = summary.summarise(planned.path, results, metric or ())
         again = ["lnsim", "sweep", *arguments, "--vary", vary[0]]
         again += ["--repeat", str(repeat), "--seed", str(seed)]
-        write_file(page.render(found, shlex.join(again)).encode(), directory / PAGE)
+        write_file(summary.render_page(found, shlex.join(again)).encode(), directory / PAGE)
     except KeyboardInterrupt:
         fail("stopped; the finished runs are kept, and the same command resumes", INTERRUPTED)
     Console().print(summary.render(found))

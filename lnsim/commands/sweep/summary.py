@@ -2,12 +2,16 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from difflib import get_close_matches
+from html import escape
+from importlib.resources import files
 
+import msgspec
 from msgspec import Struct
 from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from lnsim.report.html import metric_name, missing_plotly, note, page
 from lnsim.report.noise import MAX_OTHERS_SHARE, Estimate, estimate, others_share
 from lnsim.report.quantity import told
 from lnsim.report.result import RunResult
@@ -118,3 +122,44 @@ def _notes(runs: Sequence[RunResult], metrics: Sequence[str]) -> Iterator[str]:
     for metric in metrics:
         if 0 < (having := sum(metric in run.metrics for run in runs)) < len(runs):
             yield f"only {having} of {len(runs)} runs have {metric}"
+
+
+def render_page(summary: Summary, command: str) -> str:
+    """The table, and each metric plotted against the values with error bars."""
+    head = "".join(f"<th>{metric_name(name)}</th>" for name in summary.metrics)
+    rows = "".join(_row(summary, row) for row in summary.rows)
+    plots = "".join(_plot(summary, number) for number in range(len(summary.metrics)))
+    script = (files("lnsim.commands.sweep") / "page.js").read_text(encoding="utf-8")
+    body = [
+        f'<header><div class="eyebrow"><b>{escape(summary.name)}</b> · {escape(summary.mode)} mode · sweep</div>',
+        f"<h1>{escape(summary.path)}</h1></header>",
+        f'<div class="wide"><table><tr><th>value</th><th>passed</th>{head}</tr>{rows}</table></div><br>',
+        *map(note, (LEGEND, *summary.notes)),
+        missing_plotly(),
+        f'<h2>By value</h2><div class="columns stacked">{plots}</div>',
+        f'<h2>Reproduce this sweep</h2><pre class="command">{escape(command)}</pre><script>{script}</script>',
+    ]
+    return page(f"{summary.name}: {summary.path}", body)
+
+
+def _row(summary: Summary, row: Row) -> str:
+    cells = "".join(
+        f'<td>{escape(mean)}<div class="eyebrow">{escape(interval)}</div></td>'
+        for mean, interval in map(cell, summary.metrics, row.estimates)
+    )
+    kind = "better" if row.passed == row.runs else "worse"
+    return f'<tr><td>{escape(row.value)}</td><td class="{kind}">{row.passed}/{row.runs}</td>{cells}</tr>'
+
+
+def _plot(summary: Summary, number: int) -> str:
+    metric = summary.metrics[number]
+    points = [
+        {
+            "value": escape(row.value, quote=False),
+            "found": row.estimates[number],
+            "words": cell(metric, row.estimates[number]),
+        }
+        for row in summary.rows
+    ]
+    data = escape(msgspec.json.encode(points).decode())
+    return f'<section class="panel"><h3>{escape(metric)}</h3><div data-points="{data}"></div></section>'

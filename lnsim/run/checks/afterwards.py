@@ -1,14 +1,17 @@
-"""Life after the faults: once they have ended, everybody can pay everybody again."""
+"""Life after the faults: once they have ended everybody can pay everybody again, and payments leave nothing behind."""
 
 import asyncio
 import random
-from collections.abc import Collection, Mapping
-from itertools import permutations
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import pairwise, permutations
 from typing import Any
 
 from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.ledger import Ledger
 from lnsim.scenario.policies import End
+from lnsim.scenario.stage import Stage
+from lnsim.scenario.workloads import HUB
 
 AMOUNT_MSAT = 3_000_000  # an output of its own in the commitments of every kind of channel
 SPARE = 2  # times as much has to be there: for fees, and for what an opener keeps back
@@ -21,6 +24,18 @@ MAX_CLTV_DELTA = 288
 INVOICE_EXPIRY_S = 3_600
 
 Channels = Mapping[str, list[dict[str, Any]]]  # by name of the node
+REST_S = 2.0  # a payment is over for its payer before both ends of each channel are
+ROUNDS = 4  # the first one fills what is empty after a start
+# What is meant to grow: history, and what is bounded elsewhere.
+HISTORY = frozenset(
+    {
+        *("table invoices", "table payments", "table forwarded", "table not_forwarded", "table gone_htlcs"),
+        "Sending._ended",  # the newest thousand
+        "GraphAges._samples",  # the newest 600, one for each second in which the graph changed
+        *("table seen_onions", "ReplayLog._entries"),  # until the blocks at which their HTLCs expire
+        "Depot._blobs",  # one of each peer with channels, which has it kept when it comes to that
+    }
+)
 
 
 def within_policies(channels: Channels, opened: Mapping[tuple[str, str], End]) -> Channels:
@@ -121,3 +136,31 @@ def _rooms(channels: Channels) -> dict[str, set[str]]:
             if min(here["spendable_msat"], there["receivable_msat"]) >= SPARE * AMOUNT_MSAT:
                 rooms[sender].add(receiver)
     return rooms
+
+
+async def leaks(stage: Stage, ledger: Ledger, channels: Channels) -> list[str]:
+    """The same few payments are made again and again, and whatever grows with each round is a leak.
+
+    In words; nothing where nobody can look inside.
+    """
+    peers = [name for name in channels if name != HUB and can_pay(name, HUB, channels)]
+    pairs = [(HUB, name) for name in peers[:1] if can_pay(HUB, name, channels)]
+    pairs += [(name, HUB) for name in peers[:1]]
+    pairs += [pair for pair in permutations(peers[:2], 2) if can_pay(*pair, channels)]
+    seen = [await stage.sizes()]
+    if not (pairs and seen[0]):
+        return []
+    for _ in range(ROUNDS):
+        for payer, payee in pairs:
+            await pay(ledger, payer, payee)
+        await asyncio.sleep(REST_S)
+        seen.append(await stage.sizes())
+    return list(_growing(seen))
+
+
+def _growing(seen: Sequence[Counter[str]]) -> Iterator[str]:
+    """By the same in each round."""
+    for name in sorted(seen[-1].keys() - HISTORY):
+        steps = {after[name] - before[name] for before, after in pairwise(seen[1:])}
+        if len(steps) == 1 and (more := steps.pop()) > 0:
+            yield f"hub: {name} grows by {more} with every few payments, and is {seen[-1][name]} long"

@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterator
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, Node
 from lnsim.process.waiting import wait_until
 from lnsim.report.result import Check
 from lnsim.run.checks.books import (
@@ -17,7 +18,6 @@ from lnsim.run.checks.books import (
     lost_channels,
     unexplained,
 )
-from lnsim.run.checks.clues import clues
 from lnsim.run.checks.ledger import Ledger
 from lnsim.scenario.model import OURS, Scenario
 from lnsim.scenario.stage import Stage
@@ -35,6 +35,8 @@ CONSERVED, ENDS_AGREE = "every msat accounted for", "both ends of every channel 
 NOT_AT_REST = "balances are not at rest, so nothing is known of them"
 
 Found = tuple[str, list[str]]
+MAX_SEARCHED = 1_000  # newest payments of a node, and forwards
+MAX_CLUES = 5
 
 
 async def check(
@@ -189,3 +191,63 @@ async def _graphs(stage: Stage, closed: int) -> list[str]:
     except CallFailed as failure:
         return [f"{failure}: {', '.join(f'{name} ({at})' for name, at in sorted(seen.items()))}"]
     return []
+
+
+async def clues(ledger: Ledger) -> list[str]:
+    """Which payments missing msat were, as both ends and the hub tell it: the first few; nothing where all agree."""
+    found = []
+    async for clue in _contradictions(ledger):
+        found.append(clue)
+        if len(found) == MAX_CLUES:
+            break
+    return found
+
+
+async def _contradictions(ledger: Ledger) -> AsyncIterator[str]:
+    passed: Counter[tuple[int, int]] = Counter()
+    for payer, node in ledger.nodes.items():
+        for payment in await _listed(node, "payments"):
+            payee = ledger.names.get(payment["destination"], "")
+            is_paid = await _is_paid(ledger.nodes, payee, payment["payment_hash"])
+            is_settled = payment["status"] == "settled"
+            amounts_msat = payment["amount_msat"] + payment["fee_msat"], payment["amount_msat"]
+            if HUB not in (payer, payee) and is_settled and payment["parts"] == 1:
+                passed[amounts_msat] += 1
+            # who fights for a payment on the chain has told the node beside him nothing
+            if is_paid is not is_settled and payment["payment_hash"] not in ledger.contested:
+                says = "was paid" if is_paid else "was not"
+                yield (
+                    f"payment {payment['payment_hash'][:8]} of {payment['amount_msat']:,} msat: "
+                    f"{payer} says {payment['status']}, {payee} that it {says}"
+                )
+    async for clue in _forwards(ledger.nodes, passed):
+        yield clue
+
+
+async def _forwards(nodes: Mapping[str, Node], passed: Counter[tuple[int, int]]) -> AsyncIterator[str]:
+    """What the node between them earned with, and no payer knows of; or the other way round."""
+    told = await _listed(nodes[HUB], "forwards") if HUB in nodes else []
+    for forward in told:
+        passed[forward["in_msat"], forward["out_msat"]] -= 1
+    for (in_msat, out_msat), count in passed.items():
+        if count > 0:
+            yield f"{HUB}: no forward of {in_msat:,} msat as {out_msat:,}, and such a payment settled"
+    for forward in told:
+        if passed[forward["in_msat"], forward["out_msat"]] < 0:
+            ways = f"from {forward['in_channel']} to {forward['out_channel']}"
+            yield f"{HUB}: a forward of {forward['in_msat']:,} msat {ways}, and no payment of one part that large"
+
+
+async def _is_paid(nodes: Mapping[str, Node], payee: str, payment_hash: str) -> bool:
+    try:
+        return bool((await nodes[payee].call("received", payment_hash=payment_hash))["paid"])
+    except (CallFailed, KeyError):  # nothing came, or it is nobody whom we can ask
+        return False
+
+
+async def _listed(node: Node, what: str) -> list[dict[str, Any]]:
+    try:
+        found: list[dict[str, Any]] = await node.call(what, count=MAX_SEARCHED)
+    except CallFailed:
+        return []
+    return found

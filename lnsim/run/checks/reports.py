@@ -1,13 +1,17 @@
 """Reports are true: an outcome that was reported as final never changes, and fits the other end's and the chain's.
 
 The books tie what payers report to the balances. This ties what payees report to that, and to on-chain claims.
+What each node says that it sent, received and earned is held against the payments of the run.
 """
 
 import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
+from msgspec import Struct
+
 from lnsim.chain.left_on_chain import Taken
+from lnsim.process.api_client import CallFailed, Node
 from lnsim.run.checks.ledger import MAX_ASKED, Ledger
 from lnsim.scenario.workloads import HUB
 from node.crypto.hashes import ripemd160
@@ -103,3 +107,42 @@ def _timed_out_msat(ledger: Ledger, payment_hash: str, payee: str, taken: Collec
         and payee in (HUB, ledger.forced.get(each.channel_id))
     )
     return 1_000 * max(lost, default=0)
+
+
+class Totals(Struct, frozen=True):
+    """Of one node, since its first day."""
+
+    sent_msat: int = 0
+    sent_fees_msat: int = 0
+    received_msat: int = 0
+    forward_fees_msat: int = 0
+
+    def since(self, before: "Totals") -> "Totals":
+        return Totals(*(getattr(self, name) - getattr(before, name) for name in self.__struct_fields__))
+
+
+async def read_totals(nodes: Mapping[str, Node]) -> dict[str, Totals]:
+    """By name; without those that keep no such books."""
+    found = {}
+    for name, node in nodes.items():
+        try:
+            days = await node.call("days")
+        except CallFailed:
+            continue
+        found[name] = Totals(*(sum(day[field] for day in days) for field in Totals.__struct_fields__))
+    return found
+
+
+def attribute_fees(before: Mapping[str, Totals], after: Mapping[str, Totals], ledger: Ledger) -> None:
+    """In a network a payer does not know who took which part of its fee; who keeps books does."""
+    for name in sorted(before.keys() & after.keys()) if not (ledger.hub_alone or ledger.forced) else ():
+        ledger.earned(name, after[name].since(before[name]).forward_fees_msat)
+
+
+def false_totals(before: Mapping[str, Totals], after: Mapping[str, Totals], ledger: Ledger) -> Iterator[str]:
+    """Nothing is known of payments that were decided on the chain, or made by guests."""
+    for name in sorted(before.keys() & after.keys()) if not (ledger.forced or ledger.has_guests) else ():
+        told = after[name].since(before[name])
+        for field, there in ledger.totals(name).items():
+            if (here := getattr(told, field)) != there:
+                yield f"{name}: {field} grew by {here:,}, and its payments make {there:,}"

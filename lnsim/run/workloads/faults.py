@@ -7,7 +7,7 @@ from lnsim.peers.gauges import answered
 from lnsim.process.waiting import wait_until
 from lnsim.run.context import Entry, Repeated
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.stage import LinkState
+from lnsim.scenario.stage import LinkState, onion_of
 
 Simple = wl.Kill | wl.Restart | wl.Pause | wl.LinkFault | wl.SlowDisk | wl.DatabaseAway
 LINK_STATES = {"cut": LinkState.CUT, "clog": LinkState.CLOGGED, "delay": LinkState.DELAYED}
@@ -101,3 +101,25 @@ class Rolling(Entry[wl.RollingRestart]):
             return self._stage.is_up(what)
 
         await wait_until(is_up, BACK_TIMEOUT_S, f"{what} back")
+
+
+class OnionFault(Repeated[wl.TorFault]):
+    """Runs one entry that disturbs tor, or what lntor has to it, once or again and again."""
+
+    async def _act(self) -> None:
+        spec, onion = self._spec, onion_of(self._stage)
+        match spec:
+            case wl.TorRestart():
+                self._mark("restart tor")
+                await onion.restart()
+            case wl.TorKill():
+                self._mark("kill tor", spec.for_s)
+                await onion.kill(spec.for_s)
+            case wl.TorControlCut():
+                self._mark("control connection of lntor cut", spec.for_s)
+                await onion.cut_control(spec.for_s)
+            case wl.TorCircuits():
+                self._mark("circuits of onion clients closed")
+                await onion.close_circuits()
+            case _:
+                assert_never(spec)

@@ -7,10 +7,10 @@ from hashlib import sha256
 import pytest
 
 from lnsim.process.api_client import CallFailed
-from lnsim.run.checks import totals
 from lnsim.run.checks.afterwards import AMOUNT_MSAT, can_pay, pay_all
 from lnsim.run.checks.invariants import forgotten
 from lnsim.run.checks.ledger import Ledger
+from lnsim.run.checks.reports import Totals, false_totals
 from lnsim.stages.world.loop import run
 
 NAMES = ("hub", "ann", "ben")
@@ -93,9 +93,9 @@ def test_what_others_have_used_up_meanwhile_is_nobodys_fault(left_msat):
 def test_a_node_whose_books_say_less_is_named(forgotten_msat):
     ledger = ledger_of()
     ledger.settled("ann", "ben", 1_000, 7, "aa")
-    before = {"ann": totals.Totals(sent_msat=50)}
-    after = {"ann": totals.Totals(sent_msat=1_050 - forgotten_msat, sent_fees_msat=7)}
-    told = list(totals.differences(before, after, ledger))
+    before = {"ann": Totals(sent_msat=50)}
+    after = {"ann": Totals(sent_msat=1_050 - forgotten_msat, sent_fees_msat=7)}
+    told = list(false_totals(before, after, ledger))
     assert told == (["ann: sent_msat grew by 995, and its payments make 1,000"] if forgotten_msat else [])
 
 

@@ -1,7 +1,7 @@
 """Where msat are missing, the payment is named whose ends tell two stories."""
 
 from lnsim.process.api_client import CallFailed
-from lnsim.run.checks.clues import clues
+from lnsim.run.checks.invariants import clues
 from lnsim.run.checks.ledger import Ledger
 from lnsim.stages.world.loop import run
 

@@ -1,20 +1,67 @@
-"""Data loss as a workload: the hub's disk fails, it starts from a backup, and its peers close what it has forgotten."""
+"""Faults of the hub's host as workloads: of its bitcoind, its wallet and its disk. Only a world has them."""
 
 import asyncio
-from typing import Any
+from typing import Any, assert_never
 
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.books import PHASE_FORCED, PHASE_OPEN
-from lnsim.run.context import Entry
+from lnsim.run.context import Entry, Repeated
 from lnsim.run.host import host_of
+from lnsim.scenario import workloads as wl
 from lnsim.scenario.workloads import HUB, DataLoss
 from node.channel.model import State
 
+ALARMED = "an unusable wallet raises an alarm"
+ALARM_S = 12.0  # for a hub that is up all the time: it looks at bitcoind every five seconds
+ALARM_POLL_S = 1.0
 DISCONNECT_S = 0.5  # for peers to notice, and to drop the updates that no signature covers
 DECIDED_TIMEOUT_S = 300.0  # for each channel to go on or be closed: peers dial with growing pauses
-POLL_S = 0.5
+DECIDED_POLL_S = 0.5
 REMOVING = frozenset(state.name.lower() for state in State if state > State.COMMITTED)
+
+
+class BitcoindFault(Repeated[wl.BitcoindFault]):
+    """Runs one `rpc_errors`, `bitcoind_restart` or `wallet_fault` entry."""
+
+    counters = ("bitcoind.failed_calls",)
+
+    async def _act(self) -> None:
+        spec, host = self._spec, host_of(self._stage)
+        match spec:
+            case wl.RpcErrors():
+                text, fault = f"{spec.share:.0%} of RPCs fail", host.rpc_errors(spec.share, spec.methods)
+            case wl.BitcoindRestart():
+                text, fault = "bitcoind restarts", host.bitcoind_down()
+            case wl.WalletFault():
+                text, fault = f"wallet {spec.how}", host.wallet_fault(spec.how)
+            case _:
+                assert_never(spec)
+        self._mark(text, spec.for_s)
+        # the hub loads an unloaded wallet by itself
+        expects_alarm = isinstance(spec, wl.WalletFault) and spec.how != "unloaded" and spec.for_s > ALARM_S
+        watching = asyncio.create_task(self._expect_alarm(text)) if expects_alarm else None
+        try:
+            with fault:
+                await asyncio.sleep(spec.for_s)
+        finally:
+            if watching is not None:
+                watching.cancel()
+
+    async def _expect_alarm(self, fault: str) -> None:
+        violations = self._ledger.violations.setdefault(ALARMED, [])
+        quiet_s = 0.0
+        while quiet_s < ALARM_S:
+            await asyncio.sleep(ALARM_POLL_S)
+            try:
+                alarms = await self._context.node(wl.HUB).call("alarms")
+            except CallFailed:
+                quiet_s = 0.0
+                continue
+            if any(alarm["urgent"] for alarm in alarms):
+                return
+            quiet_s += ALARM_POLL_S
+        violations.append(f"{wl.HUB}: {fault} for {ALARM_S:g} s, and no urgent alarm")
 
 
 class Recovering(Entry[DataLoss]):
@@ -41,7 +88,9 @@ class Recovering(Entry[DataLoss]):
             self._mark("data loss again")
             await host.lose_disk("static_backup", spec.for_s)
         await context.clock.until(context.stage.scenario.duration_s)
-        await wait_until(self._is_decided, DECIDED_TIMEOUT_S, "every channel resumed or closed", POLL_S)
+        await wait_until(
+            self._is_decided, DECIDED_TIMEOUT_S, "every channel resumed or closed", DECIDED_POLL_S
+        )
 
     async def _being_removed_msat(self, channel_ids: set[str]) -> int:
         """HTLCs that a channel's balances count as resolved, while a commitment may still hold them."""
