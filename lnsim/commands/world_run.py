@@ -43,12 +43,17 @@ def run_world(
     A run that has not ended `settling_s` after its scenario has failed, also where it takes more than `most_s` of the
     processor's time. Where it `may_be_stopped`, Ctrl-C ends the run and not its caller.
     """
-    began_s = time.perf_counter()
+    began_s, begun = time.perf_counter(), list[Run]()  # for whoever has to tell of a run that did not end
+
+    async def play() -> RunResult:
+        clock = Clock()
+        stage = WorldStage(scenario, seed, Recorder(clock.now_s), show.say, trace_file)
+        begun.append(Run(stage, clock, origin, show.say))
+        return await _shown(begun[0], stage, show, most_s)
+
     with _rare_collections():
-        begun: list[Run] = []
-        work = _run(scenario, seed, origin, show, trace_file, most_s, begun)
         try:
-            result = run(work, scenario.duration_s + settling_s)
+            result = run(play(), scenario.duration_s + settling_s)
         except Stuck as stuck:
             result = begun[0].broken_off(str(stuck))
         except KeyboardInterrupt:
@@ -71,23 +76,10 @@ def _rare_collections() -> Iterator[None]:
         gc.unfreeze()
 
 
-async def _run(
-    scenario: Scenario,
-    seed: int,
-    origin: Origin,
-    show: Show,
-    trace_file: Path | None,
-    most_s: float,
-    begun: list[Run],
-) -> RunResult:
-    """`begun` gets the run, for whoever has to tell of one that did not end."""
+async def _shown(told: Run, stage: WorldStage, show: Show, most_s: float) -> RunResult:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
-    clock = Clock()
-    stage = WorldStage(scenario, seed, Recorder(clock.now_s), show.say, trace_file)
     stage.overheard.is_silent = isinstance(show, Quiet)
-    told = Run(stage, clock, origin, show.say)
-    begun.append(told)
     showing = asyncio.create_task(show.run(told), name="show")
     try:
         logging = logs.for_a_while(LogConfig(level="warning", format="text"), stage.overheard)

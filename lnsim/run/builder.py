@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import product
 from typing import Any
@@ -195,15 +195,13 @@ class Builder:
 
     async def _confirm(self) -> int:
         """Blocks until all are usable: an open is answered while its transaction is on its way to the chain."""
-        for turn in range(TRIES):
+        for _ in range(TRIES - 1):
             height = await self._mine(DEPTH)
-            try:
-                await self._usable(SETTLE_TIMEOUT_S if turn == TRIES - 1 else CONFIRM_TIMEOUT_S)
-            except CallFailed:
-                if turn == TRIES - 1:
-                    raise
-            else:
-                break
+            with contextlib.suppress(CallFailed):
+                await self._usable(CONFIRM_TIMEOUT_S)
+                return height
+        height = await self._mine(DEPTH)
+        await self._usable()
         return height
 
     async def _mine(self, blocks: int) -> int:
@@ -248,10 +246,15 @@ class Builder:
             graphs = await asyncio.gather(*(node.call("graph") for node in self._everyone.values()))
             return all(self._is_complete(graph["channels"], wanted) for graph in graphs)
 
-        if self._has_strangers:
-            await until_strangers(complete, "all channels in everyone's graph", self._nudge)
-        else:
-            await wait_until(complete, SETTLE_TIMEOUT_S, "all channels in everyone's graph", POLL_S)
+        tries, timeout_s = (STRANGERS_TRIES, STRANGERS_S) if self._has_strangers else (1, SETTLE_TIMEOUT_S)
+        for turn in range(tries):  # other implementations take their own time
+            try:
+                await wait_until(complete, timeout_s, "all channels in everyone's graph", POLL_S)
+                break
+            except CallFailed:
+                if turn == tries - 1:
+                    raise
+                await self._nudge(turn)
         self._say("good", "gossip complete")
 
     async def _learn_one_by_one(self) -> None:
@@ -286,21 +289,6 @@ class Builder:
         self._say("info", f"{result['connected']} light peers of {group.name} connected")
         if result.get("failed"):
             self._say("bad", f"{result['failed']} light peers of {group.name} could not connect")
-
-
-async def until_strangers(
-    ready: Callable[[], Awaitable[bool]], what: str, nudge: Callable[[int], Awaitable[None]]
-) -> None:
-    """For what other implementations do in their own time. `nudge` is called with the number of its turn, from 0 on."""
-    for turn in range(STRANGERS_TRIES):
-        try:
-            await wait_until(ready, STRANGERS_S, what, POLL_S)
-        except CallFailed:
-            if turn == STRANGERS_TRIES - 1:
-                raise
-            await nudge(turn)
-        else:
-            return
 
 
 async def _knows(node: Node, short_channel_id: str) -> bool:

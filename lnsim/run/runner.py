@@ -13,7 +13,7 @@ from lnsim.peers.generator import limit
 from lnsim.process.api_client import CallFailed, Node
 from lnsim.process.process import ProcessFailed
 from lnsim.report.result import Check, RunResult
-from lnsim.run.builder import Builder
+from lnsim.run.builder import Builder, Say
 from lnsim.run.caveats import caveats
 from lnsim.run.checks import books
 from lnsim.run.checks.afterwards import leaks, pay_all, within_policies
@@ -51,7 +51,6 @@ STOPPED = "stopped by hand"
 BURY_BLOCKS = 7  # so that what was opened or closed last is deep enough
 PACKAGES = ("lnsim", "msgspec", "coincurve", "wallycore", "cryptography", "uvloop")
 
-Say = Callable[[str, str], None]
 Timeline = Callable[[Context], Awaitable[None]]
 
 

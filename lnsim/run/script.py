@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 from lnsim.run.cashier import Cashier, Outcome, Payment
-from lnsim.run.context import Context
+from lnsim.run.context import Context, Entry
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.metrics import INTERRUPTED
 from lnsim.scenario.scopes import name_of
@@ -102,12 +102,11 @@ class User:
         self._context.stage.recorder.observe(f"{self._scope}{figure}", seconds)
 
 
-class Scripted:
+class Scripted(Entry[Script]):
     """Runs one `python` entry of a scenario."""
 
     def __init__(self, context: Context, spec: Script, number: int) -> None:
-        self._context = context
-        self._spec = spec
+        super().__init__(context, spec, number)
         self._file = Path(spec.file)
         self._acts = load_script(self._file)
         name, nodes = name_of(spec), context.names(spec.payers)

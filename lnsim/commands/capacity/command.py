@@ -1,7 +1,8 @@
-"""`lnsim capacity FILE`: the highest payment rate at which a scenario holds."""
+"""`lnsim capacity FILE`: the highest payment rate at which a scenario holds, in words and as a page."""
 
 import math
 import shlex
+from html import escape
 from pathlib import Path
 from typing import Annotated
 
@@ -9,8 +10,7 @@ import msgspec
 import typer
 from msgspec.structs import replace
 
-from lnsim.commands.capacity.page import COLUMNS, answer, render, row_of
-from lnsim.commands.capacity.search import Trial, rate_of, search
+from lnsim.commands.capacity.search import Capacity, Trial, rate_of, search
 from lnsim.commands.options import (
     FALLS_SHORT,
     ChainCookie,
@@ -24,13 +24,32 @@ from lnsim.commands.options import (
 from lnsim.commands.run.execute import Where, execute
 from lnsim.commands.run.show import Quiet
 from lnsim.report import directory as reports
+from lnsim.report.html import cells, missing_plotly, note, page, table
 from lnsim.report.outputs import writable
+from lnsim.report.quantity import number, seconds
 from lnsim.report.result import RunResult
 from lnsim.scenario.library import find
 from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import Scenario
 
 ROW = "{:>9} {:>9} {:>9} {:>9}  {}"
+COLUMNS = ("rate", "settled", "p50", "p99", "outcome")
+PLOT = """
+addEventListener("load", () => {
+  if (typeof Plotly === "undefined") return;
+  const ink = (role) => getComputedStyle(document.documentElement).getPropertyValue("--" + role).trim();
+  const axis = (text, more) => ({ title: { text }, gridcolor: ink("grid"), zerolinecolor: ink("rule"), ...more });
+  const line = (name, column, role) => ({
+    name, x: points.map((each) => each[0]), y: points.map((each) => each[column]), mode: "lines+markers",
+    line: { color: ink(role) }, marker: { size: 9, symbol: points.map((each) => each[3] ? "circle" : "x") },
+  });
+  Plotly.newPlot("curve", [line("p99", 2, "violet"), line("p50", 1, "blue")], {
+    paper_bgcolor: "rgba(0,0,0,0)", plot_bgcolor: "rgba(0,0,0,0)", font: { color: ink("soft") }, margin: { t: 10, r: 10 },
+    xaxis: axis("payments settled per second", { rangemode: "tozero" }),
+    yaxis: axis("latency", { rangemode: "tozero", tickformat: "~s", ticksuffix: "s" }),
+  }, { displayModeBar: false, responsive: true });
+});
+"""
 
 
 @refusing()
@@ -71,7 +90,7 @@ def capacity(
     typer.echo("\n".join(["", *answer(found)]))
     if report is not None:
         reports.write_file(msgspec.json.encode(found), report / "capacity.json")
-        reports.write_file(render(found, subject).encode(), report / reports.PAGE)
+        reports.write_file(_page(found, subject).encode(), report / reports.PAGE)
         typer.echo(f"report: {report / reports.PAGE}")
     if found.sustained is None or found.stopped:
         raise typer.Exit(FALLS_SHORT)
@@ -90,4 +109,49 @@ def _run(scenario: Scenario, seed: int, where: Where, report: Path | None) -> Ru
 
 
 def _tell(trial: Trial) -> None:
-    typer.echo(ROW.format(*row_of(trial)))
+    typer.echo(ROW.format(*_row(trial)))
+
+
+def answer(capacity: Capacity) -> list[str]:
+    """The headline, and what to know about it."""
+    low, high = capacity.sustained, capacity.exceeded
+    if low is None:
+        lines = ["No rate was sustained"]
+    else:
+        bound = "" if high is not None and not capacity.stopped else "at least "
+        lines = [
+            f"Sustains {bound}{number(low.rate_per_s)} payments/s ({number(low.settled_per_s)}/s settled)"
+        ]
+    if capacity.stopped:
+        lines.append(f"The search stopped: {capacity.stopped}")
+    if high is not None:
+        lines += [f"At {number(high.rate_per_s)}/s, {high.shortfall}", f"Bottleneck: {high.bottleneck}"]
+    warnings = (
+        f"Warning at {number(each.rate_per_s)}/s: {text}"
+        for each in (low, high)
+        if each
+        for text in each.warnings
+    )
+    return [*lines, *warnings]
+
+
+def _row(trial: Trial) -> tuple[str, ...]:
+    """One for each of COLUMNS."""
+    latencies = ("-" if value is None else seconds(value) for value in (trial.p50_s, trial.p99_s))
+    rates = (f"{number(value)}/s" for value in (trial.rate_per_s, trial.settled_per_s))
+    return (*rates, *latencies, trial.shortfall or "sustained")
+
+
+def _page(capacity: Capacity, subject: str) -> str:
+    trials = sorted(capacity.trials, key=lambda each: each.rate_per_s)
+    points = [(each.settled_per_s, each.p50_s, each.p99_s, not each.shortfall) for each in trials]
+    headline, *notes = answer(capacity)
+    body = [
+        f'<header><div class="eyebrow">{escape(subject)}</div><h1>{escape(headline)}</h1></header>',
+        *(note(f"{text}.") for text in notes),
+        '<h2>Latency against throughput</h2><p class="note">A cross marks a rate that was not sustained.</p>',
+        missing_plotly() or '<div id="curve" style="height: 380px"></div>',
+        table("Runs", COLUMNS, [cells(_row(each)) for each in trials]),
+        f"<script>const points = {msgspec.json.encode(points).decode()};{PLOT}</script>",
+    ]
+    return page(headline, body)

@@ -1,7 +1,6 @@
 """What a person sees of a run: a live screen, plain lines, or nothing."""
 
 import asyncio
-from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -23,27 +22,21 @@ LINE_S = 2.0
 LONG_S = 2.0  # nobody is left without a word for longer, at first
 
 
-class Show(Protocol):
+class Show:
+    """Shows nothing; those that do are made of it."""
+
     def say(self, kind: str, text: str) -> None:
         """A word while it goes on; kind is good, bad or info."""
-        ...
 
     async def run(self, run: Run) -> None:
         """Until cancelled."""
-        ...
 
 
-class Quiet:
-    """For machines."""
-
-    def say(self, kind: str, text: str) -> None:
-        pass
-
-    async def run(self, run: Run) -> None:
-        pass
+class Quiet(Show):
+    """For machines: a world keeps its nodes' log to itself, too."""
 
 
-class Lines:
+class Lines(Show):
     """For logs and pipes: a line for each event, and one now and then for the figures."""
 
     def say(self, kind: str, text: str) -> None:
@@ -76,7 +69,7 @@ def _line(at_s: float, text: str) -> None:
     print(f"{at_s:6.1f} s  {text}", flush=True)  # noqa: T201 - this is the output
 
 
-class Screen:
+class Screen(Show):
     """For a terminal."""
 
     def __init__(self) -> None:

@@ -29,10 +29,15 @@ ROUNDS = 4  # the first one fills what is empty after a start
 # What is meant to grow: history, and what is bounded elsewhere.
 HISTORY = frozenset(
     {
-        *("table invoices", "table payments", "table forwarded", "table not_forwarded", "table gone_htlcs"),
+        "table invoices",
+        "table payments",
+        "table forwarded",
+        "table not_forwarded",
+        "table gone_htlcs",
         "Sending._ended",  # the newest thousand
         "GraphAges._samples",  # the newest 600, one for each second in which the graph changed
-        *("table seen_onions", "ReplayLog._entries"),  # until the blocks at which their HTLCs expire
+        "table seen_onions",
+        "ReplayLog._entries",  # until the blocks at which their HTLCs expire
         "Depot._blobs",  # one of each peer with channels, which has it kept when it comes to that
     }
 )

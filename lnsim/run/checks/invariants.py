@@ -48,35 +48,29 @@ async def check(
     *more: Found,
 ) -> tuple[list[Check], list[str]]:
     """Each invariant with whether it held, and in words what did not; `more`: those that were looked at before."""
+    at_rest: list[Found] = [
+        (ENDS_AGREE, list(disagreements(after.channels))),
+        ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
+    ]
     if ledger.recoverable_msat is not None:
-        return _verdict(await _after_data_loss(stage, ledger, before, after, given_up), *more)
-    lost = list(_money(before, after, ledger))
-    found: list[Found] = [
-        (
-            CONSERVED,
-            [*lost, *(await clues(ledger) if lost and not after.complaints else ())],
-        ),
-        (ENDS_AGREE, list(disagreements(after.channels))),
-        ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
-        ("no forward paid without its claim", list(_unclaimed(stage.scenario, ledger))),
-        ("no channel closed that nobody asked to close", list(_closed(before, after, ledger))),
-        ("graphs agree", await _graphs(stage, len(ledger.closed))),
-        (AGREEMENT, await _inside(stage)),
-        ("no invoice forgotten", [complaint async for complaint in forgotten(ledger)]),
-    ]
-    return _verdict(found, *more)
-
-
-async def _after_data_loss(
-    stage: Stage, ledger: Ledger, before: Books, after: Books, given_up: int
-) -> list[Found]:
-    """HTLCs in flight, invoices and history may be lost with the database; the settled balance may not."""
-    return [
-        ("a recovery brings back the settled balance", list(_unrecovered(before, after, ledger))),
-        (ENDS_AGREE, list(disagreements(after.channels))),
-        ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
-        (AGREEMENT, await _inside(stage)),
-    ]
+        # HTLCs in flight, invoices and history may be lost with the database; the settled balance may not
+        recovered = "a recovery brings back the settled balance", list(_unrecovered(before, after, ledger))
+        found = [recovered, *at_rest, (AGREEMENT, await _inside(stage)), *more]
+    else:
+        lost = list(_money(before, after, ledger))
+        found = [
+            (CONSERVED, [*lost, *(await clues(ledger) if lost and not after.complaints else ())]),
+            *at_rest,
+            ("no forward paid without its claim", list(_unclaimed(stage.scenario, ledger))),
+            ("no channel closed that nobody asked to close", list(_closed(before, after, ledger))),
+            ("graphs agree", await _graphs(stage, len(ledger.closed))),
+            (AGREEMENT, await _inside(stage)),
+            ("no invoice forgotten", [complaint async for complaint in forgotten(ledger)]),
+            *more,
+        ]
+    complaints = [complaint for _, complaints in found for complaint in complaints]
+    complaints.sort(key=NOT_AT_REST.__eq__)  # it only follows from the others
+    return [Check(text, not complaints) for text, complaints in found], complaints[:MAX_COMPLAINTS]
 
 
 def _unrecovered(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
@@ -88,13 +82,6 @@ def _unrecovered(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:
             f"{HUB}: has {has_msat // 1_000:,} sat after the recovery, of {floor_msat // 1_000:,} sat that were "
             f"settled; fees and dust explain {fees_sat:,} sat"
         )
-
-
-def _verdict(own: list[Found], *more: Found) -> tuple[list[Check], list[str]]:
-    found = [*own, *more]
-    complaints = [complaint for _, complaints in found for complaint in complaints]
-    complaints.sort(key=NOT_AT_REST.__eq__)  # it only follows from the others
-    return [Check(text, not complaints) for text, complaints in found], complaints[:MAX_COMPLAINTS]
 
 
 def _money(before: Books, after: Books, ledger: Ledger) -> Iterator[str]:

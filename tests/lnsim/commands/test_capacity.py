@@ -10,7 +10,7 @@ from stand_in import Server, measure, paying, scenario_of
 from typer.testing import CliRunner
 
 from lnsim.commands.capacity import command
-from lnsim.commands.capacity.page import answer
+from lnsim.commands.capacity.command import answer
 from lnsim.commands.capacity.search import at_rate, bottleneck, search
 from lnsim.scenario.workloads import RateStage
 from node.errors import Refused
