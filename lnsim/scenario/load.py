@@ -178,7 +178,7 @@ def _fields(raw: Any, keys: Sequence[str | int]) -> list[str]:
         elif get_origin(kind) is tuple:
             kind = get_args(kind)[0]
         else:
-            kind = get_type_hints(kind)[key]
+            kind = get_type_hints(kind)[str(key)]
         if isinstance(kind, UnionType):  # a workload, or a section that may be None
             kind = WORKLOADS[raw["run"]] if kind == Workload else get_args(kind)[0]
     return [name for name in kind.__struct_fields__ if kind is not Scenario or name not in FROM_THE_FILE]
