@@ -45,12 +45,11 @@ async def test_a_frontend_is_killed_and_its_peers_pay_on_through_the_other(clust
         await traffic.settle(20)
 
 
-@pytest.mark.parametrize("times", [1, 2])
-async def test_the_backend_is_killed_and_every_channel_carries_on(cluster: Cluster, times: int, monkeypatch):
+async def test_the_backend_is_killed_twice_and_every_channel_carries_on(cluster: Cluster, monkeypatch):
     monkeypatch.setattr(cluster_process, "RESTART_PAUSE_S", 0.1)
     backend = cluster.supervisor.children["backend"]
     async with paying(cluster) as traffic:
-        for _ in range(times):
+        for _ in range(2):
             restarts = backend.restarts
             backend.kill()
 

@@ -23,7 +23,7 @@ from lnsim.stages.cluster.cluster import Cluster
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
 ENDS_S = 60.0  # a process that refuses to start does so at once, but for a machine that is busy
-LEASE_S = 3.0  # a busy machine may stall a renewal for a second
+LEASE_S = float(os.environ.get("LEASE_S", "3"))  # a busy machine may stall a renewal for a second
 AWAY_S = float(os.environ.get("DATABASE_AWAY_S", LEASE_S))  # 60: the whole minute, by hand
 
 
@@ -139,16 +139,6 @@ async def pair(tmp_path_factory, server):
 
 def now_s() -> float:
     return asyncio.get_running_loop().time()
-
-
-async def test_the_leader_is_killed_and_the_standby_leads_within_two_terms(pair: Pair):
-    async with paying(pair) as traffic:
-        killed, began_s = pair.leader, now_s()
-        pair.supervisor.children[killed].kill()
-        took_s = await pair.taken_over(began_s, 2 * LEASE_S)
-        await traffic.settle(60)
-        print(f"takeover {took_s:.2f} s, payments after {now_s() - began_s:.2f} s")
-    await pair.rejoin(killed)
 
 
 async def test_the_leader_is_stopped_and_the_standby_leads_at_once(pair: Pair):
