@@ -41,6 +41,7 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "lnsim.chain_control": "lnsim.chain.chain_control",
     "lnsim.cli": "lnsim.commands.cli",
     "lnsim.cluster": "lnsim.stages.cluster",
+    "lnsim.cluster.certs": "lnsim.peers.certs",
     "lnsim.cluster.cluster": (
         "lnsim.stages.cluster.cluster",
         "lnsim.peers.hub",
@@ -73,7 +74,7 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "lnsim.onion": "lnsim.stages.onion",
     "lnsim.onion.keeper": "lnsim.stages.onion.site",
     "lnsim.outage": "lnsim.stages.outage",
-    "lnsim.peer_load": "lnsim.peers.peer_load",
+    "lnsim.peer_load": "lnsim.run.workloads.payments",
     "lnsim.record": "lnsim.commands.record",
     "lnsim.report.command": "lnsim.commands.report",
     "lnsim.report.overlay": "lnsim.report.compare_page",

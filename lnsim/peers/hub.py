@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Struct
 
 from lnsim.chain.model import COIN, in_coins
+from lnsim.peers.certs import Certificates
 from lnsim.peers.hub_page import HubPage
 from lnsim.peers.peer import bitcoind_config
 from lnsim.process.api_client import ChainRpc, NodeApi
@@ -15,6 +16,7 @@ from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import Supervisor, command
 from lnsim.scenario.clusters import BACKENDS
 from node.runtime.addresses import join_address
+from node.runtime.tls.certificates import Role
 
 HUB = "hub"  # the clustered node's name, in wallets and in directories
 MINER = ""  # the chain's own wallet, bitcoind's default one
@@ -67,6 +69,8 @@ class Hub:
         self._listen = listen
         self._port = ReservedPort(listen)
         self.page: HubPage | None = None
+        self.certificates: Certificates | None = None
+        self._link_port: ReservedPort | None = None  # of TLS
 
     @property
     def address(self) -> str:
@@ -76,7 +80,13 @@ class Hub:
     @property
     def link(self) -> str:
         """Where the backend takes frontends in."""
+        if self._link_port is not None:
+            return join_address(LOOPBACK, self._link_port.number)
         return f"unix:{self.directory / HUB / 'link.sock'}"
+
+    def use_tls(self) -> None:
+        """Have the link be TLS over TCP; before it starts."""
+        self.certificates, self._link_port = Certificates(self.directory / "certs"), ReservedPort(LOOPBACK)
 
     def serve_page(self) -> HubPage:
         """Have the node show itself in a browser; before it starts."""
@@ -147,6 +157,7 @@ class Hub:
         self.node_id = child.ready["node_id"]
 
     def backend_config(self, more: Mapping[str, Any]) -> dict[str, Any]:
+        tls = self.certificates
         return {
             "data_dir": str(self.directory / HUB),
             "alias": HUB,
@@ -155,6 +166,7 @@ class Hub:
             "bitcoind": bitcoind_config(self.endpoint, HUB),
             "log": {"level": "warning"},
             **({} if self.page is None else {"web": self.page.config}),
+            **({"link": self.link, "tls": tls.section("main", Role.BACKEND)} if tls else {}),
             **more,
         }
 
@@ -166,6 +178,7 @@ class Hub:
             "backend": self.link,
             "reconnect_s": 0.1,
             "log": {"level": "warning"},
+            **({"tls": self.certificates.section(name, Role.FRONTEND)} if self.certificates else {}),
             **more,
         }
         argv = [*command("lnnode"), "frontend", self.write(name, config)]
@@ -177,11 +190,9 @@ class Hub:
         for group in (first, self.frontends, BACKENDS, ["chain"]):
             await supervisor.stop([name for name in group if name in supervisor.children])
         await supervisor.stop()
-        self._port.close()
-        if self.chain_program is not None:
-            self.chain_program.close()
-        if self.page is not None:
-            self.page.close()
+        for held in (self._port, self._link_port, self.chain_program, self.page):
+            if held is not None:
+                held.close()
 
     def write(self, name: str, config: dict[str, Any]) -> str:
         """The configuration of a process; its path."""

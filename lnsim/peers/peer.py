@@ -9,7 +9,7 @@ from lnsim.process.process import Supervisor
 
 
 class Peer:
-    """One simulated peer; `call` takes the names of the node's API, and `load` and `stop_load`."""
+    """One simulated peer; `call` takes the names of the node's API."""
 
     def __init__(self, name: str) -> None:
         self.name = name

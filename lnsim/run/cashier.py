@@ -104,13 +104,14 @@ class Cashier:
         for figure in COUNTED:  # told also where there is none
             Tale(self._recorder, own, 0.0).count(figure, 0)
 
-    async def prepare(self, payees: Iterable[str]) -> None:
+    async def prepare(self, payees: Iterable[str], invoices: dict[str, str] | None = None) -> None:
         """From now on they are paid without invoices and retries."""
-        names = list(payees)
+        known = invoices or {}
+        names = [name for name in payees if name not in known]
         made = await asyncio.gather(
             *(self._context.node(name).call("invoice", amount_msat=None) for name in names)
         )
-        self._invoices = {name: each["bolt11"] for name, each in zip(names, made, strict=True)}
+        self._invoices = known | {name: each["bolt11"] for name, each in zip(names, made, strict=True)}
 
     def drop(self, due_s: float) -> None:
         """Count a payment that was offered and not started."""

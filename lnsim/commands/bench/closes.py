@@ -5,7 +5,6 @@ import secrets
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -13,11 +12,10 @@ from lnsim.chain.keys import address_of
 from lnsim.chain.model import COIN
 from lnsim.commands.bench.fixtures.closing_channels import CAPACITY_SAT, FUNDING_DEPTH, Closing, Pair, Us
 from lnsim.commands.bench.fixtures.watch import Watch
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.peers.hub import HUB, MAX_OUTPUTS, Hub, Purse
 from lnsim.peers.peer import bitcoind_config
 from lnsim.process.loop import new_runtime
-from lnsim.process.loop import run as run_loop
 from lnsim.process.waiting import wait_until
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
@@ -36,10 +34,8 @@ BLOCK_S = 600.0
 POLL_S = 0.25  # more often, the question would be part of the load
 ASKED_AT_ONCE = 100
 
-Figures = dict[str, Any]
 
-
-def run(plan: Plan) -> Figures:
+async def run(plan: Plan) -> Figures:
     """A backend with SQLite on disk and a chain in a process of its own; 1,000 peers close their channels in one block.
 
     Each channel holds one HTLC of ours and two of the peer's, whose preimages we know; every fourth peer publishes a
@@ -48,7 +44,7 @@ def run(plan: Plan) -> Figures:
     before the block until the next one has taken the claims; `turn_cpu_ms` what the loop's thread computed meanwhile.
     """
     with logs.for_a_while(LogConfig(level="critical")):  # whoever cheats is told of, by the hundred
-        return run_loop(_run(plan))
+        return await _run(plan)
 
 
 async def _run(plan: Plan) -> Figures:

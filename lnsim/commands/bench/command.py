@@ -12,7 +12,8 @@ from rich.console import Console
 
 from lnsim.commands.bench import plan as plans
 from lnsim.commands.bench import table
-from lnsim.commands.bench.registry import BENCHMARKS, Figures
+from lnsim.commands.bench.plan import Figures
+from lnsim.commands.bench.registry import BENCHMARKS
 from lnsim.report.time_left import TimeLeft
 from lnsim.scenario.graph_generator import CHANNELS
 from lnsim.stages.target.target import ChainEndpoint, Target
@@ -67,18 +68,12 @@ def bench(
     unknown = [name for name in chosen if name not in BENCHMARKS]
     if unknown:
         _refuse(f"no benchmark {unknown[0]!r}; there are {', '.join(BENCHMARKS)}")
-    try:
-        others = _others(target or (), chain, chain_cookie, pid or ())
-    except Refused as error:
-        _refuse(str(error))
     # a short path: Unix sockets live in it
     with tempfile.TemporaryDirectory(prefix="lnsim-bench-") as directory:
         plan = plans.quick(Path(directory)) if quick else plans.Plan(directory=Path(directory))
-        plan = replace(
-            plan, seconds=plan.seconds if seconds is None else seconds, database=database, others=others
-        )
+        plan = replace(plan, seconds=seconds or plan.seconds, database=database)
         try:
-            figures = measure(chosen, plan)
+            figures = measure(chosen, _aimed(plan, target or (), chain, chain_cookie, pid or ()))
         except Refused as error:
             _refuse(str(error))
     if json:
@@ -87,15 +82,16 @@ def bench(
         _show(figures, plan)
 
 
-def _others(targets: Sequence[str], chain: str, cookie: Path | None, pids: Sequence[int]) -> plans.Others:
+def _aimed(
+    plan: plans.Plan, targets: Sequence[str], chain: str, cookie: Path | None, pids: Sequence[int]
+) -> plans.Plan:
     """Raises Refused for what makes no sense together."""
     if bool(targets) != bool(chain):
         raise Refused("--target and --chain go together: channels with another node need its regtest chain")
     if pids and len(targets) != 1:
         raise Refused("--pid needs exactly one --target; several targets are found by their ports")
-    if not targets:
-        return plans.Others()
-    return plans.Others(tuple(map(Target.parse, targets)), ChainEndpoint.parse(chain, cookie), tuple(pids))
+    endpoint = ChainEndpoint.parse(chain, cookie) if chain else None
+    return replace(plan, targets=tuple(map(Target.parse, targets)), chain=endpoint, pids=tuple(pids))
 
 
 def _refuse(text: str) -> NoReturn:

@@ -1,13 +1,12 @@
 """Idle peers by the ten thousand: what they cost each process of a cluster."""
 
 from statistics import fmean
-from typing import Any
 
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.commands.run.execute import Where, execute
 from lnsim.commands.run.show import Quiet
 from lnsim.metrics.recorder import Series
-from lnsim.scenario.load import load
+from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario, Topology
 from node.errors import Refused
 from node.runtime.files import raise_file_limit
 
@@ -16,20 +15,6 @@ SPARE_FILES = 1_000  # the kernel does not deal out connections evenly
 CONNECTED_PER_S = 400
 COMING = 4  # times as long as they should take to connect; what is left of it is measured as well
 WINDOWS = 4
-SCENARIO = """\
-# Idle peers cost little.
-duration_s: {duration_s}
-modes: [cluster]
-topology:
-  cluster:
-    frontends: {frontends}
-    backend: {{handshakes_per_s: 5_000}}
-    channels: {{max_peers_without_channels: {room}}}
-  peers:
-    idle: {{count: {peers}, ping_interval_s: {duration_s}, connect_per_s: {per_s}}}
-"""
-
-Figures = dict[str, Any]
 
 
 def run(plan: Plan) -> Figures:
@@ -43,18 +28,15 @@ def run(plan: Plan) -> Figures:
             f"crowd: a process may open {files} files here, and a frontend needs {needed}: `ulimit -n {needed}` first, "
             "or more for your user in /etc/security/limits.conf"
         )
-    path = plan.scratch("crowd") / "crowd.yaml"
     duration_s = COMING * plan.crowd / CONNECTED_PER_S + max(5.0, WINDOWS * plan.seconds)
-    path.write_text(
-        SCENARIO.format(
-            duration_s=duration_s,
-            frontends=FRONTENDS,
-            room=plan.crowd + SPARE_FILES,
-            peers=plan.crowd,
-            per_s=CONNECTED_PER_S,
-        )
+    cluster = ClusterSpec(
+        frontends=FRONTENDS,
+        backend={"handshakes_per_s": 5_000},
+        channels={"max_peers_without_channels": plan.crowd + SPARE_FILES},
     )
-    result = execute(load(path), 1, Where(), "lnsim bench crowd", Quiet())
+    idle = PeersSpec(count=plan.crowd, ping_interval_s=duration_s, connect_per_s=CONNECTED_PER_S)
+    scenario = Scenario(duration_s=duration_s, topology=Topology(cluster=cluster, peers={"idle": idle}))
+    result = execute(scenario, 1, Where(), "lnsim bench crowd", Quiet())
     if result.complaints:
         raise Refused(f"crowd: {result.complaints[0]}")
     ready = result.series["swarm.idle.ready"]

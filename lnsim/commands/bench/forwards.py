@@ -1,160 +1,184 @@
-"""Forwarding: payer, our cluster and payee, three nodes that each sync every promise to the disk."""
+"""Forwarding, as a scenario: payer, our cluster and payee, three nodes that each sync every promise to the disk.
 
+All benchmarks that make payments run their scenarios through `perform`, and make them with `pay`.
+"""
+
+import datetime as dt
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from statistics import median
-from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from lnsim.chain.model import DEPTH
 from lnsim.commands.bench.measure import percentile
-from lnsim.commands.bench.plan import Plan
-from lnsim.peers.peer import Peer
-from lnsim.process.loop import run as run_loop
-from lnsim.process.waiting import wait_until
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.run.show import Quiet
+from lnsim.metrics.recorder import Recorder
+from lnsim.peers.hub import Hub
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import all_of
+from lnsim.run.context import Context
+from lnsim.run.payment_log import Line
+from lnsim.run.runner import Origin, Run
+from lnsim.run.timing import Clock
+from lnsim.run.workloads.payments import Workload
+from lnsim.scenario.model import MAX_DURATION_S, BetweenSpec, ClusterSpec, PeersSpec, Scenario, Topology
+from lnsim.scenario.network import whole
+from lnsim.scenario.stage import Stage
+from lnsim.scenario.workloads import BACKEND, HUB, Payments
+from lnsim.stages.cluster.stage import ClusterStage
+from node.errors import Refused
 
-FRONTENDS = 2
-CHANNELS = 2
-SLOTS = 483  # BOLT 2: most HTLCs that one side may offer
-CAPACITY_SAT = 16_000_000
-AMOUNT_MSAT = (
-    1_000_000  # 1,000 sat: above every dust limit, so each HTLC has an output, a script and a signature
-)
-SETTLE_TIMEOUT_S = 60.0
-PAYMENT_TIMEOUT_S = 60.0
+SEED = 0
+CLUSTER = ClusterSpec(channels={"max_accepted_htlcs": 483})  # BOLT 2: most HTLCs that one side may offer
+CAPACITY_SAT = 16_000_000  # LND takes no larger one as it comes
+AMOUNT_MSAT = 1_000_000  # above every dust limit, so each HTLC has an output, a script and a signature
+PAYMENT_TIMEOUT_S = 120.0
 WARM_UP_S = 1.0
 TLS_IN_FLIGHT = 50
 TURNS = 4  # of each kind of link
 
-Figures = dict[str, Any]
+# A benchmark says when these are made and how many at once, and when the scenario ends.
+PAYMENTS = Payments(payers=("payer",), payees=("payee",), amount_msat=(AMOUNT_MSAT, AMOUNT_MSAT), keysend=1.0)
+SCENARIO = Scenario(
+    duration_s=MAX_DURATION_S,
+    topology=whole(
+        Topology(
+            cluster=CLUSTER,
+            peers={"payer": PeersSpec(count=1), "payee": PeersSpec(count=1)},
+            channels=(BetweenSpec(of=("payer", HUB, "payee"), capacity_sat=CAPACITY_SAT, balance=0.0),),
+        )
+    ),
+    workloads=(PAYMENTS,),
+)
+
+Measure = Callable[[Context], Awaitable[Figures]]
 
 
-class Meter(Struct, frozen=True):
-    """What the backend has spent so far."""
+class Paid(Struct, frozen=True):
+    """What came of one load."""
 
-    cpu_s: float
-    commits: int
+    latencies_s: list[float]  # of those that settled
+    failures: Counter[str]  # by reason
+    duration_s: float
+
+    @property
+    def settled(self) -> int:
+        return len(self.latencies_s)
+
+    def latency_ms(self, share: float) -> float:
+        return percentile(self.latencies_s, share) * 1_000
 
 
-def run(plan: Plan) -> Figures:
+async def perform(stage_of: Callable[[Recorder], Awaitable[Stage]], measure: Measure) -> Figures:
+    """A run as `lnsim run` has it, with `measure` as its timeline. Raises Refused where it fails or breaks an invariant."""
+    clock, figures = Clock(), Figures()
+
+    async def timeline(context: Context) -> None:
+        context.logs_routes = False
+        figures.update(await measure(context))
+
+    origin = Origin("cluster", "lnsim bench", dt.datetime.now(dt.UTC).isoformat(timespec="seconds"))
+    result = await Run(await stage_of(Recorder(clock.now_s)), clock, origin, Quiet().say).run(timeline)
+    if result.complaints:
+        raise Refused(result.complaints[0])
+    return figures
+
+
+async def pay(
+    context: Context, users: Sequence[int], seconds: float, invoices: dict[str, str] | None = None
+) -> Paid:
+    """So many payments in flight for each workload of the scenario, in order. Raises CallFailed where none settled."""
+    lines = list[Line]()
+    context.payment_log, began_s = lines.append, context.clock.now_s()
+    workloads = []
+    for number, count in enumerate(users):
+        spec = context.stage.scenario.workloads[number]
+        assert isinstance(spec, Payments), "a benchmark has no other"
+        spec = replace(spec, users=count, start_s=began_s, duration_s=seconds)
+        workloads.append(Workload(context, spec, number).run(invoices))
+    await all_of(*workloads)
+    if await context.background.drain(PAYMENT_TIMEOUT_S):
+        raise CallFailed("some payments have no end")
+    latencies_s = [line.latency_s or 0.0 for line in lines if line.outcome == "settled"]
+    failures = Counter(line.reason for line in lines if line.outcome != "settled")
+    if not latencies_s:
+        raise CallFailed(f"no payment settled: {dict(failures)}")
+    return Paid(latencies_s, failures, context.clock.now_s() - began_s)
+
+
+async def run(plan: Plan) -> Figures:
     """For each number of payments in flight: what a payer gets, and what a forward costs our backend.
 
-    Payer and payee are standalone nodes in processes of their own; between them a backend and two frontends, one peer
-    on each. All three nodes write to SQLite on disk, WAL with synchronous=FULL. One channel on either side with all
-    483 slots, anchor type; 1,000 sat each way, never dust. A payer's latency runs from starting the payment (route
-    finding included) to its being settled. CPU is that of the backend process alone, user and system; fsyncs are its
-    transactions, one sync of the write-ahead log each.
+    Payer and payee are standalone nodes in processes of their own; between them a backend and two frontends. All three
+    nodes write to SQLite on disk, WAL with synchronous=FULL. One channel on either side with all 483 slots, anchor type;
+    1,000 sat each way, never dust. A payer's latency runs from starting the payment (route finding included) to its being
+    settled. CPU is that of the backend process alone, user and system; fsyncs are its transactions, one sync of the
+    write-ahead log each.
     """
-    return run_loop(_run(plan))
+
+    async def loads(context: Context) -> Figures:
+        return {str(count): await load(context, count, plan.seconds) for count in plan.in_flight}
+
+    return await on_a_cluster(plan, "forwards", loads)
 
 
-def run_tls(plan: Plan) -> Figures:
+async def run_tls(plan: Plan) -> Figures:
     """What TLS on the link costs: the backend's CPU for a forward over TLS on loopback and over Unix sockets.
 
     Two clusters as `forwards` has them, at the same time, loaded in turns: what slows the machine down slows down both.
     """
-    return run_loop(_compare(plan))
 
-
-async def _compare(plan: Plan) -> Figures:
-    clusters = {name: new_cluster(plan, name, tls=name == "tls") for name in ("unix", "tls")}
-    try:
-        for cluster in clusters.values():
-            await begin(cluster)
-        spent_ms: dict[str, list[float]] = {name: [] for name in clusters}
-        for _ in range(TURNS):
-            for name, cluster in clusters.items():
-                payer, payee = cluster.peers
-                result = await measure(cluster, payer, payee, TLS_IN_FLIGHT, plan.seconds / TURNS)
-                spent_ms[name].append(result["backend_cpu_ms"])
-        unix_ms, tls_ms = (median(spent_ms[name]) for name in ("unix", "tls"))
+    async def in_turns(unix: Context, tls: Context) -> Figures:
+        loads = [await load(each, TLS_IN_FLIGHT, plan.seconds / TURNS) for each in (unix, tls) * TURNS]
+        unix_ms, tls_ms = (median(each["backend_cpu_ms"] for each in loads[first::2]) for first in (0, 1))
         return {"unix_cpu_ms": unix_ms, "tls_cpu_ms": tls_ms, "ratio": tls_ms / unix_ms}
-    finally:
-        for cluster in clusters.values():
-            await cluster.stop()
 
-
-def new_cluster(plan: Plan, name: str, *, tls: bool = False) -> Cluster:
-    channels = {"max_accepted_htlcs": SLOTS}
-    return Cluster(plan.scratch(name), FRONTENDS, ["payer", "payee"], _ignore, channels=channels, tls=tls)
-
-
-async def begin(cluster: Cluster) -> None:
-    await cluster.start()
-    payer, payee = cluster.peers
-    await _open_channels(cluster, payer, payee)
-    await load(payer, payee, in_flight=1, seconds=WARM_UP_S)
-
-
-async def _run(plan: Plan) -> Figures:
-    cluster = new_cluster(plan, "forwards")
-    try:
-        await begin(cluster)
-        payer, payee = cluster.peers
-        return {
-            str(in_flight): await measure(cluster, payer, payee, in_flight, plan.seconds)
-            for in_flight in plan.in_flight
-        }
-    finally:
-        await cluster.stop()
-
-
-def _ignore(kind: str, text: str) -> None:
-    """Whatever goes wrong shows in the figures' absence."""
-
-
-async def _open_channels(cluster: Cluster, payer: Peer, payee: Peer) -> None:
-    """The hub dials both, each through the frontend that has fewer sessions; then a channel on either side."""
-    hub = cluster.api
-    for peer in (payer, payee):
-        await hub.call("connect", node_id=peer.node_id, address=peer.address)
-    await payer.call("open", node_id=cluster.node_id, funding_sat=CAPACITY_SAT, channel_type="anchors")
-    await hub.call("open", node_id=payee.node_id, funding_sat=CAPACITY_SAT, channel_type="anchors")
-    await cluster.mine(DEPTH)
-
-    async def ready() -> bool:
-        # a payment tried too early would teach the payer that the way is no good
-        views = [*await hub.call("channels"), *await payer.call("channels"), *await payee.call("channels")]
-        known = (await payer.call("graph"))["channels"]
-        return (
-            len(views) == 2 * CHANNELS
-            and all(channel["usable"] for channel in views)
-            and len(known) == CHANNELS
-            and all(all(channel["updates"]) for channel in known)
-        )
-
-    await wait_until(ready, SETTLE_TIMEOUT_S, "both channels usable and in the payer's graph")
-
-
-async def load(payer: Peer, payee: Peer, *, in_flight: int, seconds: float) -> Figures:
-    result: Figures = await payer.call(
-        "load",
-        to=[payee.node_id],
-        amount_msat=[AMOUNT_MSAT, AMOUNT_MSAT],
-        in_flight=in_flight,
-        for_s=seconds,
-        timeout_s=PAYMENT_TIMEOUT_S,
+    return await on_a_cluster(
+        plan, "unix", lambda unix: on_a_cluster(plan, "tls", partial(in_turns, unix), tls=True)
     )
-    assert result["settled"] > 0, f"no payment settled: {result['reasons']}"
-    assert result["failed"] == 0, f"payments failed: {result['reasons']}"
-    return result
 
 
-async def measure(cluster: Cluster, payer: Peer, payee: Peer, in_flight: int, seconds: float) -> Figures:
-    before = await _meter(cluster)
-    result = await load(payer, payee, in_flight=in_flight, seconds=seconds)
-    after = await _meter(cluster)
-    settled = result["settled"]
-    latencies_us = result["latencies_us"]
+async def on_a_cluster(plan: Plan, name: str, measure: Measure, *, tls: bool = False) -> Figures:
+    """`measure` begins once payments have gone through for a while. Raises Refused."""
+
+    async def stage_of(recorder: Recorder) -> Stage:
+        stage = ClusterStage(SCENARIO, SEED, recorder, Quiet().say, directory=plan.scratch(name))
+        stage.fleet.host.is_durable = True
+        if tls:
+            stage.cluster.use_tls()
+        return stage
+
+    async def warm(context: Context) -> Figures:
+        await pay(context, [1], min(WARM_UP_S, plan.seconds))
+        return await measure(context)
+
+    return await perform(stage_of, warm)
+
+
+def cluster_of(context: Context) -> Hub:
+    assert isinstance(context.stage, ClusterStage), "`on_a_cluster` made it"
+    return context.stage.cluster
+
+
+async def load(context: Context, in_flight: int, seconds: float) -> Figures:
+    """The figures of `forwards` for one number in flight. Raises CallFailed where a payment fails."""
+    cluster = cluster_of(context)
+    backend = cluster.supervisor.children[BACKEND]
+
+    async def commits() -> int:
+        return int((await cluster.api.call("getinfo"))["store"]["commits"])
+
+    commits_before, before_s = await commits(), backend.usage().cpu_s
+    paid = await pay(context, [in_flight], seconds)
+    if paid.failures:
+        raise CallFailed(f"payments failed: {dict(paid.failures)}")
     return {
-        "settled_per_s": settled / result["duration_s"],
-        "p50_ms": percentile(latencies_us, 0.5) / 1_000,
-        "p99_ms": percentile(latencies_us, 0.99) / 1_000,
-        "backend_cpu_ms": (after.cpu_s - before.cpu_s) / settled * 1_000,
-        "fsyncs": (after.commits - before.commits) / settled,
+        "settled_per_s": paid.settled / paid.duration_s,
+        "p50_ms": paid.latency_ms(0.5),
+        "p99_ms": paid.latency_ms(0.99),
+        "backend_cpu_ms": (backend.usage().cpu_s - before_s) / paid.settled * 1_000,
+        "fsyncs": (await commits() - commits_before) / paid.settled,
     }
-
-
-async def _meter(cluster: Cluster) -> Meter:
-    commits = (await cluster.api.call("getinfo"))["store"]["commits"]
-    return Meter(cluster.supervisor.children["backend"].usage().cpu_s, commits)

@@ -2,13 +2,13 @@
 
 import random
 from itertools import cycle
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coincurve._libsecp256k1 import ffi, lib
 from coincurve.context import GLOBAL_CONTEXT
 
 from lnsim.commands.bench.measure import Timed, compare, timed
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP, generate, message_of
 from node.crypto.hashes import hash256
 from node.gossip import raw as gossip
@@ -34,7 +34,7 @@ class Signature(NamedTuple):
     signature: bytes
 
 
-def run(plan: Plan) -> dict[str, Any]:
+def run(plan: Plan) -> Figures:
     """Messages per second through `check`: the mix of a whole graph, in random order, signatures all good.
 
     The limit is libsecp256k1 on the same signatures, key and signature given as bytes (so: two parses and one

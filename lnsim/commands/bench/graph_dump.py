@@ -2,13 +2,11 @@
 
 import asyncio
 import time
-from typing import Any
 
 from lnsim.commands.bench.fixtures.peer_socket import PeerSocket, connect, gossip_wanted
 from lnsim.commands.bench.fixtures.stand_in import FEATURES, StandIn, frontend
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.process.loop import new_runtime
-from lnsim.process.loop import run as run_loop
 from lnsim.scenario.graph_generator import REGTEST, generate
 from node.gossip.queries import matching
 from node.peer.transport import HEADER_SIZE, MAC_SIZE
@@ -18,17 +16,13 @@ SEED = 1
 TIMEOUT_S = 120.0
 
 
-def run(plan: Plan) -> dict[str, Any]:
+async def run(plan: Plan) -> Figures:
     """Messages per second that arrive after a gossip_timestamp_filter for everything, over TCP and BOLT 8.
 
     Wall clock, from the filter's leaving to the last byte's arrival. The frontend is a real process. The peer only
     stores the bytes while the clock runs, so that decrypting does not compete for the second core, and decrypts
     them afterwards: every message is counted and compared with the graph.
     """
-    return run_loop(_run(plan))
-
-
-async def _run(plan: Plan) -> dict[str, Any]:
     directory = plan.scratch("graph_dump")
     stand_in = StandIn(new_runtime(), directory, generate(SEED, plan.channels, plan.nodes, signed=False))
     expected = list(filter(None, matching(stand_in.graph, GossipTimestampFilter(REGTEST, 0, 0xFFFF_FFFF))))

@@ -2,13 +2,13 @@
 
 import secrets
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coincurve._libsecp256k1 import ffi, lib
 from coincurve.context import GLOBAL_CONTEXT
 
 from lnsim.commands.bench.measure import Timed, compare, cpu_s
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from node.crypto.keys import public_key
 from node.peer.handshake import Initiator, Responder
 
@@ -23,7 +23,7 @@ class Secrets(NamedTuple):
     responder_ephemeral: bytes
 
 
-def run(plan: Plan) -> dict[str, Any]:
+def run(plan: Plan) -> Figures:
     """Responder handshakes per second: act one in, act two out, act three in, keys out.
 
     The limit is what the curve alone costs a responder, as bare calls of libsecp256k1: three ECDHs, each with a point

@@ -6,14 +6,13 @@ from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 from statistics import median
-from typing import Any
 
 from lnsim.commands.bench import forwards
 from lnsim.commands.bench.fixtures import restarts
-from lnsim.commands.bench.plan import Plan
-from lnsim.peers.hub import HUB
-from lnsim.process.loop import run as run_loop
-from lnsim.stages.cluster.cluster import Cluster
+from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.peers.hub import HUB, Hub
+from lnsim.run.context import Context
+from lnsim.scenario.workloads import BACKEND
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.tables import FORWARDED, GONE_HTLCS, EndedForwardRow, GoneHtlcRow, Parameters
 from node.channel.model import RevokedHtlc
@@ -24,49 +23,36 @@ CHANNELS = 1_000  # that the HTLCs went through
 DAYS, DAY_US = 100, 86_400 * 1_000_000
 A_TIME = 50_000  # rows in one transaction
 COMMITS, QUERIES = 30, 5
-IN_FLIGHT = 50
-
-Figures = dict[str, Any]
 
 
-def run(plan: Plan) -> Figures:
+async def run(plan: Plan) -> Figures:
     """A cluster as `forwards` has it, with an empty database, and with ten million HTLCs and a million forwards in it.
 
     Each HTLC left one commitment alone, which is the worst case: a row for each. `commit_ms` is a transaction of one HTLC
     and one forward, its sync included; `day_ms` what the API takes to list the forwards of a day.
     """
-    return run_loop(_run(plan))
+
+    async def age(context: Context, found: Figures) -> None:
+        found["empty"] = await _with_history(context, plan.seconds, 0, 0)
+        found["full"] = await _with_history(context, plan.seconds, plan.past_htlcs, plan.past_forwards)
+
+    return await restarts.unchecked(plan, "history", age)
 
 
-async def _run(plan: Plan) -> Figures:
-    cluster = forwards.new_cluster(plan, "history")
-    try:
-        await forwards.begin(cluster)
-        found = {"empty": await _measure(cluster, plan, 0, 0)}
-        found["full"] = await _measure(cluster, plan, plan.past_htlcs, plan.past_forwards)
-    finally:
-        await cluster.stop()
-    return found
-
-
-async def _measure(cluster: Cluster, plan: Plan, htlcs: int, ended: int) -> Figures:
-    await cluster.supervisor.stop(["backend"])
+async def _with_history(context: Context, seconds: float, htlcs: int, ended: int) -> Figures:
+    cluster = forwards.cluster_of(context)
+    await cluster.supervisor.stop([BACKEND])
     path = cluster.directory / HUB / DATABASE
     commit_s = _fill(path, htlcs, ended)
-    began_s = time.monotonic()
-    child = await restarts.start(cluster)
-    start_s, start_cpu_s = time.monotonic() - began_s, child.usage().cpu_s
-    await restarts.settled(cluster)
-    payer, payee = cluster.peers
-    load = await forwards.measure(cluster, payer, payee, IN_FLIGHT, plan.seconds)
+    child, of_start = await restarts.restart(context)
+    forward_cpu_ms = await restarts.forward_cpu_ms(context, seconds)
     return {
         "size_mb": path.stat().st_size / 1e6,
-        "start_s": start_s,
-        "start_cpu_s": start_cpu_s,
+        **of_start,
         "rss_mb": child.usage().rss_mb,
         "commit_ms": commit_s * 1_000,
         "day_ms": min([await _list_a_day(cluster) for _ in range(QUERIES)]) * 1_000,
-        "forward_cpu_ms": load["backend_cpu_ms"],
+        "forward_cpu_ms": forward_cpu_ms,
     }
 
 
@@ -111,7 +97,7 @@ def _forwarded(count: int, days: int = DAYS) -> Iterator[Parameters]:
         yield EndedForwardRow(number, 800_000 << 40, 800_001 << 40, 1_000_000 + place, 999_000, 700)
 
 
-async def _list_a_day(cluster: Cluster) -> float:
+async def _list_a_day(cluster: Hub) -> float:
     day_us = time.time_ns() // 1_000 - DAYS // 2 * DAY_US
     began_s = time.monotonic()
     await cluster.api.call("forwards", after=day_us, before=day_us + DAY_US)

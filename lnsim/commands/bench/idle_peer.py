@@ -4,13 +4,11 @@ import asyncio
 import gc
 import resource
 import time
-from typing import Any
 
 from lnsim.commands.bench.fixtures.peer_socket import PeerSocket, connect, gossip_wanted
 from lnsim.commands.bench.fixtures.stand_in import FEATURES, StandIn, frontend
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.process.loop import new_runtime
-from lnsim.process.loop import run as run_loop
 from lnsim.scenario.graph_generator import REGTEST
 
 WARM_UP = 100  # pools and caches of the process are not a peer's
@@ -19,15 +17,11 @@ SPARE_FILES = 200
 SETTLE_S = 1.5  # the frontend's sweep looks at every connection once a second
 
 
-def run(plan: Plan) -> dict[str, Any]:
+async def run(plan: Plan) -> Figures:
     """KiB of resident memory of the frontend process for each session past its handshake, init and gossip filter.
 
     Sockets' buffers in the kernel are not in it: they are empty while nobody says anything.
     """
-    return run_loop(_run(plan))
-
-
-async def _run(plan: Plan) -> dict[str, Any]:
     peers = min(plan.idle_peers, _files() - SPARE_FILES)
     directory = plan.scratch("idle_peer")
     stand_in = StandIn(new_runtime(), directory, ())

@@ -2,12 +2,11 @@
 
 import asyncio
 import sys
-from typing import Any, cast
+from typing import cast
 
 from lnsim.commands.bench.fixtures import link_sender
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.process.loop import new_runtime
-from lnsim.process.loop import run as run_loop
 from lnsim.process.process import Child
 from node.link import frames
 from node.link.flow import ReceiveWindow
@@ -42,15 +41,11 @@ class Receiver(asyncio.Protocol):
             self._transport.abort()
 
 
-def run(plan: Plan) -> dict[str, Any]:
+async def run(plan: Plan) -> Figures:
     """200-byte peer messages per second, one way, each written as a frame of its own and checked on arrival.
 
     Wall clock; the sender is a process of its own and waits whenever its socket is full.
     """
-    return run_loop(_run(plan))
-
-
-async def _run(plan: Plan) -> dict[str, Any]:
     directory = plan.scratch("link")
     receiver = Receiver()
     runtime = new_runtime()

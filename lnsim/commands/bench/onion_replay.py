@@ -8,9 +8,8 @@ from statistics import median
 from time import process_time
 
 from lnsim.commands.bench import forwards
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.process.loop import new_runtime
-from lnsim.process.loop import run as run_loop
 from node.backend.relay.replay_log import ReplayLog
 from node.backend.store.journal import Journal
 from node.backend.store.sqlite_store import SqliteStore
@@ -29,18 +28,22 @@ ROUNDS = 7
 ONIONS_A_ROUND = ONIONS_A_BLOCK  # so every round pays for one block's expiries
 
 
-def run(plan: Plan) -> forwards.Figures:
+async def run(plan: Plan) -> Figures:
     """For each number of payments in flight: a forward's CPU time with replay protection, over the same without.
 
     The difference is smaller than the noise between two clusters, so it is measured by itself: transactions on SQLite with
     and without onions, in turns, user and system time, the expiry of old entries included. Each has as many onions as the
     cluster of `forwards` put into one transaction on average. That cluster gives the cost of the whole forward.
     """
+    return await beside(plan, await forwards.run(plan))
+
+
+async def beside(plan: Plan, of_forwards: Figures) -> Figures:
     figures = {}
-    for in_flight, whole in forwards.run(plan).items():
+    for in_flight, whole in of_forwards.items():
         batch = max(1, round(1 / whole["fsyncs"]))
-        added_ms = run_loop(
-            _added_ms(plan.scratch(f"onions-{in_flight}"), batch, min(plan.past_forwards, FILLED))
+        added_ms = await _added_ms(
+            plan.scratch(f"onions-{in_flight}"), batch, min(plan.past_forwards, FILLED)
         )
         forward_ms = whole["backend_cpu_ms"]
         ratio = forward_ms / (forward_ms - added_ms)

@@ -1,19 +1,14 @@
 """How much a run of the benchmarks does, and where it may put files."""
 
 from pathlib import Path
+from typing import Any
 
 from msgspec import Struct
 
 from lnsim.scenario.graph_generator import CHANNELS, NODES
 from lnsim.stages.target.target import ChainEndpoint, Target
 
-
-class Others(Struct, frozen=True):
-    """Nodes that are there already, all on one chain. Their processes are found by their ports, unless named."""
-
-    targets: tuple[Target, ...] = ()
-    chain: ChainEndpoint | None = None
-    pids: tuple[int, ...] = ()
+Figures = dict[str, Any]
 
 
 class Plan(Struct, frozen=True, kw_only=True):
@@ -33,7 +28,9 @@ class Plan(Struct, frozen=True, kw_only=True):
     past_forwards: int = 1_000_000
     in_flight: tuple[int, ...] = (1, 10, 50, 100, 300)
     database: str = ""  # an empty PostgreSQL database, for `store`
-    others: Others = Others()  # for `relay`
+    targets: tuple[Target, ...] = ()  # for `relay`: nodes that are there already,
+    chain: ChainEndpoint | None = None  # all on this chain
+    pids: tuple[int, ...] = ()  # of a target that is not found by its port
 
     def scratch(self, name: str) -> Path:
         """An empty directory for one benchmark."""

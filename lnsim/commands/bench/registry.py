@@ -1,6 +1,6 @@
 """Every benchmark, with the figure that it is to reach."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from msgspec import Struct
@@ -24,10 +24,9 @@ from lnsim.commands.bench import (
     store,
     transport,
 )
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.commands.bench.relay_table import relays
-
-Figures = dict[str, Any]
+from lnsim.process.loop import run as run_loop
 
 
 class Goal(Struct, frozen=True):
@@ -46,10 +45,15 @@ class Goal(Struct, frozen=True):
 class Benchmark(Struct, frozen=True):
     name: str
     about: str  # what is measured, in a few words
-    run: Callable[[Plan], Figures]
+    measure: Callable[[Plan], Figures | Coroutine[Any, Any, Figures]]
     goals: tuple[Goal, ...] = ()
     graph: bool = False  # whether it runs on a graph of the plan's size
     show: Callable[[Figures], RenderableType] | None = None  # None: a line for each figure
+
+    def run(self, plan: Plan) -> Figures:
+        """Raises Refused."""
+        found = self.measure(plan)
+        return found if isinstance(found, dict) else run_loop(found)
 
 
 BENCHMARKS = {

@@ -1,66 +1,60 @@
-"""A node as a relay: the same payments through ours, and through any other that is there already."""
+"""A node as a relay, as a scenario: the same payments through ours, and through any other that is there already."""
 
 import asyncio
 import os
-import secrets
-import time
-from collections import Counter
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable
+from functools import partial
 
-from msgspec import Struct
+from msgspec.structs import replace
 
-from lnsim.commands.bench.measure import percentile
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.forwards import (
+    AMOUNT_MSAT,
+    CAPACITY_SAT,
+    CLUSTER,
+    PAYMENTS,
+    SEED,
+    WARM_UP_S,
+    cluster_of,
+    pay,
+    perform,
+)
+from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.run.show import Quiet
 from lnsim.metrics.recorder import Recorder
 from lnsim.peers.generator import limit
-from lnsim.process.api_client import CallFailed
-from lnsim.process.loop import run as run_loop
+from lnsim.peers.hub import Hub
 from lnsim.process.waiting import all_of, wait_until
-from lnsim.run.builder import Builder
-from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
+from lnsim.run.context import Context
+from lnsim.scenario.model import MAX_DURATION_S, ChannelsSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.stage import PeerNode, Stage
+from lnsim.scenario.workloads import BACKEND
 from lnsim.stages.cluster.stage import ClusterStage
-from lnsim.stages.target.chain import TargetChain
 from lnsim.stages.target.relay_process import RelayProcess
-from lnsim.stages.target.stage import TargetStage
-from lnsim.stages.target.target import ChainEndpoint, Target, greet
+from lnsim.stages.target.stage import aim
 
-PAYERS, PAYEES = "payers", "payees"
-EACH = 2  # nodes, each with a channel of its own
-SLOTS = 483  # BOLT 2: most HTLCs that one side may offer
-CAPACITY_SAT = 16_000_000  # LND takes no larger one as it comes
+PAYERS, PAYEES = (
+    ("one", "other"),
+    "payees",
+)  # each payer is a group, so that it has its own payments in flight
+EACH = 2  # payers, and payees
 PUSHED = 0.9  # of a payee's channel: what can be forwarded to it
-AMOUNT_MSAT = 1_000_000  # above every dust limit, so each HTLC has an output, a script and a signature
 IN_FLIGHT = 100
 PREPARED_PER_S = 1_000  # payments: none has to be made while others are measured
-WARM_UP_S = 1.0
 SAMPLE_S = 0.5
-RETURN_TIMEOUT_S = 60.0  # until all nodes have their channels back
 HINTS_TIMEOUT_S = 60.0  # until a node has told its peers what it asks for a forward
-PAYMENT_TIMEOUT_S = 120.0
-RUN_ID_SIZE = 4
-SEED = 0
 OURS = "lnsim"
 
-Figures = dict[str, Any]
+CHANNEL = ChannelsSpec(capacity_sat=CAPACITY_SAT, balance=0.0, announce=False)
+PEERS = dict.fromkeys(PAYERS, PeersSpec(count=1, channels=CHANNEL))
+PEERS[PAYEES] = PeersSpec(count=EACH, channels=replace(CHANNEL, balance=PUSHED))
+SCENARIO = Scenario(
+    duration_s=MAX_DURATION_S,
+    topology=Topology(cluster=CLUSTER, peers=PEERS),
+    workloads=tuple(replace(PAYMENTS, payers=(payer,), payees=(PAYEES,), prepared=True) for payer in PAYERS),
+)
 
 
-class Relay(Struct, frozen=True):
-    """A node with payers and payees around it."""
-
-    stage: Stage
-    cpu_s: Callable[[], float]  # what its processes have used so far
-
-    def nodes(self, group: str) -> Sequence[PeerNode]:
-        return self.stage.groups[group].nodes
-
-    @property
-    def everybody(self) -> Sequence[PeerNode]:
-        return (*self.nodes(PAYERS), *self.nodes(PAYEES))
-
-
-def run(plan: Plan) -> Figures:
+async def run(plan: Plan) -> Figures:
     """For our node, and for each that is aimed at: what payers get, and what a payment costs the relay.
 
     Two payers and two payees of ours with a channel each, 1,000 sat a payment: one at a time, then 100 in flight. Routes
@@ -70,84 +64,44 @@ def run(plan: Plan) -> Figures:
     relay's processes: of ours a backend and two frontends. The generator's is that of the payers, the payees and what
     commands them.
     """
-    return run_loop(_run(plan))
 
+    async def ours(recorder: Recorder) -> Stage:
+        return ClusterStage(SCENARIO, SEED, recorder, Quiet().say)
 
-async def _run(plan: Plan) -> Figures:
-    ours = ClusterStage(_scenario(), SEED, _recorder(), _ignore)
-    figures = {OURS: await _through(Relay(ours, ours.node_cpu_s), plan.seconds)}
-    others = plan.others
-    for target in others.targets:
-        assert others.chain is not None, "a target without its chain was let through"
-        process = RelayProcess.of(target.address, others.pids)
-        stage = await _around(target, others.chain)
-        figures[_named(process.name, figures)] = await _through(Relay(stage, process.cpu_s), plan.seconds)
+    figures = {OURS: await perform(ours, partial(_through, None, plan.seconds))}
+    for target in plan.targets:
+        process = RelayProcess.of(target.address, plan.pids)
+        around = partial(aim, SCENARIO, SEED, say=Quiet().say, target=target, endpoint=plan.chain)
+        # two nodes of one kind are told apart by a number
+        name = f"{process.name} {len(figures) + 1}" if process.name in figures else process.name
+        figures[name] = await perform(around, partial(_through, process, plan.seconds))
     return figures
 
 
-async def _around(target: Target, endpoint: ChainEndpoint) -> TargetStage:
-    """Raises Refused where the node or its chain does not answer."""
-    network = await greet(target, secrets.token_bytes)
-    chain = TargetChain(endpoint, secrets.token_hex(RUN_ID_SIZE))
-    await chain.check(changes_fees=False)
-    return TargetStage(_scenario(), SEED, _recorder(), _ignore, target=target, network=network, chain=chain)
+async def _through(process: RelayProcess | None, seconds: float, context: Context) -> Figures:
+    """`process` is the relay's, where that is not ours. Raises CallFailed."""
+    stage, warm_up_s = context.stage, min(WARM_UP_S, seconds)
+    everybody = [node for group in PEERS for node in context.whole(group)]
+    invoices = await _prepare(context, warm_up_s + seconds)
+    hub = {"node_id": stage.hub_id, "address": stage.hub_address}
+    await all_of(*(node.call("begin_express", **hub) for node in everybody))
+    await pay(context, [1] * EACH, warm_up_s, invoices)
+    alone = await pay(context, [1], seconds, invoices)
+    cpu_s = process.cpu_s if process else partial(_node_cpu_s, cluster_of(context))
+    figures = await _measure(context, cpu_s, seconds, invoices)
+    await all_of(*(node.call("end_express") for node in everybody))
+    return {**figures, "alone_p50_ms": alone.latency_ms(0.5)}
 
 
-def _named(name: str, taken: Figures) -> str:
-    """Two nodes of one kind are told apart by a number."""
-    return name if name not in taken else f"{name} {len(taken) + 1}"
-
-
-def _scenario() -> Scenario:
-    payers = ChannelsSpec(capacity_sat=CAPACITY_SAT, balance=0.0, announce=False)
-    payees = ChannelsSpec(capacity_sat=CAPACITY_SAT, balance=PUSHED, announce=False)
-    return Scenario(
-        duration_s=1.0,
-        topology=Topology(
-            cluster=ClusterSpec(channels={"max_accepted_htlcs": SLOTS}),
-            peers={
-                PAYERS: PeersSpec(count=EACH, channels=payers),
-                PAYEES: PeersSpec(count=EACH, channels=payees),
-            },
-        ),
-    )
-
-
-def _recorder() -> Recorder:
-    return Recorder(time.monotonic)
-
-
-def _ignore(kind: str, text: str) -> None:
-    """Whatever goes wrong shows in the figures' absence."""
-
-
-async def _through(relay: Relay, seconds: float) -> Figures:
-    """All up, measured, and down again. Raises CallFailed, ProcessFailed."""
-    stage = relay.stage
-    try:
-        await stage.start()
-        await Builder(stage, _ignore).build()
-        invoices = await _prepare(relay, seconds)
-        await _set_out(relay)
-        payers = relay.nodes(PAYERS)
-        await _load(payers, invoices, 1, WARM_UP_S)
-        alone = await _load(payers[:1], invoices, 1, seconds)
-        figures = {**await _measure(relay, invoices, seconds), "alone_p50_ms": _milliseconds(alone, 0.5)}
-        await _return(relay)
-        return figures
-    finally:
-        await stage.stop()
-
-
-async def _prepare(relay: Relay, seconds: float) -> Sequence[str]:
-    """Every payer knows its way to every payee, and has the payments ready; invoices of the payees."""
-    invoices = await all_of(*map(_hinted, relay.nodes(PAYEES)))
-    count = round(PREPARED_PER_S * (seconds + WARM_UP_S) / EACH**2)
+async def _prepare(context: Context, seconds: float) -> dict[str, str]:
+    """Every payer knows its way to every payee, and has the payments ready; invoices by payee."""
+    invoices = {payee.name: await _hinted(payee) for payee in context.whole(PAYEES)}
+    count = round(PREPARED_PER_S * seconds / EACH**2)
     await all_of(
         *(
-            payer.call("prepare", bolt11=bolt11, amount_msat=AMOUNT_MSAT, count=count)
-            for payer in relay.nodes(PAYERS)
-            for bolt11 in invoices
+            context.node(payer).call("prepare", bolt11=bolt11, amount_msat=AMOUNT_MSAT, count=count)
+            for payer in context.names(PAYERS)
+            for bolt11 in invoices.values()
         )
     )
     return invoices
@@ -166,81 +120,37 @@ async def _hinted(payee: PeerNode) -> str:
     return bolt11
 
 
-async def _set_out(relay: Relay) -> None:
-    """From now on the channels cost payers and payees little."""
-    hub = {"node_id": relay.stage.hub_id, "address": relay.stage.hub_address}
-    await all_of(*(node.call("begin_express", **hub) for node in relay.everybody))
-
-
-async def _return(relay: Relay) -> None:
-    """Whole nodes again, which the relay finds where it left them. Raises CallFailed where the two don't agree."""
-    await all_of(*(node.call("end_express") for node in relay.everybody))
-
-    async def usable() -> bool:
-        answers = await all_of(*(node.call("channels") for node in relay.everybody))
-        return all(channel["usable"] for channels in answers for channel in channels)
-
-    await wait_until(usable, RETURN_TIMEOUT_S, "channels usable again", SAMPLE_S)
-
-
-async def _measure(relay: Relay, invoices: Sequence[str], seconds: float) -> Figures:
+async def _measure(
+    context: Context, cpu_s: Callable[[], float], seconds: float, invoices: dict[str, str]
+) -> Figures:
     """With many in flight. What the generator itself takes is looked at all the while."""
-    sampling = asyncio.create_task(_sample(relay.stage))
+    sampling = asyncio.create_task(_sample(context.stage))
     try:
-        before_s = relay.cpu_s()
-        result = await _load(relay.nodes(PAYERS), invoices, IN_FLIGHT // EACH, seconds)
-        relay_s = relay.cpu_s() - before_s
+        before_s = cpu_s()
+        paid = await pay(context, [IN_FLIGHT // EACH] * EACH, seconds, invoices)
+        relay_s = cpu_s() - before_s
     finally:
         sampling.cancel()
         await asyncio.gather(sampling, return_exceptions=True)
-    metrics = relay.stage.recorder.metrics()
-    settled, duration_s = result["settled"], result["duration_s"]
+    metrics = context.stage.recorder.metrics()
     share = metrics.get("generator.machine_share.mean", 0.0)
     return {
-        "settled_per_s": settled / duration_s,
-        "failed": result["failed"],
-        "p50_ms": _milliseconds(result, 0.5),
-        "p99_ms": _milliseconds(result, 0.99),
-        "relay_cpu_ms": relay_s / settled * 1_000,
-        "generator_cpu_ms": share * (os.cpu_count() or 1) * duration_s / settled * 1_000,
+        "settled_per_s": paid.settled / paid.duration_s,
+        "failed": paid.failures.total(),
+        "p50_ms": paid.latency_ms(0.5),
+        "p99_ms": paid.latency_ms(0.99),
+        "relay_cpu_ms": relay_s / paid.settled * 1_000,
+        "generator_cpu_ms": share * (os.cpu_count() or 1) * paid.duration_s / paid.settled * 1_000,
         "generator_share": share,
         "generator_limits": float(bool(limit(metrics))),
     }
+
+
+def _node_cpu_s(cluster: Hub) -> float:
+    return sum(cluster.supervisor.children[name].usage().cpu_s for name in (BACKEND, *cluster.frontends))
 
 
 async def _sample(stage: Stage) -> None:
     while True:
         await stage.sample()
         await asyncio.sleep(SAMPLE_S)
-
-
-async def _load(
-    payers: Sequence[PeerNode], invoices: Sequence[str], in_flight: int, seconds: float
-) -> Figures:
-    """All of these payers at once, so many payments of each in flight. Raises CallFailed where none settled."""
-    plan = {
-        "bolt11": invoices,
-        "amount_msat": [AMOUNT_MSAT, AMOUNT_MSAT],
-        "in_flight": in_flight,
-        "for_s": seconds,
-        "prepared": True,
-    }
-    try:
-        async with asyncio.timeout(seconds + PAYMENT_TIMEOUT_S):
-            results = await all_of(*(payer.call("load", **plan) for payer in payers))
-    except TimeoutError as error:
-        raise CallFailed("some payments have no end") from error
-    reasons = sum((Counter(result["reasons"]) for result in results), Counter[str]())
-    settled = sum(result["settled"] for result in results)
-    if not settled:
-        raise CallFailed(f"no payment settled: {dict(reasons)}")
-    return {
-        "settled": settled,
-        "failed": sum(result["failed"] for result in results),
-        "duration_s": max(result["duration_s"] for result in results),
-        "latencies_us": [latency for result in results for latency in result["latencies_us"]],
-    }
-
-
-def _milliseconds(result: Figures, share: float) -> float:
-    return percentile(result["latencies_us"], share) / 1_000

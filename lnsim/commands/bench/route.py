@@ -3,10 +3,9 @@
 import math
 import random
 import time
-from typing import Any
 
 from lnsim.commands.bench.measure import percentile
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.scenario.graph_generator import REGTEST, generate
 from node.gossip.graph import Graph, KnownChannel
 from node.pathfinding.liquidity import Liquidity
@@ -20,7 +19,7 @@ MIN_CHANNELS = 5  # of the paying node; with fewer there is little to choose fro
 FEE_SHARE = 0.01
 
 
-def run(plan: Plan) -> dict[str, Any]:
+def run(plan: Plan) -> Figures:
     """Milliseconds for one `find_routes`: payer, payee and amount (1 sat to 0.01 bitcoin) drawn at random, one part.
 
     Payers have five channels or more; no route within 1 percent of fees counts as an answer too. Wall clock.

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 from rich.table import Table
 from rich.text import Text
 
-from lnsim.commands.bench.registry import Benchmark, Figures, Goal
+from lnsim.commands.bench.plan import Figures
+from lnsim.commands.bench.registry import Benchmark, Goal
 
 
 def table() -> Table:

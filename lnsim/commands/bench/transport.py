@@ -1,12 +1,11 @@
 """BOLT 8 transport: messages encrypted on one core."""
 
 from itertools import repeat
-from typing import Any
 
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from lnsim.commands.bench.measure import Timed, compare, timed
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Figures, Plan
 from node.peer.handshake import HandshakeResult
 from node.peer.transport import Transport
 
@@ -15,7 +14,7 @@ PER_WRITE = 1_000  # what a frontend encrypts for one write while it serves a ba
 WRITES_PER_ROUND = 10
 
 
-def run(plan: Plan) -> dict[str, Any]:
+def run(plan: Plan) -> Figures:
     """138-byte messages per second through `Transport.encrypt`, a thousand to a write, keys rotated as BOLT 8 says.
 
     The limit is the two AEAD calls that each message needs (its length, its body) with everything prepared and the

@@ -2,7 +2,6 @@
 
 import asyncio
 import datetime as dt
-import secrets
 from pathlib import Path
 
 from msgspec import Struct
@@ -14,16 +13,12 @@ from lnsim.report.result import RunResult
 from lnsim.run.payment_log import PaymentLog
 from lnsim.run.runner import STOPPED, Origin, Run
 from lnsim.run.timing import Clock
-from lnsim.scenario.check import needs
 from lnsim.scenario.model import OURS, GraphSpec, Scenario
 from lnsim.scenario.stage import Stage
-from lnsim.scenario.workloads import FeeSpike
-from lnsim.stages.target.target import ChainEndpoint, Target, check, greet
+from lnsim.stages.target.target import ChainEndpoint, Target, check
 from node.errors import Refused
 
-REGTEST = "regtest"
 LOOPBACK = "127.0.0.1"
-RUN_ID_SIZE = 4  # bytes; tells the wallets of runs on one chain apart
 
 
 class Where(Struct, frozen=True, kw_only=True):
@@ -119,7 +114,9 @@ async def _in_processes(scenario: Scenario, seed: int, where: Where, origin: Ori
     recorder = Recorder(clock.now_s)
     stage: Stage
     if where.target is not None:
-        stage = await _aimed(scenario, seed, where, recorder, show)
+        from lnsim.stages.target.stage import aim  # noqa: PLC0415 - each mode imports what it needs
+
+        stage = await aim(scenario, seed, recorder, show.say, where.target, where.chain, _host(where, show))
     else:
         from lnsim.stages.cluster.stage import ClusterStage  # noqa: PLC0415 - each mode imports what it needs
 
@@ -136,33 +133,6 @@ async def _in_processes(scenario: Scenario, seed: int, where: Where, origin: Ori
     finally:
         showing.cancel()
         await asyncio.gather(showing, return_exceptions=True)
-
-
-async def _aimed(scenario: Scenario, seed: int, where: Where, recorder: Recorder, show: Show) -> Stage:
-    """Nothing is begun before the node has answered, and its chain. Raises Refused."""
-    from lnsim.stages.target.chain import TargetChain  # noqa: PLC0415 - each mode imports what it needs
-    from lnsim.stages.target.stage import TargetStage  # noqa: PLC0415 - each mode imports what it needs
-
-    assert where.target is not None
-    network = await greet(where.target, secrets.token_bytes)
-    chain = None
-    if where.chain is not None:
-        if network != REGTEST:
-            raise Refused(
-                f"--chain: {where.target.address} is on {network}, and blocks are made on regtest only"
-            )
-        chain = TargetChain(where.chain, secrets.token_hex(RUN_ID_SIZE))
-        await chain.check(changes_fees=needs(scenario, FeeSpike))
-    return TargetStage(
-        scenario,
-        seed,
-        recorder,
-        show.say,
-        target=where.target,
-        network=network,
-        chain=chain,
-        host=_host(where, show),
-    )
 
 
 def _host(where: Where, show: Show) -> Host | None:

@@ -24,7 +24,8 @@ from node.wire.ids import ChannelId, NodeId
 
 TIMEOUT_S = 30.0  # until both sides know where the channel stands, and until nothing is on its way
 # A signature covers every HTLC that is there, each time anew. So who has many on their way signs for some new ones together, as
-# other implementations do, and lets none wait for long.
+# other implementations do, and lets none wait for long. It also waits for the successors of payments that just ended,
+# which come from another process.
 NEW_SHARE = 2  # one of so many HTLCs is new
 MAX_HOLD_S = 0.1
 
@@ -45,6 +46,7 @@ class Express:
         self._lean: LeanChannel | None = None  # once both sides know where the channel stands
         self._out: list[bytes] = []
         self._is_due = False
+        self._awaited = 0  # payments that have ended, and whose payer has not sent the next yet
         self._hold: asyncio.TimerHandle | None = None
         self._moved = asyncio.Event()
         self._lost = ""  # why the connection is over
@@ -87,6 +89,7 @@ class Express:
 
     def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
         assert self._lean is not None, "nobody pays before it has begun"
+        self._awaited = max(0, self._awaited - 1)
         htlc = self._lost or self._lean.offer(event)
         self._wake()
         return htlc if isinstance(htlc, str) else HtlcKey(channel_id, True, htlc.id)
@@ -105,6 +108,7 @@ class Express:
         self._lean.remove(htlc, self._courier.preimage(incoming, self._record.keys.node_secret))
 
     def fulfilled(self, htlc: Htlc, preimage: bytes) -> None:
+        self._awaited += 1
         self._courier.part_fulfilled(self._key(htlc), preimage)
 
     def failed(self, htlc: Htlc, reason: bytes) -> None:
@@ -174,7 +178,7 @@ class Express:
         self._is_due = False
         lean = self._lean
         if lean is not None and lean.wants_to_sign:
-            if lean.unsigned * NEW_SHARE >= lean.in_flight:
+            if not self._awaited and lean.unsigned * NEW_SHARE >= lean.in_flight:
                 lean.sign()
             elif self._hold is None:
                 self._hold = asyncio.get_running_loop().call_later(MAX_HOLD_S, self._sign_at_last)
@@ -184,7 +188,7 @@ class Express:
         self._moved.set()
 
     def _sign_at_last(self) -> None:
-        self._hold = None
+        self._hold, self._awaited = None, 0
         if self._lean is not None and self._lean.wants_to_sign:
             self._lean.sign()
             self._wake()

@@ -9,7 +9,7 @@ from lnsim.peers.gauges import Gauges, Measured, answered
 from lnsim.peers.generator import GeneratorGauge
 from lnsim.peers.hub import Purse
 from lnsim.peers.worker.handles import Commanded
-from lnsim.peers.worker.pool import NodeConfig, SwarmConfig, crews, hosted, populate
+from lnsim.peers.worker.pool import FEWEST_NODES_EACH, NodeConfig, SwarmConfig, crews, hosted, populate
 from lnsim.peers.worker.process import main
 from lnsim.process.json_lines import Remote
 from lnsim.process.process import Supervisor
@@ -27,6 +27,7 @@ class Host(Protocol):
     """What workers run on."""
 
     is_here: bool  # this machine
+    is_durable: bool  # its nodes sync their databases, and have a worker each where there is room
 
     async def open(self) -> int:
         """Get at it; how many workers it has room for. Raises CallFailed."""
@@ -46,7 +47,7 @@ class Host(Protocol):
 class Processes:
     """Implements `Host`: each worker is a process of this machine."""
 
-    is_here = True
+    is_here, is_durable = True, False
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
@@ -56,7 +57,7 @@ class Processes:
         return (os.cpu_count() or 1) + 1
 
     async def start(self, count: int) -> Sequence[Hired]:
-        self._workers = [Remote(f"worker{number}", main, False) for number in range(1, count + 1)]
+        self._workers = [Remote(f"worker{number}", main, self.is_durable) for number in range(1, count + 1)]
         await all_of(*(worker.spawn(self._supervisor) for worker in self._workers))
         return self._workers
 
@@ -77,7 +78,7 @@ class Fleet:
         self._topology = scenario.topology
         self.peers = hosted(scenario)
         self._seed = seed
-        self._host = host
+        self.host = host
         self._crews = crews(self.peers, 1)
         self._workers: Sequence[Hired] = ()
 
@@ -93,8 +94,10 @@ class Fleet:
 
     async def hire(self) -> None:
         """All workers up, nobody in them. Raises ProcessFailed, CallFailed."""
-        self._crews = crews(self.peers, await self._host.open())
-        self._workers = await self._host.start(len(self._crews))
+        self._crews = crews(
+            self.peers, await self.host.open(), 1 if self.host.is_durable else FEWEST_NODES_EACH
+        )
+        self._workers = await self.host.start(len(self._crews))
 
     async def populate(
         self, hub_id: str, node_config: NodeConfig, swarm_config: SwarmConfig
@@ -105,11 +108,11 @@ class Fleet:
         return groups
 
     def measured(self) -> Sequence[Measured]:
-        return self._host.measured()
+        return self.host.measured()
 
     def weigh(self, gauge: GeneratorGauge) -> None:
         """What the generator itself takes, into the figures of the run."""
-        gauge.sample(self.measured(), here=self._host.is_here)
+        gauge.sample(self.measured(), here=self.host.is_here)
 
     async def read(self, gauges: Gauges) -> None:
         """What the workers measured so far, into the figures of the run."""
@@ -120,4 +123,4 @@ class Fleet:
         gauges.workers(told)
 
     async def stop(self) -> None:
-        await self._host.stop()
+        await self.host.stop()

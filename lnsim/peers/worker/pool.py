@@ -42,26 +42,26 @@ def hosted(scenario: Scenario) -> dict[str, PeersSpec]:
     return peers
 
 
-def crews(peers: Peers, most: int) -> list[Crew]:
+def crews(peers: Peers, most: int, fewest_nodes: int = FEWEST_NODES_EACH) -> list[Crew]:
     """At most so many, but nodes and light peers never share one: payments are not to wait for pings."""
     whole = [
         (group, name) for group, spec in peers.items() if spec.channels for name in node_names(group, spec)
     ]
     light = {group: spec.count for group, spec in peers.items() if spec.channels is None}
-    for_nodes, for_light = _numbers(len(whole), sum(light.values()), most)
+    for_nodes, for_light = _numbers(len(whole), sum(light.values()), most, fewest_nodes)
     return [
         *(Crew(nodes=tuple(whole[turn::for_nodes])) for turn in range(for_nodes)),
         *(Crew(light=_share(light, turn, for_light)) for turn in range(for_light)),
     ]
 
 
-def _numbers(nodes: int, light: int, most: int) -> tuple[int, int]:
+def _numbers(nodes: int, light: int, most: int, fewest_nodes: int) -> tuple[int, int]:
     """Workers for nodes, and for light peers: what they need, the larger number cut first where that is too many.
 
     One process is one core at most, and payments are what keeps cores busy: nodes have all that are left.
     """
     for_nodes, for_light = -(-nodes // NODES_EACH), -(-light // LIGHT_PEERS_EACH)
-    for_nodes = max(for_nodes, min(-(-nodes // FEWEST_NODES_EACH), most - max(for_light, 1)))
+    for_nodes = max(for_nodes, min(-(-nodes // fewest_nodes), most - max(for_light, 1)))
     while for_nodes + for_light > most and max(for_nodes, for_light) > 1:
         if for_nodes > for_light:
             for_nodes -= 1

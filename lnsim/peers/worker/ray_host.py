@@ -77,7 +77,7 @@ class RayHandle:
 class RayHost:
     """Implements `lnsim.peers.worker.fleet.Host`."""
 
-    is_here = False
+    is_here = is_durable = False
 
     def __init__(self, address: str, say: Callable[[str, str], None]) -> None:
         self._address = address

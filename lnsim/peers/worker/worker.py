@@ -14,7 +14,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lnsim.metrics.recorder import Recorder
-from lnsim.peers.peer_load import Load, LoadPlan
 from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
 from lnsim.peers.worker.cheater import Cheater
 from lnsim.peers.worker.courier import Courier
@@ -64,7 +63,7 @@ class Worker:
 
     The worker's own commands: `start_node {name, config}` -> {node_id, listen}; `start_swarm {group, seed, config}`;
     `watch {hub_id}`; `stats` -> {nodes, swarms: {group: its stats}, snapshot: what was measured so far}.
-    A node takes the commands of its API, `load`/`stop_load` (`lnsim.peers.peer_load`), `prepare`/`send`/`offer` (`lnsim.peers.worker.courier`),
+    A node takes the commands of its API, `prepare`/`send`/`offer` (`lnsim.peers.worker.courier`),
     `remember`/`cheat` (`lnsim.peers.worker.cheater`), `contest` (`lnsim.peers.worker.rival`), `fall_silent`/`speak_again` and
     `begin_express {node_id, address}`/`end_express` (`lnsim.peers.worker.express`); payments come back with `latency_ms`. A group
     takes the commands of `lnsim.peers.swarm.swarm.Swarm`.
@@ -86,7 +85,6 @@ class Worker:
         self._started: dict[str, StartNode] = {}
         self._couriers: dict[str, Courier] = {}
         self._expresses: dict[str, Express] = {}
-        self._loads: dict[str, Load] = {}
         self._cheaters: dict[str, Cheater] = {}
         self._swarms: dict[str, Swarm] = {}
         self._watch: asyncio.Task[None] | None = None
@@ -109,8 +107,6 @@ class Worker:
         """Everything in here ends in order."""
         if self._watch is not None:
             self._watch.cancel()
-        for load in self._loads.values():
-            load.stop()
         await asyncio.gather(*(swarm.stop() for swarm in self._swarms.values()))
         await asyncio.gather(*(node.stop() for node in self._nodes.values()))
 
@@ -168,12 +164,6 @@ class Worker:
 
     async def _node_call(self, target: str, name: str, arguments: Arguments) -> Any:
         commands, loop = self._nodes[target].commands, asyncio.get_running_loop()
-        if name == "load":
-            plan = msgspec.convert(arguments, LoadPlan)
-            load = self._loads[target] = Load(commands, self._couriers[target], plan, loop.time)
-            return msgspec.to_builtins(await load.run())
-        if name == "stop_load":
-            return self._loads[target].stop() if target in self._loads else None
         if name in CHEATING:
             cheater = self._cheaters.setdefault(target, Cheater(self._nodes[target].backend))
             return cheater.remember() if name == "remember" else await cheater.cheat()

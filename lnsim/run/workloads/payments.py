@@ -89,10 +89,11 @@ class Workload:
         stages = {f"{stage.name}.": window for stage, window in timed(spec) if stage.name}
         self._cashier = Cashier(context, spec.name, spec.timeout_s, stages)
 
-    async def run(self) -> None:
+    async def run(self, invoices: dict[str, str] | None = None) -> None:
+        """`invoices`: by payee, where payments were prepared for these already."""
         context, spec = self._context, self._spec
         if spec.prepared:
-            await self._cashier.prepare(context.names(spec.payees))
+            await self._cashier.prepare(context.names(spec.payees), invoices)
         await context.clock.until(spec.start_s)
         end_s = context.end_s(spec)
         if spec.users is not None:

@@ -84,7 +84,6 @@ class ClusterStage(RealStage):
         self.cluster = Hub(self._place, topology.cluster.frontends, self._say, listen, self._supervisor)
         self.cluster.is_standalone = not topology.cluster.frontends
         self._pair = Pair(self.cluster, partial(note_takeover, recorder)) if self._postgres else None
-        self._backend_links = self._pair.links if self._pair else [self.cluster.link]
         self._direct = self.cluster.api
         self.hub = self._api = self._pair or self._direct
         if bitcoind is not None:
@@ -140,10 +139,6 @@ class ClusterStage(RealStage):
         if (info := await answered(self._api.call("getinfo"))) is not None:
             self.gauges.backend(info, self.frontends)
             self.gauges.memory({name: self._child(name) for name in self.frontends}, info)
-
-    def node_cpu_s(self) -> float:
-        """What the node under test has used so far, all its processes together."""
-        return sum(self._child(name).usage().cpu_s for name in (BACKEND, *self.frontends))
 
     def _tell_marks(self) -> None:
         """Whoever watches the page reads what was done to the node."""
@@ -276,6 +271,10 @@ class ClusterStage(RealStage):
     def _serves_admin(self, name: str) -> dict[str, str]:
         port = self._admin.get(name)
         return {} if port is None else {"admin": join_address(LOOPBACK, port.number)}
+
+    @property
+    def _backend_links(self) -> list[str]:
+        return self._pair.links if self._pair else [self.cluster.link]
 
     def _link_proxy(self) -> Remote:
         addresses = {name: self._link_address(name) for name in self.frontends}

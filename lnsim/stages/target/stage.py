@@ -12,14 +12,17 @@ from lnsim.peers.peer import peer_config
 from lnsim.peers.worker.fleet import Host
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of, wait_until
+from lnsim.scenario.check import needs
 from lnsim.scenario.model import PeersSpec, Scenario
 from lnsim.scenario.network import node_settings
+from lnsim.scenario.workloads import FeeSpike
 from lnsim.stages.real import RealStage
-from lnsim.stages.target.chain import TargetChain
-from lnsim.stages.target.target import Target, greet
+from lnsim.stages.target.chain import REGTEST, TargetChain
+from lnsim.stages.target.target import ChainEndpoint, Target, greet
 from node.backend.store.identity import CHAIN_HASHES
 from node.errors import Refused
 
+RUN_ID_SIZE = 4  # bytes; tells the wallets of runs on one chain apart
 POLL_INTERVAL_S = 0.25  # of peers for blocks, where the chain announces none to them
 CLOSE_TIMEOUT_S = 10.0
 LAST_GREETING_S = 15.0  # a node that was loaded may need a while to take somebody in again
@@ -129,3 +132,23 @@ class TargetStage(RealStage):
             await wait_until(is_there, LAST_GREETING_S, "greeted", 1.0)
         except CallFailed:
             self._say("bad", f"the target takes in nobody any more: {why}")
+
+
+async def aim(
+    scenario: Scenario,
+    seed: int,
+    recorder: Recorder,
+    say: Callable[[str, str], None],
+    target: Target,
+    endpoint: ChainEndpoint | None,
+    host: Host | None = None,
+) -> TargetStage:
+    """Nothing is begun before the node has answered, and its chain. Raises Refused."""
+    network = await greet(target, secrets.token_bytes)
+    chain = None
+    if endpoint is not None:
+        if network != REGTEST:
+            raise Refused(f"--chain: {target.address} is on {network}, and blocks are made on regtest only")
+        chain = TargetChain(endpoint, secrets.token_hex(RUN_ID_SIZE))
+        await chain.check(changes_fees=needs(scenario, FeeSpike))
+    return TargetStage(scenario, seed, recorder, say, target=target, network=network, chain=chain, host=host)

@@ -1,5 +1,6 @@
 """Each benchmark runs, in small, and yields its figures. No figure is judged here: that would test the machine."""
 
+import asyncio
 import json
 import subprocess
 import tempfile
@@ -10,7 +11,7 @@ from msgspec.structs import replace
 from rich.console import Console
 from typer.testing import CliRunner
 
-from lnsim.commands.bench import table
+from lnsim.commands.bench import onion_replay, table
 from lnsim.commands.bench.command import _show, app
 from lnsim.commands.bench.measure import MIN_ROUNDS, Timed, compare, percentile
 from lnsim.commands.bench.plan import Plan
@@ -111,19 +112,15 @@ def test_benchmark_with_processes(plan, name):
 
 
 @pytest.mark.e2e
-def test_forwards(plan):
-    figures = BENCHMARKS["forwards"].run(plan)
+def test_forwards_and_what_replay_protection_adds_to_them(plan):
+    figures = BENCHMARKS["forwards"].run(replace(plan, seconds=0.2))
     assert figures.keys() == {"1", "3"}
     for found in figures.values():
         assert found.keys() == FORWARD_KEYS
         assert all(value > 0 for key, value in found.items() if key != "backend_cpu_ms")
-
-
-@pytest.mark.e2e
-def test_onion_replay(plan):
-    figures = BENCHMARKS["onion_replay"].run(replace(plan, in_flight=(20,)))
-    assert figures["20"].keys() == {"forward_cpu_ms", "added_cpu_ms", "ratio"}
-    assert figures["20"]["forward_cpu_ms"] > 0
+    added = asyncio.run(onion_replay.beside(plan, {"3": figures["3"] | {"fsyncs": 0.05}}))
+    assert added["3"].keys() == {"forward_cpu_ms", "added_cpu_ms", "ratio"}
+    assert added["3"]["forward_cpu_ms"] == figures["3"]["backend_cpu_ms"]
 
 
 @pytest.mark.e2e

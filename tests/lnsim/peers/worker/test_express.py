@@ -1,6 +1,7 @@
 """A channel on an express: payments that its node never sees, and a node that goes on with it afterwards."""
 
 import asyncio
+from collections import Counter
 from functools import partial
 
 import pytest
@@ -40,8 +41,22 @@ class Network:
 
     async def pay(self, count: int, in_flight: int, payer: str = "payer") -> dict:
         (payee,) = set(PEERS) - {payer}
-        plan = {"bolt11": [self.invoices[payee]], "amount_msat": [AMOUNT_MSAT, AMOUNT_MSAT], "prepared": True}
-        return await self.call(payer, "load", **plan, count=count, in_flight=in_flight)
+        left, ended = iter(range(count)), []
+
+        async def user() -> None:
+            for _ in left:
+                paid = await self.call(payer, "send", bolt11=self.invoices[payee], amount_msat=AMOUNT_MSAT)
+                ended.append(paid)
+
+        await asyncio.gather(*(user() for _ in range(in_flight)))
+        reasons = Counter(each["reason"] for each in ended if each["status"] != "settled")
+        fee_msat = sum(each["fee_msat"] for each in ended)
+        return {
+            "settled": count - reasons.total(),
+            "failed": reasons.total(),
+            "fee_msat": fee_msat,
+            "reasons": reasons,
+        }
 
     async def balances_msat(self) -> dict[str, tuple[int, int]]:
         """What either end of each channel says: its own and the other's."""
