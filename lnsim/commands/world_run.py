@@ -16,8 +16,7 @@ from lnsim.report.result import RunResult
 from lnsim.run.runner import STOPPED, Origin, Run
 from lnsim.run.timing import Clock
 from lnsim.scenario.model import Scenario
-from lnsim.stages.world.loop import Stuck, VirtualLoop, run
-from lnsim.stages.world.patience import patience
+from lnsim.stages.world.loop import Stuck, VirtualLoop, patience, run
 from lnsim.stages.world.stage import WorldStage
 from node.runtime import logs
 from node.runtime.config.model import LogConfig

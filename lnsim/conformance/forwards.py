@@ -7,8 +7,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from lnsim.conformance.channel import Dialogue, rule
-from lnsim.conformance.half import Htlc
+from lnsim.conformance.channel import Dialogue, Htlc, rule
 
 MAX_HASHES = 100_000  # remembered; a run makes thousands
 

@@ -4,10 +4,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from lnsim.conformance.channel import PEER, US, BrokenRule, Dialogue, Turn, Update
+from lnsim.conformance.channel import PEER, US, BrokenRule, Dialogue, Half, Turn, Update
 from lnsim.conformance.commitment import Party, Terms
 from lnsim.conformance.forwards import Forwards
-from lnsim.conformance.half import Half
 from node.link import frames
 from node.link.messages import CloseSession, Established, Hello, Present, SessionEnded
 from node.wire import bolt1, bolt2

@@ -8,7 +8,21 @@ import msgspec
 from msgspec import Struct
 
 from lnsim.metrics.histogram import Histogram
-from lnsim.metrics.window import Window
+
+
+class Window(Struct, frozen=True):
+    """A part of a run's time, in seconds since the workloads began; the end is not in it."""
+
+    from_s: float
+    until_s: float
+
+    def __contains__(self, at_s: float) -> bool:
+        return self.from_s <= at_s < self.until_s
+
+    def shared_s(self, other: "Window") -> float:
+        """How long both last at once."""
+        return max(0.0, min(self.until_s, other.until_s) - max(self.from_s, other.from_s))
+
 
 MAX_POINTS = 2_000  # of a series: more than a screen has pixels, half an hour at one a second
 MAX_MARKS = 1_000  # more would hide the plot; faults are rarer by far

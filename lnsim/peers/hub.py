@@ -1,5 +1,8 @@
 """The node under test and its chain, as real processes."""
 
+import asyncio
+import contextlib
+import datetime as dt
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Protocol
@@ -8,15 +11,99 @@ import msgspec
 from msgspec import Struct
 
 from lnsim.chain.model import COIN, in_coins
-from lnsim.peers.certs import Certificates
-from lnsim.peers.hub_page import HubPage
-from lnsim.peers.peer import bitcoind_config
-from lnsim.process.api_client import ChainRpc, NodeApi
+from lnsim.process.api_client import CallFailed, ChainRpc, Node, NodeApi
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import Supervisor, command
 from lnsim.scenario.clusters import BACKENDS
 from node.runtime.addresses import join_address
-from node.runtime.tls.certificates import Role
+from node.runtime.tls.certificates import Issued, Role, issue, new_authority, revocations
+
+# Certificates for a cluster whose link is TLS: an authority for one run.
+
+DAYS = 2
+
+
+class Certificates:
+    """Files in a directory of their own, and what a configuration says of them."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        directory.mkdir(parents=True)
+        self._authority = new_authority(_now(), DAYS)
+        (directory / "authority.pem").write_bytes(self._authority.certificate)
+        (directory / "revoked.pem").write_bytes(revocations(self._authority, {}, _now()))
+
+    @property
+    def authority(self) -> Issued:
+        return self._authority
+
+    def section(self, name: str, role: Role) -> dict[str, str]:
+        """The `tls` section of a member, its certificate made."""
+        issued = issue(self._authority, name, role, _now(), DAYS)
+        key = self._directory / f"{name}.key"
+        key.touch(mode=0o600)
+        key.write_bytes(issued.key)
+        (self._directory / f"{name}.pem").write_bytes(issued.certificate)
+        files = {
+            "certificate": f"{name}.pem",
+            "key": key.name,
+            "authority": "authority.pem",
+            "revoked": "revoked.pem",
+        }
+        return {field: str(self._directory / file) for field, file in files.items()}
+
+
+def _now() -> dt.datetime:
+    return dt.datetime.now(dt.UTC).replace(microsecond=0)
+
+
+# The node's own page in a browser, and notes on it of what is done to the node.
+
+PATIENCE_S = 10.0  # for a backend that is just being killed: what was done to it is told when it is back
+PAUSE_S = 0.2
+
+
+class HubPage:
+    """On this machine alone, for a node that is here to be disturbed: without a password, and it may drain frontends."""
+
+    def __init__(self, api: Node) -> None:
+        self._api = api
+        self._port = ReservedPort(LOOPBACK)  # the same after every restart
+        self._telling: set[asyncio.Task[None]] = set()
+
+    @property
+    def url(self) -> str:
+        return f"http://{self._address}/"
+
+    @property
+    def config(self) -> dict[str, Any]:
+        """The backend's section."""
+        return {"listen": self._address, "controls": True}
+
+    @property
+    def _address(self) -> str:
+        return f"{LOOPBACK}:{self._port.number}"
+
+    def note(self, text: str) -> None:
+        """Have everybody who watches read it, now or when the backend is back."""
+        task = asyncio.get_running_loop().create_task(self._tell(text))
+        self._telling.add(task)
+        task.add_done_callback(self._telling.discard)
+
+    async def _tell(self, text: str) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(PATIENCE_S):
+                while True:
+                    with contextlib.suppress(CallFailed):
+                        await self._api.call("note", text=text)
+                        return
+                    await asyncio.sleep(PAUSE_S)
+
+    def close(self) -> None:
+        for task in self._telling:
+            task.cancel()
+        self._port.close()
+
 
 HUB = "hub"  # the clustered node's name, in wallets and in directories
 MINER = ""  # the chain's own wallet, bitcoind's default one
@@ -199,3 +286,28 @@ class Hub:
         path = self.directory / f"{name}.yaml"
         path.write_bytes(msgspec.yaml.encode(config))
         return str(path)
+
+
+def peer_config(directory: Path, name: str, chain: dict[str, Any], flush_interval_s: float) -> dict[str, Any]:
+    """A configuration of `lnnode standalone` for a simulated peer."""
+    return {
+        "listen": "127.0.0.1:0",
+        "backend": {
+            "data_dir": str(directory / name),
+            "alias": name,
+            "flush_interval_s": flush_interval_s,
+            "bitcoind": bitcoind_config(chain, name),
+            "log": {"level": "warning"},
+        },
+    }
+
+
+def bitcoind_config(chain: dict[str, Any], wallet: str) -> dict[str, Any]:
+    """How a node reaches the embedded chain, from that one's ready line."""
+    return {
+        "url": chain["rpc_url"],
+        "user": chain["user"],
+        "password": chain["password"],
+        "zmq": chain["zmq"] or "",
+        "wallet": wallet,
+    }

@@ -2,8 +2,7 @@
 
 from msgspec import Struct
 
-from lnsim.metrics.recorder import Mark, Measured, Series
-from lnsim.metrics.window import Window
+from lnsim.metrics.recorder import Mark, Measured, Series, Window
 
 
 class Check(Struct, frozen=True):

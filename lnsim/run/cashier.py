@@ -8,8 +8,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.metrics.window import Window
+from lnsim.metrics.recorder import Recorder, Window
 from lnsim.process.api_client import CallFailed, Unreachable
 from lnsim.run.context import Context
 from lnsim.run.figures import COUNTED

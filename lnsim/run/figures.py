@@ -6,8 +6,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 from lnsim.metrics.histogram import Histogram
-from lnsim.metrics.recorder import Recorder
-from lnsim.metrics.window import Window
+from lnsim.metrics.recorder import Recorder, Window
 from lnsim.process.api_client import Node
 from lnsim.run.checks.afterwards import Channels
 from lnsim.run.timing import Clock

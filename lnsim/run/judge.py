@@ -4,8 +4,7 @@ from collections.abc import Iterator
 
 from msgspec import Struct
 
-from lnsim.metrics.recorder import Recorder
-from lnsim.metrics.window import Window
+from lnsim.metrics.recorder import Recorder, Window
 from lnsim.report.result import Check
 from lnsim.run.figures import pending, summarize
 from lnsim.scenario.expectation import AT_LEAST, AT_MOST, Expectation, parse

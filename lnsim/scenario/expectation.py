@@ -5,7 +5,7 @@ import re
 
 from msgspec import Struct
 
-from lnsim.metrics.window import Window
+from lnsim.metrics.recorder import Window
 from node.errors import Refused
 
 COMPARISONS = {

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from lnsim.metrics.window import Window
+from lnsim.metrics.recorder import Window
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import Scenario
 

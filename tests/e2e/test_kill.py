@@ -6,7 +6,7 @@ import pytest_asyncio
 from cluster_network import build_network, sessions
 from hub_traffic import paying
 
-from lnsim.peers.peer import peer_config
+from lnsim.peers.hub import peer_config
 from lnsim.process import process as cluster_process
 from lnsim.process.process import Child, command
 from lnsim.process.waiting import wait_until

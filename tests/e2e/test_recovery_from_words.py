@@ -13,7 +13,7 @@ from installed_host import BIN, Place, lnnode, running, start
 from ledgers import CoreLedger, sat
 from ports import HOST, free_port
 
-from lnsim.peers.foreign.programs import find
+from lnsim.peers.foreign.driver import find
 from node.runtime.http.api_client import api_in, call
 
 pytestmark = pytest.mark.e2e

@@ -13,8 +13,7 @@ from hub_traffic import paying
 from idle_sessions import IDLE, adopted, idle_peers, still_pinged
 from postgres_server import Server
 
-from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
-from lnsim.peers.peer import bitcoind_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, bitcoind_config
 from lnsim.process.api_client import NodeApi
 from lnsim.process.process import Child, command
 from lnsim.process.waiting import wait_until

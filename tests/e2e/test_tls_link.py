@@ -8,7 +8,7 @@ import pytest
 import pytest_asyncio
 from cluster_network import build_network, sessions
 
-from lnsim.peers.peer import peer_config
+from lnsim.peers.hub import peer_config
 from lnsim.process.api_client import CallFailed, NodeApi
 from lnsim.process.ports import ReservedPort
 from lnsim.process.process import command

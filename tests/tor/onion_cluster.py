@@ -14,8 +14,7 @@ from missing import missing
 from onion import DIAL_S, ROOT, Refusal, dial
 
 from lnsim.chain.model import DEPTH
-from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse
-from lnsim.peers.peer import peer_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse, peer_config
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.stages.cluster.cluster import Cluster

@@ -12,8 +12,7 @@ from onion import Lntor, dial, until
 from watch import Watch, require_watch
 
 from lnsim.chain.model import DEPTH
-from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse
-from lnsim.peers.peer import peer_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Purse, peer_config
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of
 from lnsim.stages.cluster.cluster import Cluster

@@ -11,10 +11,9 @@ import msgspec
 from lnsim.chain.keys import address_of
 from lnsim.chain.model import COIN
 from lnsim.commands.bench.fixtures.closing_channels import CAPACITY_SAT, FUNDING_DEPTH, Closing, Pair, Us
-from lnsim.commands.bench.fixtures.watch import Watch
+from lnsim.commands.bench.fixtures.watched_backend import Watch
 from lnsim.commands.bench.plan import Figures, Plan
-from lnsim.peers.hub import HUB, MAX_OUTPUTS, Hub, Purse
-from lnsim.peers.peer import bitcoind_config
+from lnsim.peers.hub import HUB, MAX_OUTPUTS, Hub, Purse, bitcoind_config
 from lnsim.process.loop import new_runtime
 from lnsim.process.waiting import wait_until
 from node.backend.backend import Backend
@@ -126,7 +125,7 @@ async def _measure(hub: Hub, backend: Backend, client: ChainClient, closings: Se
     watching = asyncio.create_task(watch.run())
     try:
         commitments = [closing.commitment.hex() for closing in closings]
-        await hub.chain.call("generateblock", await client.new_address(), commitments)
+        await hub.chain.call("generateblock", await hub.miner.call("getnewaddress"), commitments)
         began_s = time.monotonic()
         await wait_for_bids(closing.urgent for closing in closings)
         urgent_s = time.monotonic() - began_s

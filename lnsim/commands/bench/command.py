@@ -1,7 +1,7 @@
 """`lnsim bench`: run benchmarks, show them to people, hand them to machines."""
 
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, NoReturn
 
@@ -9,11 +9,12 @@ import msgspec
 import typer
 from msgspec.structs import replace
 from rich.console import Console
+from rich.table import Table
+from rich.text import Text
 
 from lnsim.commands.bench import plan as plans
-from lnsim.commands.bench import table
 from lnsim.commands.bench.plan import Figures
-from lnsim.commands.bench.registry import BENCHMARKS
+from lnsim.commands.bench.registry import BENCHMARKS, Benchmark, Goal
 from lnsim.report.time_left import TimeLeft
 from lnsim.scenario.graph_generator import CHANNELS
 from lnsim.stages.target.target import ChainEndpoint, Target
@@ -113,10 +114,12 @@ def measure(names: list[str], plan: plans.Plan) -> dict[str, Figures]:
 
 
 def _show(figures: dict[str, Figures], plan: plans.Plan) -> None:
-    result = table.table()
+    result = Table("benchmark", "figure", title="lnsim bench", title_justify="left", pad_edge=False)
+    result.add_column("measured", justify="right")
+    result.add_column("goal", justify="right")
     for name, found in figures.items():
         if BENCHMARKS[name].show is None:
-            table.add(result, BENCHMARKS[name], found)
+            _add(result, BENCHMARKS[name], found)
     console = Console()
     if result.rows:
         console.print(result)
@@ -135,3 +138,41 @@ def _rounded(figures: Figures) -> Figures:
         name: _rounded(value) if isinstance(value, dict) else float(f"{value:.5g}")
         for name, value in figures.items()
     }
+
+
+# The figures as a table for people.
+
+
+def _add(result: Table, benchmark: Benchmark, figures: Figures) -> None:
+    """All figures of one benchmark, its name beside the first."""
+    goals = {goal.path: goal for goal in benchmark.goals}
+    title = Text.assemble((benchmark.name, "bold"), f"  {benchmark.about}")
+    for path, value in _flat(figures, ()):
+        goal = goals.get(path)
+        style = "" if goal is None else "green" if goal.met(value) else "red"
+        result.add_row(title, " ".join(path).replace("_", " "), Text(_number(value), style), _wanted(goal))
+        title = Text("")
+    result.add_section()
+
+
+def _flat(figures: Figures, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], float]]:
+    for name, value in figures.items():
+        if isinstance(value, dict):
+            yield from _flat(value, (*path, name))
+        else:
+            yield (*path, name), value
+
+
+def _number(value: float) -> str:
+    if abs(value) >= 1_000:
+        return f"{value:,.0f}"
+    return f"{value:.3g}" if abs(value) < 100 else f"{value:.1f}"
+
+
+def _wanted(goal: Goal | None) -> str:
+    if goal is None:
+        return ""
+    if goal.at_least is not None:
+        return f">= {_number(goal.at_least)}"
+    assert goal.at_most is not None
+    return f"<= {_number(goal.at_most)}"

@@ -1,16 +1,22 @@
 """The link: peer messages from one process to another over a Unix socket."""
 
 import asyncio
-import sys
 from typing import cast
 
-from lnsim.commands.bench.fixtures import link_sender
+from multiprocess.connection import Connection
+
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.process.loop import new_runtime
-from lnsim.process.process import Child
+from lnsim.process.loop import run as run_loop
+from lnsim.process.process import READY_TIMEOUT_S
+from lnsim.process.spawn import Process
 from node.link import frames
-from node.link.flow import ReceiveWindow
+from node.link.flow import ReceiveWindow, SendWindow
+from node.runtime.addresses import split_address
 
+MESSAGE_SIZE = 200
+SESSION = 1
+PER_TURN = 100  # frames written in one turn of the loop
 WARM_UP_S = 0.2
 
 
@@ -33,7 +39,7 @@ class Receiver(asyncio.Protocol):
             assert kind == frames.PEER
             _, sequence, raw = frames.split_peer(body)
             assert self._window.receive(sequence)
-            assert len(raw) == link_sender.MESSAGE_SIZE
+            assert len(raw) == MESSAGE_SIZE
             self.received += 1
 
     def close(self) -> None:
@@ -50,16 +56,33 @@ async def run(plan: Plan) -> Figures:
     receiver = Receiver()
     runtime = new_runtime()
     listener = await runtime.listen(f"unix:{directory / 'link.sock'}", lambda: receiver)
-    child = Child("sender", [sys.executable, "-m", link_sender.__name__, listener.address], directory)
+    sender = Process(_send, listener.address)
+    sender.open().close()
     try:
-        await child.start()
-        await receiver.connected.wait()
+        await asyncio.wait_for(receiver.connected.wait(), READY_TIMEOUT_S)
         await asyncio.sleep(WARM_UP_S)
         began_s, before = runtime.monotonic(), receiver.received
         await asyncio.sleep(plan.seconds)
         rate = (receiver.received - before) / (runtime.monotonic() - began_s)
     finally:
-        await child.stop()
+        sender.kill()
+        sender.join()
         receiver.close()
         listener.close()
     return {"messages_per_s": rate}
+
+
+def _send(_connection: Connection, address: str) -> None:
+    """In the other process: writes PEER frames until it is killed."""
+
+    async def write() -> None:
+        _, writer = await asyncio.open_unix_connection(split_address(address)[1])
+        window, raw = SendWindow(1 << 30), bytes(MESSAGE_SIZE)
+        while True:
+            for _ in range(PER_TURN):
+                writer.transport.write(frames.peer(SESSION, window.sent(len(raw)), raw))
+            window.acked(window.sequence)
+            await writer.drain()
+            await asyncio.sleep(0)
+
+    run_loop(write())

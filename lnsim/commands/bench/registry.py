@@ -7,25 +7,20 @@ from msgspec import Struct
 from rich.console import RenderableType
 
 from lnsim.commands.bench import (
-    channels,
     closes,
     crowd,
     forwards,
-    gossip_verify,
-    graph_dump,
-    graph_load,
-    handshakes,
-    history,
-    idle_peer,
+    frontend,
     link,
     onion_replay,
+    primitives,
     relay,
     route,
+    scale,
     store,
-    transport,
 )
 from lnsim.commands.bench.plan import Figures, Plan
-from lnsim.commands.bench.relay_table import relays
+from lnsim.commands.bench.relay import relays
 from lnsim.process.loop import run as run_loop
 
 
@@ -59,30 +54,32 @@ class Benchmark(Struct, frozen=True):
 BENCHMARKS = {
     benchmark.name: benchmark
     for benchmark in (
-        Benchmark("handshakes", "BOLT 8, responder", handshakes.run, (Goal(("ratio",), at_least=0.7),)),
+        Benchmark(
+            "handshakes", "BOLT 8, responder", primitives.handshakes, (Goal(("ratio",), at_least=0.7),)
+        ),
         Benchmark(
             "transport",
             "138-byte messages encrypted",
-            transport.run,
+            primitives.transport,
             (Goal(("messages_per_s",), at_least=250_000),),
         ),
         Benchmark(
             "gossip_verify",
             "announcements checked by a frontend",
-            gossip_verify.run,
+            primitives.gossip_verify,
             (Goal(("ratio",), at_least=0.85),),
         ),
         Benchmark(
             "graph_load",
             "a frontend loads the graph",
-            graph_load.run,
+            frontend.graph_load,
             (Goal(("s",), at_most=3.0), Goal(("rss_mb",), at_most=250.0)),
             graph=True,
         ),
         Benchmark(
             "graph_dump",
             "a frontend sends the graph to a peer",
-            graph_dump.run,
+            frontend.graph_dump,
             (Goal(("messages_per_s",), at_least=150_000),),
             graph=True,
         ),
@@ -90,7 +87,7 @@ BENCHMARKS = {
         Benchmark(
             "idle_peer",
             "memory of a frontend for each idle peer",
-            idle_peer.run,
+            frontend.idle_peer,
             (Goal(("kib",), at_most=20.0),),
         ),
         Benchmark("store", "database commits of 1 and of 100 updates", store.run),
@@ -129,7 +126,7 @@ BENCHMARKS = {
         Benchmark(
             "channels",
             "a backend with a growing number of channels",
-            channels.run,
+            scale.channels,
             (
                 Goal(("50000", "start_s"), at_most=30.0),
                 Goal(("50000", "rss_mb"), at_most=2_000.0),
@@ -140,7 +137,7 @@ BENCHMARKS = {
         Benchmark(
             "history",
             "a backend after ten million HTLCs and a million forwards",
-            history.run,
+            scale.history,
             (Goal(("full", "day_ms"), at_most=100.0),),
         ),
     )

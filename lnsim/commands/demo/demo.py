@@ -17,7 +17,7 @@ from lnsim.commands.demo.watch import Tor, Watch
 from lnsim.commands.view.scene import Scene, Theft, scene_of
 from lnsim.metrics.recorder import Recorder, failures
 from lnsim.peers.foreign.bitcoind import version
-from lnsim.peers.foreign.programs import require
+from lnsim.peers.foreign.driver import require
 from lnsim.process.api_client import CallFailed
 from lnsim.process.place import Command, listen, make_place, remove_place
 from lnsim.report.result import RunResult

@@ -72,10 +72,20 @@ async def version(chain: ChainRpc) -> str:
 def command(path: str, directory: Path, at: BitcoindAt, *, txindex: bool = True) -> Sequence[str]:
     """Wallets make addresses that channels can be funded from: Bitcoin Knots would make others by itself."""
     return [
-        *(path, "-regtest", f"-datadir={directory}", "-listen=0", "-connect=0", "-dnsseed=0"),
-        *(f"-txindex={txindex:d}", "-fallbackfee=0.00001"),
-        *("-addresstype=bech32", "-changetype=bech32"),
-        *(f"-rpcport={at.port}", f"-rpcuser={at.user}", f"-rpcpassword={at.password}"),
-        *(f"-zmqpubrawblock={at.zmq_blocks}", f"-zmqpubhashblock={at.zmq_blocks}"),
+        path,
+        "-regtest",
+        f"-datadir={directory}",
+        "-listen=0",
+        "-connect=0",
+        "-dnsseed=0",
+        f"-txindex={txindex:d}",
+        "-fallbackfee=0.00001",
+        "-addresstype=bech32",
+        "-changetype=bech32",
+        f"-rpcport={at.port}",
+        f"-rpcuser={at.user}",
+        f"-rpcpassword={at.password}",
+        f"-zmqpubrawblock={at.zmq_blocks}",
+        f"-zmqpubhashblock={at.zmq_blocks}",
         f"-zmqpubrawtx={at.zmq_transactions}",
     ]

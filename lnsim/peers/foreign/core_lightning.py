@@ -6,29 +6,28 @@ from collections.abc import Sequence
 from hashlib import sha256
 from itertools import count
 from pathlib import Path
-from typing import Any
 
 from lnsim.peers.foreign.driver import (
+    CALL_S,
     MAX_FEE_MSAT,
     PAYMENT_S,
     BitcoindAt,
     Driver,
+    Json,
     KnownEdge,
     Payment,
     PaymentFailed,
     PeerChannel,
     Sent,
+    parse_scid,
 )
 from lnsim.process.api_client import CallFailed, Unreachable
 from lnsim.process.ports import LOOPBACK
 
-CALL_S = 90.0
 MAX_ANSWER_BYTES = 1 << 24  # a graph in one JSON text
 TYPES = {"static_remotekey": [12], "anchors": [12, 22]}  # as feature bits
 STATUS = {"complete": "settled", "failed": "failed"}
 NORMAL = "CHANNELD_NORMAL"
-
-Json = dict[str, Any]
 
 
 class CoreLightning(Driver):
@@ -42,19 +41,26 @@ class CoreLightning(Driver):
     async def command(self) -> Sequence[str]:
         chain = self.bitcoin
         return [
-            *(self.path, "--network=regtest", f"--lightning-dir={self.directory}", f"--alias={self.name}"),
-            *(f"--addr={LOOPBACK}:{self.port}", "--log-level=debug", "--rescan=1"),
-            *(f"--bitcoin-cli={chain.cli}", f"--bitcoin-rpcconnect={chain.host}"),
-            *(f"--bitcoin-rpcport={chain.port}", f"--bitcoin-rpcuser={chain.user}"),
+            self.path,
+            "--network=regtest",
+            f"--lightning-dir={self.directory}",
+            f"--alias={self.name}",
+            f"--addr={LOOPBACK}:{self.port}",
+            "--log-level=debug",
+            "--rescan=1",
+            f"--bitcoin-cli={chain.cli}",
+            f"--bitcoin-rpcconnect={chain.host}",
+            f"--bitcoin-rpcport={chain.port}",
+            f"--bitcoin-rpcuser={chain.user}",
             f"--bitcoin-rpcpassword={chain.password}",
-            *("--developer", "--dev-bitcoind-poll=1", "--dev-fast-gossip", "--dev-fast-reconnect"),
+            "--developer",
+            "--dev-bitcoind-poll=1",
+            "--dev-fast-gossip",
+            "--dev-fast-reconnect",
         ]
 
-    async def is_ready(self) -> bool:
-        try:
-            info = await self.call("getinfo")
-        except CallFailed:
-            return False
+    async def _is_synced(self) -> bool:
+        info = await self.call("getinfo")
         self.node_id = info["id"]
         return "warning_bitcoind_sync" not in info and "warning_lightningd_sync" not in info
 
@@ -175,8 +181,6 @@ class CoreLightning(Driver):
 
 def _channel(found: Json) -> PeerChannel:
     types = {tuple(bits): kind for kind, bits in TYPES.items()}
-    scid = found.get("short_channel_id")
-    block, tx, output = map(int, scid.split("x")) if scid else (0, 0, 0)
     total_msat, local_msat = found.get("total_msat", 0), found.get("to_us_msat", 0)
     htlcs = found.get("htlcs", ())
     ways = [htlc["direction"] for htlc in htlcs]
@@ -184,7 +188,7 @@ def _channel(found: Json) -> PeerChannel:
     return PeerChannel(
         channel_id=found.get("channel_id", ""),
         node_id=found["peer_id"],
-        short_channel_id=(block << 40 | tx << 16 | output) or None,
+        short_channel_id=parse_scid(found.get("short_channel_id")),
         capacity_sat=total_msat // 1_000,
         local_msat=local_msat,
         remote_msat=total_msat - local_msat - pending_msat,

@@ -1,22 +1,30 @@
 """What is asked of a node of another implementation, whichever it is: each has a driver that knows its ways."""
 
+import os
+import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Protocol, runtime_checkable
 
+import aiohttp
 from msgspec import Struct
 
-from lnsim.process.api_client import ChainRpc
+from lnsim.chain.model import COIN
+from lnsim.process.api_client import CallFailed, ChainRpc
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import Child
+from node.errors import Refused
 
 COINS = 10  # of a wallet, so that several channels can be funded from confirmed ones
 PAYMENT_S = 60
 ROUTE_S = 30.0
-MAX_FEE_MSAT = (
-    1_000_000  # of a payment: what these nodes would give by themselves is a share, and little of little
-)
+CALL_S = 90.0
+SAT = 1_000
+# Of a payment: what these nodes would give by themselves is a share, and little of little.
+MAX_FEE_MSAT = 1_000_000
+
+Json = dict[str, Any]
 
 
 class BitcoindAt(Struct, frozen=True, kw_only=True):
@@ -53,6 +61,12 @@ class PeerChannel(Struct, frozen=True, kw_only=True):
     received: int = 0
     pending_msat: int = 0  # and what is in them
     fees_kept_msat: int = 0  # that its owner does not spend, where that is much more than others keep
+
+
+def parse_scid(text: str | None) -> int | None:
+    """From BLOCKxTXxOUTPUT."""
+    block, tx, output = map(int, (text or "0x0x0").split("x"))
+    return (block << 40 | tx << 16 | output) or None
 
 
 class KnownEdge(Struct, frozen=True):
@@ -110,9 +124,9 @@ class Driver(ABC):
         self.bitcoin = bitcoind
         self.node_id = ""  # once it is ready
         self.host = LOOPBACK
-        self.route_s = (
-            ROUTE_S  # how long it is asked again while it finds no route: news of a channel takes a while
-        )
+        # how long it is asked again while it finds no route: news of a channel takes a while
+        self.route_s = ROUTE_S
+        self._http: aiohttp.ClientSession | None = None
         self._listens = ReservedPort(LOOPBACK)
         self._commanded = ReservedPort(LOOPBACK)
 
@@ -128,8 +142,16 @@ class Driver(ABC):
 
     async def leave(self) -> None:
         """Our end of it, once its process is gone."""
+        if self._http is not None:
+            await self._http.close()
         self._listens.close()
         self._commanded.close()
+
+    def _session(self) -> aiohttp.ClientSession:
+        """For those that are driven over HTTP."""
+        if self._http is None:
+            self._http = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(CALL_S))
+        return self._http
 
     def adapt(self, child: Child) -> None:  # noqa: B027 - most need nothing
         """Its process, before that starts: for an environment, or stdin and stdout."""
@@ -138,9 +160,16 @@ class Driver(ABC):
     async def command(self) -> Sequence[str]:
         """The command line that starts it, or starts it again on what it has stored."""
 
-    @abstractmethod
     async def is_ready(self) -> bool:
         """Whether it answers and knows the chain; from then on `node_id` is set."""
+        try:
+            return await self._is_synced()
+        except CallFailed:
+            return False
+
+    @abstractmethod
+    async def _is_synced(self) -> bool:
+        """As `is_ready`; raises CallFailed while it does not answer."""
 
     @abstractmethod
     async def version(self) -> str: ...
@@ -211,3 +240,57 @@ class Holding(Protocol):
         ...
 
     async def cancel(self, payment_hash: str) -> None: ...
+
+
+# For nodes that have no wallet: their coins are in one of the chain's, which has their name.
+
+BALANCES = ("trusted", "untrusted_pending", "immature")  # of getbalances: together, all that is not spent
+
+
+class ChainWallet(Driver):
+    """A driver of such a node."""
+
+    @property
+    def wallet_url(self) -> str:
+        return f"http://{self.bitcoin.host}:{self.bitcoin.port}/wallet/{self.name}"
+
+    async def open_wallet(self) -> None:
+        """Before the node starts for the first time."""
+        await self.bitcoin.wallet(None).call("createwallet", self.name)
+
+    async def new_address(self) -> str:
+        return str(await self.bitcoin.wallet(self.name).call("getnewaddress", "", "bech32"))
+
+    async def wallet_sat(self) -> int:
+        mine = (await self.bitcoin.wallet(self.name).call("getbalances"))["mine"]
+        return sum(round(mine[kind] * COIN) for kind in BALANCES)
+
+
+# Where other people's programs are: in PATH, or where an environment variable each says.
+
+VARIABLES = {
+    "bitcoind": "BITCOIND",
+    "lnd": "LND",
+    "lightningd": "LIGHTNINGD",
+    "eclair-node.sh": "ECLAIR",
+    "electrum": "ELECTRUM",
+    "node": "NODE",  # Node.js, which runs LDK
+}
+
+
+def find(program: str) -> str | None:
+    """Its path, or None where this machine lacks it."""
+    named = os.environ.get(VARIABLES[program])
+    return named if named and Path(named).exists() else shutil.which(named or program)
+
+
+def require(program: str, asked_by: str) -> str:
+    """Its path. Raises Refused with the remedy where this machine lacks it."""
+    path = find(program)
+    if path is None:
+        variable = VARIABLES[program]
+        named = f"{variable}={os.environ[variable]} is no program" if os.environ.get(variable) else ""
+        raise Refused(
+            f"{asked_by}: {named or f'there is no {program} in PATH'}; install it, or say where it is: {variable}=/path/to/{program}"
+        )
+    return path

@@ -6,21 +6,17 @@ from typing import Any
 
 import aiohttp
 
-from lnsim.peers.foreign.driver import KnownEdge, Payment, PaymentFailed, PeerChannel, Sent
-from lnsim.peers.foreign.wallet import ChainWallet
+from lnsim.peers.foreign.driver import ChainWallet, Json, KnownEdge, Payment, PaymentFailed, PeerChannel, Sent
 from lnsim.process.api_client import CallFailed, Unreachable
 from lnsim.process.ports import LOOPBACK
 from lnsim.process.process import Child
 from lnsim.process.waiting import wait_until
 
-CALL_S = 90.0
 PASSWORD = "lnsim"  # noqa: S105 - of an API on loopback, for as long as the run takes
 TOKEN = b64encode(f":{PASSWORD}".encode()).decode()
 SENT_S = 60.0
 FUNDING_SAT_PER_VB = 5
 TYPE = "anchor_outputs_zero_fee_htlc_tx"
-
-Json = dict[str, Any]
 
 
 class Eclair(ChainWallet):
@@ -29,8 +25,6 @@ class Eclair(ChainWallet):
     bitcoind = 30
     confirmations = 8
     start_s = 240.0  # a Java machine on a busy one
-
-    _http: aiohttp.ClientSession | None = None
 
     def adapt(self, child: Child) -> None:
         child.environment = {"JAVA_OPTS": "-Xmx512m"}
@@ -71,29 +65,19 @@ class Eclair(ChainWallet):
         lines.append("eclair.channel.channel-update.balance-thresholds = []")
         return "\n".join(lines)
 
-    async def is_ready(self) -> bool:
-        try:
-            self.node_id = (await self.call("getinfo"))["nodeId"]
-        except CallFailed:
-            return False
+    async def _is_synced(self) -> bool:
+        self.node_id = (await self.call("getinfo"))["nodeId"]
         return True
-
-    async def leave(self) -> None:
-        if self._http is not None:
-            await self._http.close()
-        await super().leave()
 
     async def call(self, method: str, **fields: object) -> Any:
         form = {
             name: str(value).lower() if value in (True, False) else value for name, value in fields.items()
         }
-        if self._http is None:
-            self._http = aiohttp.ClientSession(
-                timeout=aiohttp.ClientTimeout(CALL_S), headers={"Authorization": f"Basic {TOKEN}"}
-            )
         url = f"http://{LOOPBACK}:{self._commanded.number}/{method}"
         try:
-            async with self._http.post(url, data=form) as response:
+            async with self._session().post(
+                url, data=form, headers={"Authorization": f"Basic {TOKEN}"}
+            ) as response:
                 if response.status != 200:
                     raise CallFailed(f"{self.name}: {method}: {await response.text()}")
                 return await response.json(content_type=None)

@@ -1,32 +1,160 @@
 """Electrum's daemon, driven over its JSON-RPC; around it are a server for the chain, a feed for gossip, and a proxy."""
 
 import asyncio
+import contextlib
 import json
 import secrets
-from collections.abc import Sequence
+import struct
+from collections.abc import AsyncIterator, Sequence
 from decimal import Decimal
+from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
+
+from msgspec import Struct
 
 from lnsim.chain.model import COIN
 from lnsim.peers.foreign.driver import (
+    SAT,
     BitcoindAt,
     Driver,
+    Json,
     KnownEdge,
     Payment,
     PaymentFailed,
     PeerChannel,
     Sent,
+    parse_scid,
 )
 from lnsim.peers.foreign.electrum_server import ElectrumServer
-from lnsim.peers.foreign.gossip_feed import NodeAt, feed
-from lnsim.peers.foreign.proxy import Proxy
+from lnsim.peers.swarm.connection import Connection, Owner, Traffic
+from lnsim.peers.swarm.crowd import FEATURES, SECRET_SIZE
+from lnsim.peers.swarm.sync import EVER
 from lnsim.process.api_client import CallFailed, ChainRpc, Unreachable
+from lnsim.process.ports import LOOPBACK
 from lnsim.process.process import Child
 from lnsim.process.waiting import wait_until
 from node.errors import ErrorCode
+from node.peer.handshake import Initiator
+from node.wire import bolt1, bolt7
+from node.wire.codec import encode, message_type
 
-SAT = 1_000
+# A SOCKS 4 proxy on loopback, for a node that can't be told to hang up: its connections are cut here.
+
+REQUEST = struct.Struct(">2sHI")  # version and command, port, address; a user's name follows
+CONNECT = b"\x04\x01"
+GRANTED = b"\x00\x5a" + bytes(6)
+MAX_READ_BYTES = 1 << 16  # at once: the largest message of BOLT 8
+
+
+class Proxy:
+    """Mutable. It leads nowhere but to this machine, whatever addresses gossip names."""
+
+    def __init__(self) -> None:
+        self._server: asyncio.Server | None = None
+        self._ports: dict[asyncio.StreamWriter, int] = {}  # where each client's connection leads
+
+    async def start(self) -> int:
+        """Its port."""
+        self._server = await asyncio.start_server(self._serve, LOOPBACK, 0)
+        return int(self._server.sockets[0].getsockname()[1])
+
+    def cut(self, port: int) -> None:
+        """All that leads there."""
+        for client, leads_to in self._ports.items():
+            if leads_to == port:
+                client.close()
+
+    def close(self) -> None:
+        if self._server is not None:
+            self._server.close()
+        for client in self._ports:
+            client.close()
+
+    async def _serve(self, asked: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
+        with contextlib.closing(client), contextlib.suppress(OSError, EOFError, asyncio.LimitOverrunError):
+            command, port, number = REQUEST.unpack(await asked.readexactly(REQUEST.size))
+            await asked.readuntil(b"\0")
+            if command != CONNECT or not IPv4Address(number).is_loopback:
+                return
+            answered, server = await asyncio.open_connection(str(IPv4Address(number)), port)
+            client.write(GRANTED)
+            self._ports[client] = port
+            try:
+                await asyncio.gather(_pass_on(asked, server), _pass_on(answered, client))
+            finally:
+                del self._ports[client]
+
+
+async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with contextlib.closing(writer), contextlib.suppress(OSError):
+        while (data := await reader.read(MAX_READ_BYTES)) and not writer.is_closing():
+            writer.write(data)
+            await writer.drain()
+
+
+# A light peer that asks one node for all gossip, and passes it on unchanged to another that can't ask.
+#
+# Electrum 4.3 compresses its queries with zlib, which BOLT 7 has forbidden since; it checks and takes what it is told unasked.
+
+AGAIN_S = 1.0
+HANDSHAKE_S = 10.0
+GOSSIP = frozenset(
+    kind.number for kind in (bolt7.ChannelAnnouncement, bolt7.NodeAnnouncement, bolt7.ChannelUpdate)
+)
+
+
+class NodeAt(Struct, frozen=True):
+    node_id: str
+    host: str
+    port: int
+
+
+class End(Owner):
+    def __init__(self, over: asyncio.Event, onward: Connection | None = None) -> None:
+        self.over = over
+        self.onward = onward
+
+    def received(self, raw: bytes) -> None:
+        if self.onward is None or message_type(raw) not in GOSSIP:
+            return
+        if self.onward.writable:
+            self.onward.send((raw,))
+        else:  # nothing piles up here: all is asked for again
+            self.over.set()
+
+    def lost(self) -> None:
+        self.over.set()
+
+
+async def feed(source: NodeAt, fed: NodeAt, chain_hash: bytes) -> NoReturn:
+    """Until cancelled; from the beginning whenever either of them was lost."""
+    while True:
+        over = asyncio.Event()
+        with contextlib.suppress(OSError):  # away just now
+            async with _dialled(fed, End(over)) as onward, _dialled(source, End(over, onward)) as asking:
+                asking.send((encode(bolt7.GossipTimestampFilter(chain_hash, 0, EVER)),))
+                await over.wait()
+        await asyncio.sleep(AGAIN_S)
+
+
+@contextlib.asynccontextmanager
+async def _dialled(node: NodeAt, end: End) -> AsyncIterator[Connection]:
+    """Past its init, or lost already. Raises OSError."""
+    loop = asyncio.get_running_loop()
+    secret, ephemeral = secrets.token_bytes(SECRET_SIZE), secrets.token_bytes(SECRET_SIZE)
+    handshake = Initiator(secret, ephemeral, bytes.fromhex(node.node_id))
+    settled = loop.create_future()
+    connection = Connection(end, Traffic(), handshake, encode(bolt1.Init(b"", FEATURES.to_bytes())), settled)
+    try:
+        async with asyncio.timeout(HANDSHAKE_S):
+            await loop.create_connection(lambda: connection, node.host, node.port)
+            await settled
+        yield connection
+    finally:
+        connection.abort()
+
+
 USER = "lnsim"
 CONNECT_S = 20.0
 PARTS_S = 30.0  # from the first part of a payment that is settled to the last
@@ -34,8 +162,6 @@ TO_SELF_DELAY = 144  # its own week is more blocks than a run mines to settle a 
 FEES_KEPT_SAT = 100_000  # it reckons with twice the commitment's fee, at 180 sat/vB on regtest
 CLOSED = frozenset({"CLOSED", "REDEEMED"})
 IN_FLIGHT = 4  # the status of an invoice
-
-Json = dict[str, Any]
 
 
 class Electrum(Driver):
@@ -87,11 +213,8 @@ class Electrum(Driver):
         await self._server.close()
         await super().leave()
 
-    async def is_ready(self) -> bool:
-        try:
-            info = await self._call("getinfo")
-        except CallFailed:
-            return False
+    async def _is_synced(self) -> bool:
+        info = await self._call("getinfo")
         if not self.node_id:
             await self._call("create")
             await self._call("load_wallet")
@@ -240,11 +363,10 @@ def _channel(found: Json, funding_sat: int | None) -> PeerChannel:
     """It tells no capacity, balances rounded down and with what is pending in them, and of HTLCs their sums alone."""
     capacity_sat = funding_sat or found["local_balance"] + found["remote_balance"]
     offered_sat, received_sat = found["local_unsettled_sent"], found["remote_unsettled_sent"]
-    block, index, output = map(int, (found["short_channel_id"] or "0x0x0").split("x"))
     return PeerChannel(
         channel_id=found["channel_id"],
         node_id=found["remote_pubkey"],
-        short_channel_id=block << 40 | index << 16 | output or None,
+        short_channel_id=parse_scid(found["short_channel_id"]),
         capacity_sat=capacity_sat,
         local_msat=(found["local_balance"] - offered_sat) * SAT,
         remote_msat=(capacity_sat - found["local_balance"] - received_sat) * SAT,

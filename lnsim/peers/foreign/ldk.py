@@ -11,13 +11,14 @@ from typing import Any
 from lnsim.peers.foreign.driver import (
     PAYMENT_S,
     BitcoindAt,
+    ChainWallet,
+    Json,
     KnownEdge,
     Payment,
     PaymentFailed,
     PeerChannel,
     Sent,
 )
-from lnsim.peers.foreign.wallet import ChainWallet
 from lnsim.process.api_client import CallFailed, Unreachable
 from lnsim.process.process import Child
 from lnsim.process.waiting import wait_until
@@ -31,8 +32,6 @@ EVENT_S = 30.0
 CHANNEL_S = 30.0
 NO_ROUTE = "pay: 1"  # RetryableSendFailure::RouteNotFound: nothing was sent, and no payment is kept
 MAX_EVENTS = 100_000  # that nobody has waited for
-
-Json = dict[str, Any]
 
 
 class LdkFailed(CallFailed):
@@ -71,7 +70,7 @@ class Ldk(ChainWallet):
         rpc = {"url": self.wallet_url, "user": self.bitcoin.user, "password": self.bitcoin.password}
         return [self.path, str(SCRIPT), json.dumps({**self.options, "rpc": rpc})]
 
-    async def is_ready(self) -> bool:
+    async def _is_synced(self) -> bool:
         return bool(self.node_id)
 
     # what goes over its stdin and stdout

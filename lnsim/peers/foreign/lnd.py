@@ -13,8 +13,10 @@ import aiohttp
 from lnsim.peers.foreign.driver import (
     MAX_FEE_MSAT,
     PAYMENT_S,
+    SAT,
     BitcoindAt,
     Driver,
+    Json,
     KnownEdge,
     Payment,
     PaymentFailed,
@@ -25,15 +27,11 @@ from lnsim.process.api_client import CallFailed, Unreachable
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.waiting import wait_until
 
-CALL_S = 90.0
 KEYSEND_RECORD = 5_482_373_484
 KINDS = {"anchors": "ANCHORS", "static_remotekey": "STATIC_REMOTE_KEY"}
 OVERTAKEN = "insufficient fee"  # the peer, told of the close, had its own commitment in the mempool before
-SAT = 1_000
 STATUS = {"SUCCEEDED": "settled", "FAILED": "failed"}
 MAX_PENDING_CHANNELS = 20  # that one peer may open at once; by itself it takes one
-
-Json = dict[str, Any]
 
 
 class Lnd(Driver):
@@ -44,40 +42,39 @@ class Lnd(Driver):
         super().__init__(path, name, directory, bitcoind)
         self._grpc = ReservedPort(LOOPBACK)
         self._rest = f"http://{LOOPBACK}:{self._commanded.number}"
-        self._http: aiohttp.ClientSession | None = None
 
     async def command(self) -> Sequence[str]:
         chain = self.bitcoin
         return [
-            *(self.path, f"--lnddir={self.directory}", f"--alias={self.name}"),
-            *(f"--listen={LOOPBACK}:{self.port}", f"--rpclisten={LOOPBACK}:{self._grpc.number}"),
-            *(f"--restlisten={LOOPBACK}:{self._commanded.number}", "--no-rest-tls", "--no-macaroons"),
-            *("--noseedbackup", "--nobootstrap", "--trickledelay=200", "--accept-keysend"),
+            self.path,
+            f"--lnddir={self.directory}",
+            f"--alias={self.name}",
+            f"--listen={LOOPBACK}:{self.port}",
+            f"--rpclisten={LOOPBACK}:{self._grpc.number}",
+            f"--restlisten={LOOPBACK}:{self._commanded.number}",
+            "--no-rest-tls",
+            "--no-macaroons",
+            "--noseedbackup",
+            "--nobootstrap",
+            "--trickledelay=200",
+            "--accept-keysend",
             f"--maxpendingchannels={MAX_PENDING_CHANNELS}",
             "--routerrpc.apriori.penaltyhalflife=1s",  # else it avoids for an hour what failed during a fault
-            *(
-                "--bitcoin.regtest",
-                "--bitcoin.node=bitcoind",
-                f"--bitcoind.rpchost={chain.host}:{chain.port}",
-            ),
-            *(f"--bitcoind.rpcuser={chain.user}", f"--bitcoind.rpcpass={chain.password}"),
-            *(
-                f"--bitcoind.zmqpubrawblock={chain.zmq_blocks}",
-                f"--bitcoind.zmqpubrawtx={chain.zmq_transactions}",
-            ),
+            "--bitcoin.regtest",
+            "--bitcoin.node=bitcoind",
+            f"--bitcoind.rpchost={chain.host}:{chain.port}",
+            f"--bitcoind.rpcuser={chain.user}",
+            f"--bitcoind.rpcpass={chain.password}",
+            f"--bitcoind.zmqpubrawblock={chain.zmq_blocks}",
+            f"--bitcoind.zmqpubrawtx={chain.zmq_transactions}",
         ]
 
-    async def is_ready(self) -> bool:
-        try:
-            info = await self.get("/v1/getinfo")
-        except CallFailed:
-            return False
+    async def _is_synced(self) -> bool:
+        info = await self.get("/v1/getinfo")
         self.node_id = info["identity_pubkey"]
         return bool(info["synced_to_chain"])
 
     async def leave(self) -> None:
-        if self._http is not None:
-            await self._http.close()
         self._grpc.close()
         await super().leave()
 
@@ -97,11 +94,6 @@ class Lnd(Driver):
         if response.status != 200 or "error" in lines[-1]:
             raise CallFailed(f"{self.name}: {path}: {_words(lines[-1])}")
         return lines
-
-    def _session(self) -> aiohttp.ClientSession:
-        if self._http is None:
-            self._http = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(CALL_S))
-        return self._http
 
     async def version(self) -> str:
         return f"LND {(await self.get('/v1/getinfo'))['version'].partition(' ')[0]}"

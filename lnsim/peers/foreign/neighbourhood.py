@@ -8,13 +8,12 @@ from urllib.parse import urlsplit
 from lnsim.chain.chain_control import Call, ChainControl
 from lnsim.chain.model import in_coins
 from lnsim.peers.foreign.core_lightning import CoreLightning
-from lnsim.peers.foreign.driver import BitcoindAt, Driver
+from lnsim.peers.foreign.driver import BitcoindAt, Driver, require
 from lnsim.peers.foreign.eclair import Eclair
 from lnsim.peers.foreign.electrum import Electrum
 from lnsim.peers.foreign.ldk import Ldk
 from lnsim.peers.foreign.lnd import Lnd
 from lnsim.peers.foreign.node import NeighbourNode
-from lnsim.peers.foreign.programs import require
 from lnsim.peers.gauges import Measured
 from lnsim.peers.hub import Hub
 from lnsim.process.process import Program

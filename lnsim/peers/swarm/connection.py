@@ -7,7 +7,7 @@ a timer or a task of its own.
 import asyncio
 from collections import deque
 from collections.abc import Sequence
-from typing import Protocol, cast
+from typing import cast
 
 from node.errors import MalformedMessage
 from node.peer.connection import ActBuffer
@@ -52,18 +52,18 @@ class Traffic:
             asyncio.get_running_loop().call_soon(self._next)
 
 
-class Owner(Protocol):
-    """Who a connection belongs to. `lost` is said once, and last."""
+class Owner:
+    """Who a connection belongs to; by itself it ignores everything. `lost` is said once, and last."""
+
+    __slots__ = ()
 
     def ready(self) -> None:
         """Init messages were exchanged: anything may be sent now."""
-        ...
 
     def received(self, raw: bytes) -> None: ...
 
     def ponged(self, as_asked: bool) -> None:
         """The pong of the last ping came, of the size that was asked for or not."""
-        ...
 
     def lost(self) -> None: ...
 

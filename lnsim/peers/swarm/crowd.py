@@ -1,13 +1,16 @@
 """The peers of a swarm: kept connected, pinged, listened to."""
 
 import asyncio
+from collections import deque
+from collections.abc import Sequence
+from hashlib import sha256
 from itertools import islice
-from typing import Protocol
+from random import Random
+from typing import NamedTuple
 
-from lnsim.peers.swarm.connection import Connection, Traffic
+from lnsim.metrics.recorder import Recorder
+from lnsim.peers.swarm.connection import Connection, Owner, Traffic
 from lnsim.peers.swarm.dialler import MAX_BACK_OFF_S, Dialler
-from lnsim.peers.swarm.peer import LightPeer
-from lnsim.peers.swarm.pings import SWEEP_S, Pings
 from lnsim.peers.swarm.stamp import stamped_s
 from lnsim.peers.swarm.sync import EVER, Ids, Sync
 from node.errors import MalformedMessage
@@ -17,6 +20,137 @@ from node.wire import bolt1
 from node.wire.bolt7 import GossipTimestampFilter
 from node.wire.codec import encode
 from node.wire.features import Feature, Features
+
+# A light peer: an identity that wants to be connected, over one connection after the other.
+
+CIRCUIT_SIZE = 16  # characters of a circuit's name: no two peers of a run share one
+
+
+class LightPeer(Owner):
+    """Implements `dialler.Caller`."""
+
+    __slots__ = (
+        "_connected",
+        "_crowd",
+        "connection",
+        "failures",
+        "lost_s",
+        "secret",
+        "since_s",
+        "sync",
+        "wanted",
+    )
+
+    def __init__(self, crowd: "LightCrowd", secret: bytes) -> None:
+        self._crowd = crowd
+        self.secret = secret
+        self.connection: Connection | None = None
+        self.wanted = True
+        self.failures = 0
+        self.since_s = 0.0  # of its last attempt, then of its session
+        self.lost_s: float | None = None  # None: connected, or not yet for the first time
+        self.sync: Sync | None = None
+        self._connected = False
+
+    @property
+    def circuit(self) -> str:
+        """The same on every connection of this peer, and nobody else's."""
+        return sha256(self.secret).hexdigest()[:CIRCUIT_SIZE]
+
+    @property
+    def session(self) -> Connection | None:
+        """Its connection, where that is past the init messages."""
+        return self.connection if self._connected else None
+
+    def dial(self, settled: asyncio.Future[None]) -> Connection:
+        self.connection = self._crowd.connection(self, settled)
+        return self.connection
+
+    def dismiss(self) -> None:
+        """Leave for good."""
+        self.wanted = False
+        if self.connection is not None:
+            self.connection.abort()
+
+    # Owner
+
+    def ready(self) -> None:
+        self._connected = True
+        self._crowd.joined(self)
+
+    def received(self, raw: bytes) -> None:
+        self._crowd.gossip(self, raw)
+
+    def ponged(self, as_asked: bool) -> None:
+        assert self.connection is not None
+        assert self.connection.ping_sent_s is not None
+        self._crowd.answered(self.connection.ping_sent_s, as_asked)
+
+    def lost(self) -> None:
+        was_ready, self._connected = self._connected, False
+        self.connection = self.sync = None
+        self._crowd.left(self, was_ready)
+
+
+# Pings of all peers of a swarm: one sweep, which comes by everybody once in an interval.
+
+SWEEP_S = 0.1
+PONG_TIMEOUT_S = 10.0
+MAX_PONG_SIZE = 256  # asked for: some cover traffic, little cost
+
+
+class _Ping(NamedTuple):
+    judged_s: float
+    sent_s: float
+    peer: LightPeer
+
+
+class Pings:
+    """Mutable. Remembers the pings of the last PONG_TIMEOUT_S, in their order."""
+
+    def __init__(self, interval_s: float, chance: Random) -> None:
+        self._interval_s = interval_s
+        self._chance = chance
+        self._place = 0
+        self._due = 0.0
+        self._swept_s: float | None = None
+        self._sent: deque[_Ping] = deque()
+
+    def sweep(self, peers: Sequence[LightPeer], now_s: float) -> int:
+        """Ping those whose turn has come; returns how many."""
+        passed_s = 0.0 if self._swept_s is None else now_s - self._swept_s
+        self._swept_s = now_s
+        self._due = min(self._due + len(peers) * passed_s / self._interval_s, float(len(peers)))
+        pinged = 0
+        while self._due >= 1:
+            self._due -= 1
+            self._place = (self._place + 1) % len(peers)
+            pinged += self._ping(peers[self._place], now_s)
+        return pinged
+
+    def _ping(self, peer: LightPeer, now_s: float) -> bool:
+        session = peer.session
+        # A pong would stand in line behind the graph, and say nothing but how long that is.
+        if session is None or session.ping_sent_s is not None or peer.sync is not None:
+            return False
+        session.ping(now_s, self._chance.randrange(MAX_PONG_SIZE))
+        self._sent.append(_Ping(now_s + PONG_TIMEOUT_S, now_s, peer))
+        return True
+
+    def late(self, now_s: float) -> list[Connection]:
+        """Connections whose ping has waited too long for its pong."""
+        found = []
+        while self._sent and self._sent[0].judged_s <= now_s:
+            _, sent_s, peer = self._sent.popleft()
+            session = peer.session
+            if session is None or session.ping_sent_s != sent_s:
+                continue
+            if peer.sync is None:
+                found.append(session)
+            else:  # its download began meanwhile
+                self._sent.append(_Ping(now_s + PONG_TIMEOUT_S, sent_s, peer))
+        return found
+
 
 # What any Lightning node takes; of all this a light peer does the first two and gossip.
 FEATURES = Features.of(
@@ -38,13 +172,6 @@ _NOTICES = {
 }
 
 
-class Recorder(Protocol):
-    """Where figures go (`lnsim.metrics.recorder`)."""
-
-    def count(self, name: str, by: int = 1) -> None: ...
-    def observe(self, name: str, value: float) -> None: ...
-
-
 class Place:
     """Where the node under test is, and what is said to it first."""
 
@@ -61,7 +188,7 @@ class Place:
 
 
 class LightCrowd:
-    """Implements `peer.Crowd`. Every peer in it reconnects by itself until it is dismissed."""
+    """Every peer in it reconnects by itself until it is dismissed."""
 
     def __init__(
         self,

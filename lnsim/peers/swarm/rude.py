@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
+from lnsim.metrics.recorder import Recorder
 from lnsim.peers.swarm.connection import Connection, Traffic
-from lnsim.peers.swarm.crowd import SECRET_SIZE, Place, Recorder
+from lnsim.peers.swarm.crowd import SECRET_SIZE, Place
 from lnsim.peers.swarm.dialler import Dialler, Way, attempt
 from lnsim.peers.swarm.pace import pace
-from lnsim.peers.swarm.rude_peer import RudePeer
-from lnsim.peers.swarm.rude_ways import WAYS
+from lnsim.peers.swarm.rude_ways import WAYS, RudePeer
 from node.errors import Refused
 from node.runtime.runtime import Runtime
 

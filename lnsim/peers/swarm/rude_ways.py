@@ -1,19 +1,173 @@
 """How to misbehave past the init messages: each way goes on until the node has had enough."""
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
 
-from lnsim.peers.swarm import attacks
-from lnsim.peers.swarm.connection import Connection
-from lnsim.peers.swarm.crowd import Place
-from lnsim.peers.swarm.rude_peer import AGAIN_S, RudePeer, again, flood, open_channel
+from lnsim.metrics.recorder import Recorder
+from lnsim.peers.swarm.connection import Connection, Owner
+from lnsim.peers.swarm.crowd import SECRET_SIZE, Place
+from lnsim.peers.swarm.invented import MAX_INVENTED, InventedChannel, announcement
 from lnsim.peers.swarm.sync import EVER
+from node.crypto.keys import public_key
 from node.gossip.queries import WANT_CHECKSUMS, WANT_TIMESTAMPS, encode_ids
 from node.peer.session import NO_PONG
 from node.runtime.runtime import Runtime
-from node.wire import bolt1, bolt7
+from node.wire import bolt1, bolt2, bolt7
 from node.wire.codec import encode
+from node.wire.features import Feature, Features
 from node.wire.fields import MAX_MESSAGE_SIZE
+from node.wire.ids import ChannelId
+
+# One connection that misbehaves, and what every way of it needs.
+
+AGAIN_S = 0.1  # between two bursts of a flood
+_ERROR = bolt1.Error.number.to_bytes(2, "big")
+
+
+class RudePeer(Owner):
+    def __init__(self, recorder: Recorder) -> None:
+        self._recorder = recorder
+        self._heard: asyncio.Queue[bytes] | None = None  # of who listens
+        self.ended = asyncio.Event()
+        self.was_ready = False
+
+    async def hears(self) -> bytes:
+        """The next message; nothing once the connection has ended."""
+        if self._heard is None:
+            self._heard = asyncio.Queue()
+        return b"" if self.ended.is_set() else await self._heard.get()
+
+    def ready(self) -> None:
+        self.was_ready = True
+
+    def received(self, raw: bytes) -> None:
+        if raw[:2] == _ERROR:
+            self._recorder.count("rude.errors")
+        if self._heard is not None:
+            self._heard.put_nowait(raw)
+
+    def lost(self) -> None:
+        self.ended.set()
+        if self._heard is not None:
+            self._heard.put_nowait(b"")
+
+
+async def again(peer: RudePeer, every_s: float, act: Callable[[], None]) -> None:
+    """Until the node has had enough."""
+    while not peer.ended.is_set():
+        act()
+        try:
+            async with asyncio.timeout(every_s):
+                await peer.ended.wait()
+        except TimeoutError:
+            continue
+
+
+def flood(connection: Connection, raws: Sequence[bytes]) -> None:
+    """A node that does not read any more holds up what we send: that much stays in our memory, and no more."""
+    if connection.writable:
+        connection.send(raws)
+
+
+def open_channel(chain_hash: bytes, runtime: Runtime) -> bolt2.OpenChannel:
+    """One that a node takes: it waits for the funding, which never comes."""
+    points = [public_key(runtime.entropy(SECRET_SIZE)) for _ in range(6)]
+    channel_type = Features.of(compulsory=(Feature.OPTION_STATIC_REMOTEKEY,))
+    return bolt2.OpenChannel(
+        chain_hash,
+        temporary_channel_id=ChannelId(runtime.entropy(32)),
+        funding_satoshis=1_000_000,
+        push_msat=0,
+        dust_limit_satoshis=354,
+        max_htlc_value_in_flight_msat=1_000_000_000,
+        channel_reserve_satoshis=10_000,
+        htlc_minimum_msat=1,
+        feerate_per_kw=2_500,
+        to_self_delay=144,
+        max_accepted_htlcs=30,
+        funding_pubkey=points[0],
+        revocation_basepoint=points[1],
+        payment_basepoint=points[2],
+        delayed_payment_basepoint=points[3],
+        htlc_basepoint=points[4],
+        first_per_commitment_point=points[5],
+        channel_flags=0,
+        channel_type=channel_type.to_bytes(),
+    )
+
+
+# What strangers can do to a node for next to nothing: each way goes on until the node has had enough.
+#
+# None of this needs a coin or a channel. All of it has stopped nodes, or held up the payments of others.
+
+MESSAGES_AT_ONCE = 100  # a thousand a second, of each connection
+NONSENSE_AT_ONCE = 500  # what a node ignores is the cheapest to say: 18 KB
+TINY_QUERIES = 19  # one less than a node may well call a flood; 3 KB ask for many megabytes
+NONSENSE = b"\x9c\x41"  # an odd type that means nothing to anybody (BOLT 1)
+ANNOUNCEMENTS_AT_ONCE = 1  # each costs us four signatures, and the node a look at its chain
+
+
+async def unknown_channel(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
+    """Messages for channels that there are not."""
+
+    def burst() -> None:
+        flood(
+            connection,
+            [encode(bolt2.UpdateFee(ChannelId(runtime.entropy(32)), 1_000)) for _ in range(MESSAGES_AT_ONCE)],
+        )
+
+    await again(peer, AGAIN_S, burst)
+
+
+async def open_and_error(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
+    """A channel is offered and taken back, again and again."""
+    offer = open_channel(place.chain_hash, runtime)
+    pair = [encode(offer), encode(bolt1.Error(offer.temporary_channel_id, b"no"))]
+    await again(peer, AGAIN_S, lambda: flood(connection, pair * (MESSAGES_AT_ONCE // 2)))
+
+
+async def tiny_warning(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
+    """A node writes down what its peers warn of: so many lines."""
+    warnings = [encode(bolt1.Warning(bolt1.ALL_CHANNELS, b"!"))] * MESSAGES_AT_ONCE
+    await again(peer, AGAIN_S, lambda: flood(connection, warnings))
+
+
+async def nonsense(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
+    """Messages that a node may ignore, and has to read, decrypt and look at all the same."""
+    messages = [NONSENSE] * NONSENSE_AT_ONCE
+    await again(peer, AGAIN_S, lambda: flood(connection, messages))
+
+
+async def tiny_query(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
+    """The whole graph's ids and times, many times over."""
+    query = bolt7.QueryChannelRange(place.chain_hash, 0, EVER, query_option=1)
+    connection.send([encode(query)] * TINY_QUERIES)
+    await peer.ended.wait()
+
+
+async def invented_funding(connection: Connection, peer: RudePeer, place: Place, runtime: Runtime) -> None:
+    """Channels up to the transaction that nobody will ever see: each holds a place for two weeks."""
+    for _ in range(MAX_INVENTED):
+        channel = InventedChannel(place, runtime)
+        connection.send(channel.begin())
+        while not (channel.is_funded or channel.is_refused):
+            if not (raw := await peer.hears()):
+                return  # the connection has ended
+            connection.send(channel.receive(raw))
+    await peer.ended.wait()
+
+
+async def invented_announcement(
+    connection: Connection, peer: RudePeer, place: Place, runtime: Runtime
+) -> None:
+    """Well-formed, signed by all four keys, and about outputs that are no channels."""
+
+    def burst() -> None:
+        flood(connection, [announcement(place.chain_hash, runtime) for _ in range(ANNOUNCEMENTS_AT_ONCE)])
+
+    await again(peer, AGAIN_S, burst)
+
 
 PINGS_AT_ONCE = 20
 QUERIES_AT_ONCE = 5
@@ -59,11 +213,11 @@ WAYS: dict[str, Way] = {
     "ping_flood": _ping_flood,
     "oversized_query": _oversized_query,
     "fake_open": _fake_open,
-    "unknown_channel": attacks.unknown_channel,
-    "open_and_error": attacks.open_and_error,
-    "tiny_warning": attacks.tiny_warning,
-    "nonsense": attacks.nonsense,
-    "tiny_query": attacks.tiny_query,
-    "invented_funding": attacks.invented_funding,
-    "invented_announcement": attacks.invented_announcement,
+    "unknown_channel": unknown_channel,
+    "open_and_error": open_and_error,
+    "tiny_warning": tiny_warning,
+    "nonsense": nonsense,
+    "tiny_query": tiny_query,
+    "invented_funding": invented_funding,
+    "invented_announcement": invented_announcement,
 }

@@ -2,21 +2,20 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from random import Random
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
 
-from lnsim.peers.swarm.crowd import LightCrowd, Place, Recorder
+from lnsim.metrics.recorder import Recorder
+from lnsim.peers.swarm.crowd import LightCrowd, LightPeer, Place
 from lnsim.peers.swarm.dialler import DIAL_TIMEOUT_S, MAX_BACK_OFF_S, ONION_TIMEOUT_S, Dialler
 from lnsim.peers.swarm.pace import pace
 from lnsim.peers.swarm.rude import ALL_WAYS, RudePeers
-from lnsim.peers.swarm.storm import Mixture, Storm
-from lnsim.peers.swarm.sync import Ids
-from lnsim.peers.swarm.syncs import finished
-from lnsim.peers.swarm.updates import Updates
+from lnsim.peers.swarm.storm import Mixture, Storm, Updates
+from lnsim.peers.swarm.sync import Ids, Sync
 from lnsim.scenario.background_graph import shape_of
 from lnsim.scenario.model import GraphSpec
 from node.errors import Refused
@@ -232,3 +231,23 @@ class Swarm:
         await self._crowd.shrink(0)
         self._crowd.stop()
         return {}
+
+
+# All syncs of a storm: who is through, who never will be.
+
+POLL_S = 0.1
+
+
+async def finished(
+    syncs: dict[LightPeer, Sync], now: Callable[[], float], timeout_s: float
+) -> AsyncIterator[tuple[LightPeer, Sync]]:
+    """Yield each sync once it is complete, has lost its connection, or is out of time. Empties `syncs`."""
+    deadline_s = now() + timeout_s
+    while syncs:
+        await asyncio.sleep(POLL_S)
+        now_s = now()
+        for peer, sync in list(syncs.items()):
+            sync.check(now_s)
+            if sync.complete or peer.sync is not sync or now_s >= deadline_s:
+                del syncs[peer]
+                yield peer, sync

@@ -6,7 +6,7 @@ While it runs, the rest of the node is cut off from the network. Afterwards the 
 import asyncio
 from collections.abc import Callable
 
-from lnsim.peers.swarm.connection import Connection, Traffic
+from lnsim.peers.swarm.connection import Connection, Owner, Traffic
 from lnsim.peers.worker.courier import Courier
 from lnsim.peers.worker.lean_channel import Htlc, LeanChannel
 from node.backend.backend import Backend
@@ -32,8 +32,8 @@ MAX_HOLD_S = 0.1
 _OF_CHANNELS = range(128, 137)  # updates, signatures, revocations, and where a channel stands
 
 
-class Express:
-    """Implements `connection.Owner`, `lean_channel.Holder` and `courier.Road`."""
+class Express(Owner):
+    """Implements `lean_channel.Holder` and `courier.Road`."""
 
     def __init__(self, backend: Backend, courier: Courier, hub_id: NodeId) -> None:
         """Raises Refused unless there is exactly one channel with that node."""
@@ -135,8 +135,6 @@ class Express:
             except PeerFault as fault:
                 self._give_up(str(fault))
         self._wake()
-
-    def ponged(self, as_asked: bool) -> None: ...
 
     def lost(self) -> None:
         self._lost = self._lost or f"the node under test closed the connection{self._warned}"

@@ -8,8 +8,15 @@ from typing import Any, Protocol
 from lnsim.peers.gauges import Gauges, Measured, answered
 from lnsim.peers.generator import GeneratorGauge
 from lnsim.peers.hub import Purse
-from lnsim.peers.worker.handles import Commanded
-from lnsim.peers.worker.pool import FEWEST_NODES_EACH, NodeConfig, SwarmConfig, crews, hosted, populate
+from lnsim.peers.worker.pool import (
+    FEWEST_NODES_EACH,
+    Commanded,
+    NodeConfig,
+    SwarmConfig,
+    crews,
+    hosted,
+    populate,
+)
 from lnsim.peers.worker.process import main
 from lnsim.process.json_lines import Remote
 from lnsim.process.process import Supervisor

@@ -1,11 +1,13 @@
-"""The runtime of a simulated peer that is a whole node: the same node, without what only a node under test needs.
+"""Runtimes of simulated peers. A whole node among them is the same node, without what only a node under test needs.
 
 Nobody kills such a peer and has it come back, so nothing waits for a disk. Its frontend and its backend live in one
 process, so what they say to each other passes through no socket. What leaves for the node under test is the same.
 """
 
 import asyncio
+import sys
 from collections.abc import Callable
+from itertools import count
 from typing import Any, TypeVar
 
 from node.backend.store.sqlite_store import COMMITS, DATABASE, SqliteStore
@@ -164,3 +166,29 @@ class _End(asyncio.Transport):
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return default
+
+
+# Rude connections come from many hosts: on this machine from many of its loopback addresses.
+
+HOSTS = 140  # each in a network of its own, and none that honest peers come from
+LOOPBACK = "127."
+
+
+class ManyHosts(SystemRuntime):
+    """The real world, as someone sees it who has many addresses there. Only Linux has more than one on loopback."""
+
+    def __init__(self, on_failure: Callable[[str, BaseException], None]) -> None:
+        super().__init__(on_failure)
+        self._turns = count()
+
+    async def connect(
+        self, address: str, factory: ProtocolFactory, *, tls: Tls | None = None, proxy: Proxy | None = None
+    ) -> asyncio.Protocol:
+        kind, host, port = split_address(address)
+        if kind == "unix" or proxy or tls or not host.startswith(LOOPBACK) or sys.platform != "linux":
+            return await super().connect(address, factory, tls=tls, proxy=proxy)
+        source = f"127.66.{next(self._turns) % HOSTS}.1"
+        _, protocol = await asyncio.get_running_loop().create_connection(
+            factory, host, port, local_addr=(source, 0)
+        )
+        return protocol

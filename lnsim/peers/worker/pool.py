@@ -2,15 +2,105 @@
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from itertools import accumulate
+from typing import Any, Protocol
 
 from msgspec import Struct
 
-from lnsim.peers.worker.handles import Commanded, HostedNode, Part, SwarmHandle
-from lnsim.scenario.model import OURS, PeersSpec, Scenario
+from lnsim.process.api_client import Node, Unreachable
+from lnsim.scenario.clusters import clustered
+from lnsim.scenario.model import OURS, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import node_names
 from lnsim.scenario.stage import Group
 from lnsim.scenario.workloads import Rude
+from node.backend.api.commands import READS
+
+# What a stage commands simulated peers with, wherever their workers are: in this process, in others, on other machines.
+
+SHARED_RATES = frozenset({"per_s"})  # arguments of a swarm's commands that its parts divide among themselves
+SHARED_COUNTS = frozenset({"count", "max_open"})
+
+
+class Commanded(Protocol):
+    """A worker, or our end of one that is elsewhere. Raises CallFailed."""
+
+    async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any: ...
+
+
+class HostedNode:
+    """A simulated peer with channels: a whole node in a worker (`lnsim.scenario.stage.PeerNode`)."""
+
+    def __init__(self, worker: Commanded, name: str) -> None:
+        self.name = name
+        self.node_id = ""
+        self.address = ""  # where it listens
+        self._worker = worker
+
+    async def begin(self, config: Mapping[str, Any], latency_s: float = 0.0) -> None:
+        """Start it; `config` is that of `lnnode standalone`. Raises CallFailed."""
+        start = {"name": self.name, "config": config, "latency_s": latency_s}
+        begun = await self._worker.call("", "start_node", start)
+        self.node_id, self.address = begun["node_id"], begun["listen"]
+
+    async def call(self, name: str, **arguments: Any) -> Any:
+        """Raises CallFailed."""
+        return await self._worker.call(self.name, name, arguments)
+
+
+class Part(Struct, frozen=True):
+    """So many light peers of a group, in one worker."""
+
+    worker: Commanded
+    count: int
+
+
+class SwarmHandle:
+    """The light peers of a group, spread over workers (`lnsim.scenario.stage.Swarm`)."""
+
+    def __init__(self, group: str, parts: Sequence[Part]) -> None:
+        self._group = group
+        self._parts = tuple(parts)
+
+    async def call(self, name: str, **arguments: Any) -> Any:
+        """Every part does its share; numbers of the answers are summed. Raises CallFailed."""
+        shares = split(arguments, [part.count for part in self._parts])
+        calls = [
+            part.worker.call(self._group, name, own) for part, own in zip(self._parts, shares, strict=True)
+        ]
+        return merge(await asyncio.gather(*calls))
+
+
+def split(arguments: Mapping[str, Any], counts: Sequence[int]) -> list[dict[str, Any]]:
+    """The arguments for each part: rates and numbers of peers by its size, all others as they are."""
+    total = sum(counts)
+    shares: list[dict[str, Any]] = []
+    for end, count in zip(accumulate(counts), counts, strict=True):
+        own = dict(arguments)
+        for name, value in arguments.items():
+            if value is None:
+                continue
+            if name in SHARED_RATES:
+                own[name] = value * count / total
+            elif name in SHARED_COUNTS:
+                own[name] = value * end // total - value * (end - count) // total
+        shares.append(own)
+    return shares
+
+
+def merge(answers: Sequence[Any]) -> Any:
+    """One answer of several: numbers are summed, dictionaries merged, lists joined; of anything else the first."""
+    first = answers[0]
+    if isinstance(first, bool) or len(answers) == 1:
+        return first
+    if isinstance(first, int | float):
+        return sum(answers)
+    if isinstance(first, list):
+        return [item for answer in answers for item in answer]
+    if isinstance(first, dict):
+        keys = dict.fromkeys(key for answer in answers for key in answer)
+        return {key: merge([answer[key] for answer in answers if key in answer]) for key in keys}
+    return first
+
 
 RUDE = "rude"  # the group that rude connections come from, where the topology has none
 LIGHT_PEERS_EACH = 1_500  # of a worker: what one process pings and reads beside a node under load
@@ -85,14 +175,14 @@ async def populate(
 ) -> dict[str, Group]:
     """Start everybody, each crew in the worker beside it. Raises CallFailed."""
     homes = list(zip(workers, crew, strict=True))
-    started = await asyncio.gather(
+    nodes = {name: HostedNode(worker, name) for worker, each in homes for _, name in each.nodes}
+    await asyncio.gather(
         *(
-            _node(worker, name, node_config(name), peers[group].latency_s)
-            for worker, each in homes
+            nodes[name].begin(node_config(name), peers[group].latency_s)
+            for each in crew
             for group, name in each.nodes
         )
     )
-    nodes = {node.name: node for node in started}
     groups = {}
     for group, spec in peers.items():
         if spec.channels is not None:
@@ -105,11 +195,6 @@ async def populate(
     return groups
 
 
-async def _node(worker: Commanded, name: str, config: Mapping[str, Any], latency_s: float) -> HostedNode:
-    begun = await worker.call("", "start_node", {"name": name, "config": config, "latency_s": latency_s})
-    return HostedNode(worker, name, begun["node_id"], begun["listen"])
-
-
 async def _swarm(
     group: str, parts: Sequence[Part], seed: int, config: Mapping[str, Any], latency_s: float
 ) -> None:
@@ -117,3 +202,36 @@ async def _swarm(
         own = {**config, "count": part.count, "part": number, "parts": len(parts)}
         start = {"group": group, "seed": f"{seed}/{group}/{number}", "config": own, "latency_s": latency_s}
         await part.worker.call("", "start_swarm", start)
+
+
+# A peer that is a cluster itself, in real processes or in a world: it is commanded by its API alone.
+
+RETRY_S = 0.25
+MAX_RETRIES = 240  # a minute: a backend that was killed is back long before
+
+
+class ClusteredPeer:
+    """Implements `lnsim.scenario.stage.PeerNode`."""
+
+    def __init__(self, name: str, node_id: str, address: str, api: Node) -> None:
+        self.name = name
+        self.node_id = node_id
+        self.address = address
+        self._api = api
+
+    async def call(self, name: str, **arguments: Any) -> Any:
+        """What only reads waits for a backend that is away; anything else may have been done. Raises CallFailed."""
+        for _ in range(MAX_RETRIES if name in READS else 0):
+            try:
+                return await self._api.call(name, **arguments)
+            except Unreachable:
+                await asyncio.sleep(RETRY_S)
+        return await self._api.call(name, **arguments)
+
+
+def groups_of(topology: Topology, peers: Mapping[str, ClusteredPeer]) -> dict[str, Group]:
+    """`peers`: all that are clusters, by name."""
+    return {
+        group: Group(group, spec, tuple(peers[name] for name in node_names(group, spec)))
+        for group, spec in clustered(topology).items()
+    }

@@ -1,11 +1,21 @@
-"""A worker in its own process, commanded by JSON lines; `lnsim.peers.worker.worker.Worker` has the names."""
+"""A worker in its own process, commanded by JSON lines, or as an actor of Ray; `lnsim.peers.worker.worker.Worker` has the names."""
 
+import asyncio
+import contextlib
+import os
+import shutil
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import psutil
 from multiprocess.connection import Connection
 
-from lnsim.peers.worker.light_runtime import LightRuntime, light_store
-from lnsim.peers.worker.many_hosts import ManyHosts
+from lnsim.peers.worker.light_runtime import LightRuntime, ManyHosts, light_store
 from lnsim.peers.worker.pool import RUDE
-from lnsim.peers.worker.worker import Worker
+from lnsim.peers.worker.worker import WORKER, Worker
+from lnsim.process.api_client import CallFailed
 from lnsim.process.json_lines import crash, serve
 from lnsim.process.loop import run
 from node.runtime import logs
@@ -30,3 +40,53 @@ async def _serve(connection: Connection, is_durable: bool) -> None:
         await serve(connection, worker.call)
     finally:
         await worker.stop()
+
+
+# A worker as an actor of a Ray cluster: the same object as in a process, with a directory of its own where it is.
+
+LOG_LEVEL = "warning"
+
+
+class RayWorker:
+    """All methods but the first are coroutines, so it is an asynchronous actor: calls run beside each other."""
+
+    def __init__(self) -> None:
+        raise_file_limit()
+        logs.configure(LogConfig(level=LOG_LEVEL), process="worker")
+        self._worker: Worker | None = None
+        self._place: Path | None = None
+
+    async def begin(self) -> int:
+        """Its process's id."""
+        self._place = Path(await asyncio.to_thread(tempfile.mkdtemp, prefix="lnsim-ray-"))
+        self._worker = Worker(lambda _name: LightRuntime(crash), store=light_store)
+        return os.getpid()
+
+    async def call(self, target: str, name: str, arguments: bytes) -> tuple[bool, Any]:
+        """(True, the answer), or (False, a refusal's message and code); arguments and answer are plain data as JSON."""
+        assert self._worker is not None
+        own = msgspec.json.decode(arguments)
+        if target == WORKER and name == "start_node":
+            own["config"]["backend"]["data_dir"] = str(self._home(own["name"]))
+        try:
+            return True, msgspec.json.encode(await self._worker.call(target, name, own))
+        except CallFailed as error:
+            return False, (str(error), str(error.error_code))
+
+    async def usage(self) -> tuple[float, float]:
+        """CPU seconds so far, and MB of memory."""
+        process = psutil.Process()
+        times = process.cpu_times()
+        return times.user + times.system, process.memory_info().rss / 1e6
+
+    async def stop(self) -> None:
+        """Everybody in it ends in order, and nothing of them is left on its machine."""
+        if self._worker is not None:
+            await self._worker.stop()
+        if self._place is not None:
+            with contextlib.suppress(OSError):
+                await asyncio.to_thread(shutil.rmtree, self._place)
+
+    def _home(self, name: str) -> Path:
+        assert self._place is not None
+        return self._place / name

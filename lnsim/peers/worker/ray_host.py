@@ -11,7 +11,7 @@ from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from lnsim.peers.gauges import Measured
-from lnsim.peers.worker.ray_actor import RayWorker
+from lnsim.peers.worker.process import RayWorker
 from lnsim.process.api_client import CallFailed
 from lnsim.process.process import ProcessFailed, Usage
 from node.errors import Refused

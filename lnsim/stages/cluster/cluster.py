@@ -1,17 +1,28 @@
-"""A chain, a backend, frontends and simulated peers, as real processes on this machine."""
+"""A node and peers as real processes with no scenario, for tests that configure, connect and disturb them by hand."""
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from lnsim.peers.hub import (
-    FLUSH_INTERVAL_S,
-    HUB,
-    Hub,
-    Purse,
-)
-from lnsim.peers.peer import Peer, peer_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, Hub, Purse, peer_config
+from lnsim.peers.worker.pool import HostedNode
+from lnsim.peers.worker.process import main
+from lnsim.process.json_lines import Remote
+from lnsim.process.process import Supervisor
 from lnsim.process.waiting import all_of
+
+
+class Peer(HostedNode):
+    """One simulated peer that has a worker to itself, and syncs its database."""
+
+    _worker: Remote
+
+    def __init__(self, name: str) -> None:
+        super().__init__(Remote(name, main, True), name)
+
+    async def spawn(self, supervisor: Supervisor) -> None:
+        """Start the process; it loads its code and waits for `begin`."""
+        await self._worker.spawn(supervisor)
 
 
 class Cluster(Hub):

@@ -2,9 +2,8 @@
 
 from collections.abc import Mapping
 
-from lnsim.peers.clustered_peer import ClusteredPeer, groups_of
-from lnsim.peers.hub import FLUSH_INTERVAL_S, Hub
-from lnsim.peers.peer import peer_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, Hub, peer_config
+from lnsim.peers.worker.pool import ClusteredPeer, groups_of
 from lnsim.process.api_client import NodeApi
 from lnsim.process.ports import ReservedPort
 from lnsim.process.process import command

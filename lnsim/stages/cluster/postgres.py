@@ -56,20 +56,11 @@ class Postgres:
         """Raises ProcessFailed."""
         if self._user is not None:
             os.chown(self._directory, self._user, -1)
+        options = ["-U", USER, "-A", "trust", "-E", "UTF8", "--no-locale", "-N"]
         initdb = await asyncio.create_subprocess_exec(
-            *(
-                self._bin / "initdb",
-                "-D",
-                self._data,
-                "-U",
-                USER,
-                "-A",
-                "trust",
-                "-E",
-                "UTF8",
-                "--no-locale",
-                "-N",
-            ),
+            self._bin / "initdb",
+            f"--pgdata={self._data}",
+            *options,
             user=self._user,
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.PIPE,
@@ -82,9 +73,8 @@ class Postgres:
         argv = [str(self._bin / "postgres"), "-D", str(self._data), "-k", str(self._directory), "-h", ""]
         self._server = Program(NAME, argv, logs, self._is_ready, START_S)
         self._server.user = self._user
-        self._server.stop_signal = (
-            signal.SIGQUIT
-        )  # as a crash: it waits for no client, and recovers from its log
+        # as a crash: it waits for no client, and recovers from its log
+        self._server.stop_signal = signal.SIGQUIT
         await supervisor.look_after(self._server)
 
     async def set_away(self, *, is_away: bool) -> None:

@@ -12,11 +12,10 @@ from typing import TYPE_CHECKING, Any
 from lnsim.chain.chain_control import rpc_calls
 from lnsim.metrics.recorder import Recorder
 from lnsim.peers.foreign.bitcoind import Bitcoind, version
+from lnsim.peers.foreign.driver import require
 from lnsim.peers.foreign.neighbourhood import Neighbourhood
-from lnsim.peers.foreign.programs import require
 from lnsim.peers.gauges import Measured, answered
-from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, MINER, Hub, Purse
-from lnsim.peers.peer import peer_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, MINER, Hub, Purse, peer_config
 from lnsim.peers.worker.fleet import Host
 from lnsim.process.api_client import CallFailed
 from lnsim.process.json_lines import Remote

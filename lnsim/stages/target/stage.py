@@ -2,13 +2,15 @@
 
 import asyncio
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
+from lnsim.chain.chain_control import Call, ChainControl, rpc_calls
+from lnsim.chain.model import COINBASE_MATURITY
+from lnsim.chain.template import subsidy_sat
 from lnsim.metrics.recorder import Recorder
 from lnsim.peers.gauges import answered
-from lnsim.peers.hub import FLUSH_INTERVAL_S
-from lnsim.peers.peer import peer_config
+from lnsim.peers.hub import FLUSH_INTERVAL_S, Purse, peer_config
 from lnsim.peers.worker.fleet import Host
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of, wait_until
@@ -17,10 +19,77 @@ from lnsim.scenario.model import PeersSpec, Scenario
 from lnsim.scenario.network import node_settings
 from lnsim.scenario.workloads import FeeSpike
 from lnsim.stages.real import RealStage
-from lnsim.stages.target.chain import REGTEST, TargetChain
 from lnsim.stages.target.target import ChainEndpoint, Target, greet
 from node.backend.store.identity import CHAIN_HASHES
 from node.errors import Refused
+
+# A regtest chain that was not started here: wallets with coins for a run's peers, and blocks at its command.
+
+MAX_BLOCKS = 2_000  # for coins: a chain whose blocks pay little
+REGTEST = "regtest"
+
+
+class TargetChain(ChainControl):
+    """Implements `lnsim.scenario.stage.Chain`. Each peer's wallet is of this run alone: a chain may have seen others."""
+
+    def __init__(self, endpoint: ChainEndpoint, run_id: str) -> None:
+        self.endpoint = endpoint
+        self._rpc: Call = rpc_calls(endpoint.url, endpoint.user, endpoint.password)
+        self._run_id = run_id
+        self._wallets: list[str] = []
+        super().__init__(self._rpc)
+
+    def wallet(self, name: str) -> str:
+        """The wallet's name on the chain, of the peer of that name."""
+        return f"lnsim-{self._run_id}-{name}"
+
+    async def check(self, *, changes_fees: bool) -> None:
+        """Raises Refused with one line of why a run can't use it."""
+        try:
+            info = await self._rpc(None, "getblockchaininfo")
+            if changes_fees:
+                await self.set_feerate(None)
+        except CallFailed as error:
+            raise Refused(f"--chain {self.endpoint.url}: {error}") from error
+        if info["chain"] != REGTEST:
+            raise Refused(
+                f"--chain {self.endpoint.url}: is on {info['chain']}, and blocks are made on {REGTEST} only"
+            )
+
+    async def wallet_msat(self, wallet: str) -> int:
+        return await super().wallet_msat(self.wallet(wallet))
+
+    async def endow(self, purses: Mapping[str, Purse]) -> None:
+        """A new wallet for each name, its coins mature. Raises CallFailed."""
+        begin = height = await self.height()
+        for name, purse in purses.items():
+            blocks = _blocks(purse, height)
+            height += blocks
+            if height - begin > MAX_BLOCKS:
+                raise CallFailed(
+                    f"{self.endpoint.url}: at block {begin} blocks pay next to nothing; start that chain anew"
+                )
+            await self._rpc(None, "createwallet", self.wallet(name))
+            self._wallets.append(self.wallet(name))
+            address = await self._rpc(self.wallet(name), "getnewaddress", "", "bech32")
+            await self._rpc(None, "generatetoaddress", blocks, address)
+        if purses:
+            await self.mine(COINBASE_MATURITY)
+
+    async def leave(self) -> None:
+        """Unload what wallets there are of this run."""
+        while self._wallets:
+            await self._rpc(None, "unloadwallet", self._wallets.pop())
+
+
+def _blocks(purse: Purse, height: int) -> int:
+    """How many from this height on pay that much: a coin each, more where blocks pay less than a coin."""
+    blocks = sat = 0
+    while (blocks < purse.coins or sat < purse.coins * purse.coin_sat) and blocks <= MAX_BLOCKS:
+        blocks += 1
+        sat += subsidy_sat(height + blocks)
+    return blocks
+
 
 RUN_ID_SIZE = 4  # bytes; tells the wallets of runs on one chain apart
 POLL_INTERVAL_S = 0.25  # of peers for blocks, where the chain announces none to them
@@ -122,7 +191,7 @@ class TargetStage(RealStage):
         async def is_there() -> bool:
             nonlocal why
             try:
-                await greet(self._target, secrets.token_bytes)
+                await greet(self._target)
             except Refused as error:
                 why = str(error)
                 return False
@@ -144,7 +213,7 @@ async def aim(
     host: Host | None = None,
 ) -> TargetStage:
     """Nothing is begun before the node has answered, and its chain. Raises Refused."""
-    network = await greet(target, secrets.token_bytes)
+    network = await greet(target)
     chain = None
     if endpoint is not None:
         if network != REGTEST:

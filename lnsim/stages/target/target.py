@@ -2,13 +2,14 @@
 
 import asyncio
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 from msgspec import Struct
 
-from lnsim.peers.swarm.crowd import FEATURES, SECRET_SIZE
+from lnsim.peers.peer_socket import PeerSocket
+from lnsim.peers.swarm.crowd import FEATURES
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.model import DIRECT, OURS, Scenario
@@ -18,15 +19,12 @@ from node.crypto.keys import is_valid_point
 from node.errors import MalformedMessage, Refused
 from node.inputs.addresses import parse_address
 from node.inputs.files import read_secret
-from node.peer.handshake import ACT_TWO_SIZE, Initiator
-from node.peer.transport import Transport
 from node.runtime.addresses import split_address
 from node.wire import bolt1
-from node.wire.codec import decode, encode
+from node.wire.codec import decode
 
 ADDRESS = re.compile(r"([0-9a-fA-F]{66})@(.+)")
 ANSWER_TIMEOUT_S = 10.0
-READ_BYTES = 65_536
 CHAIN_HASH_SIZE = 32
 NETWORKS = ("regtest", "signet", "testnet", "testnet4")  # load and rude peers are for test networks
 OF_OUR_PROCESSES = re.compile(r"(f[1-9]\d*|forwards\.hub|frontend|backend|links|chain|tor|lntor|onion)\..+")
@@ -44,7 +42,6 @@ FAULTS = (
     | wl.BitcoindFault
     | wl.DataLoss
 )
-Entropy = Callable[[int], bytes]
 ON_CHAIN = wl.ChannelChurn | wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 
 
@@ -177,11 +174,11 @@ def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterat
 # is it there?
 
 
-async def greet(target: Target, entropy: Entropy) -> str:
+async def greet(target: Target) -> str:
     """Exchange init messages with it; the network to load it on. Raises Refused with one line of why not."""
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT_S):
-            init = await _init(target, entropy)
+            init = await _init(target)
     except TimeoutError as error:
         raise Refused(f"{target.address}: no answer within {ANSWER_TIMEOUT_S:g} s") from error
     except OSError as error:
@@ -189,36 +186,20 @@ async def greet(target: Target, entropy: Entropy) -> str:
     return network_of(target, init.networks)
 
 
-async def _init(target: Target, entropy: Entropy) -> bolt1.Init:
-    _, host, port = split_address(target.address)
-    reader, writer = await asyncio.open_connection(host, port)
-    handshake = Initiator(entropy(SECRET_SIZE), entropy(SECRET_SIZE), bytes.fromhex(target.node_id))
+async def _init(target: Target) -> bolt1.Init:
+    peer = await PeerSocket.open(target.address, bytes.fromhex(target.node_id))
     try:
-        writer.write(handshake.act_one())
-        act_three = handshake.act_two(await reader.readexactly(ACT_TWO_SIZE))
-        assert handshake.result is not None
-        transport = Transport(handshake.result)
         # BOLT 1, init: without networks nobody is refused for one
-        ours = encode(bolt1.Init(b"", FEATURES.to_bytes()))
-        writer.write(act_three + transport.encrypt((ours,)))
-        while not (messages := transport.receive(await _some(reader))):
-            pass
-        init = decode(messages[0])
-    except (MalformedMessage, EOFError, ConnectionError) as error:
+        init = decode(await peer.greet(bolt1.Init(b"", FEATURES.to_bytes())))
+    except (MalformedMessage, ConnectionError) as error:
         raise Refused(
             f"{target.address}: the node there is not {target.node_id}, or it refuses connections"
         ) from error
     finally:
-        writer.close()
+        peer.close()
     if not isinstance(init, bolt1.Init):
         raise Refused(f"{target.address}: {target.node_id} does not begin with init")
     return init
-
-
-async def _some(reader: asyncio.StreamReader) -> bytes:
-    if data := await reader.read(READ_BYTES):
-        return data
-    raise EOFError
 
 
 def network_of(target: Target, networks: bytes | None) -> str:

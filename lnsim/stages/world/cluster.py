@@ -8,21 +8,19 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lnsim.conformance.forwards import Asked, Forwards
-from lnsim.conformance.listener import Neighbour
+from lnsim.conformance.listener import Neighbour, Tap
 from lnsim.peers.hub import HUB
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.clusters import BACKENDS, process_names
 from lnsim.scenario.model import ClusterSpec
 from lnsim.scenario.workloads import STANDBY
 from lnsim.stages.cluster.standby import share_seed
-from lnsim.stages.world import stutter
 from lnsim.stages.world.api import WorldApi
 from lnsim.stages.world.chain import WorldChain
-from lnsim.stages.world.checks.fence import FencedTap
-from lnsim.stages.world.database import LeasedStore, SharedDatabase
+from lnsim.stages.world.checks.sizes import place
+from lnsim.stages.world.database import LeasedStore, SharedDatabase, WorldStore
 from lnsim.stages.world.runtime import Moment, WorldRuntime
 from lnsim.stages.world.service import START_TIMEOUT_S, Program, Service
-from lnsim.stages.world.store import WorldStore
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
 from node.backend.graph.graph_keeper import CHUNK_BYTES
@@ -32,7 +30,8 @@ from node.backend.store.store import Store, StoreAway
 from node.channel.model import ENDED
 from node.errors import Ended, Refused
 from node.frontend.frontend import Frontend
-from node.link.messages import Limits
+from node.link import frames
+from node.link.messages import Limits, Rejected
 from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.release import release
 from node.wire.ids import ChannelId
@@ -226,8 +225,8 @@ class WorldCluster:
             reconnect_s=RECONNECT_S,
         )
         frontend = self.fronts[name] = Frontend(runtime, config, name, release())
-        if self._world.random("stutter").random() < stutter.SHARE:
-            runtime.spawn(stutter.stutter(frontend), "stutter")
+        if self._world.random("stutter").random() < STUTTER_SHARE:
+            runtime.spawn(_stutter(frontend), "stutter")
         return _Listening(frontend)
 
     def _is_over(self, channel_id: bytes) -> bool:
@@ -301,3 +300,48 @@ class _Listening:
 
     async def stop(self) -> None:
         await self._frontend.stop()
+
+
+# Frontends that say a message twice: the link allows it, and none of ours does so by itself.
+
+STUTTER_SHARE = 0.2  # of worlds
+STUTTER_EVERY_S = 0.1
+
+
+async def _stutter(frontend: Frontend) -> None:
+    """Within its process, for ever: the newest message of each session that the backend has not acknowledged yet."""
+    write = place(frontend, "uplink._write")
+    while True:
+        await asyncio.sleep(STUTTER_EVERY_S)
+        for connection in list(frontend.connections.values()):
+            if connection.send_window.unacked_bytes and not connection.suspended:
+                write(frames.peer(connection.number, *connection.send_window.unacknowledged()[-1]))
+
+
+# A backend whose lease another one has taken gets no byte out: somebody who knows the truth reads along.
+
+
+class FencedTap(Tap):
+    """One link of a backend that has a standby."""
+
+    def __init__(self, neighbour: Neighbour, store: LeasedStore, complain: Callable[[str], None]) -> None:
+        super().__init__(neighbour)
+        self._store = store
+        self._complain = complain
+
+    def heard(self, data: bytes) -> None:
+        """What reaches it after its term has not reached the node."""
+        if not self._store.is_deposed:
+            super().heard(data)
+
+    def said(self, data: bytes) -> None:
+        if not self._store.is_deposed:
+            super().said(data)
+        elif not all(_turns_away(kind, body) for kind, body in self._out.receive(data)):
+            self._complain(
+                f"the backend of term {self._store.epoch} speaks to {self._frontend_id or 'a frontend'}, and another one leads"
+            )
+
+
+def _turns_away(kind: int, body: bytes) -> bool:
+    return kind == frames.CONTROL and isinstance(frames.decode_to_frontend(body), Rejected)

@@ -5,18 +5,21 @@ for, timers by their time and then by the order in which they were set.
 """
 
 import asyncio
+import contextlib
 import heapq
 import math
+import signal
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from concurrent.futures import Executor
 from contextvars import Context, ContextVar, copy_context
 from itertools import count
+from pathlib import Path
+from types import FrameType
 from typing import Any, Protocol, TypeVar, TypeVarTuple
 
-from lnsim.stages.world.waiting import where
 from node.errors import Refused
 
 T = TypeVar("T")
@@ -263,3 +266,74 @@ def run(work: Coroutine[Any, Any, T], until_s: float = math.inf) -> T:
             return runner.run(work)
         except Interrupted as interrupted:  # between two callbacks
             raise Stuck(str(interrupted)) from interrupted
+
+
+# Where a task waits, for the message about a run that does not end.
+
+MAX_STEPS = 6  # of a chain of calls: the innermost say most
+
+
+def where(task: asyncio.Task[Any]) -> str:
+    """Its name, who awaits whom in it, and the line."""
+    frames = list(_frames(task.get_coro()))
+    return f"{task.get_name()} ({told(frames)})" if frames else task.get_name()
+
+
+def told(frames: list[FrameType]) -> str:
+    """The outermost first, the innermost with its line."""
+    chain = " > ".join(frame.f_code.co_name for frame in frames[-MAX_STEPS:])
+    last = frames[-1]
+    return f"{chain}, {Path(last.f_code.co_filename).name}:{last.f_lineno}"
+
+
+def stack(frame: FrameType | None) -> list[FrameType]:
+    """What runs, the outermost first."""
+    found = []
+    while frame is not None:
+        found.append(frame)
+        frame = frame.f_back
+    return found[::-1]
+
+
+def _frames(waiting: Any) -> Iterator[FrameType]:
+    """Of coroutines that wait for each other; at the end is a future, which has none."""
+    while waiting is not None:
+        frame = getattr(waiting, "cr_frame", None) or getattr(waiting, "gi_frame", None)
+        if frame is None:
+            return
+        yield frame
+        waiting = getattr(waiting, "cr_await", None) or getattr(waiting, "gi_yieldfrom", None)
+
+
+# A bound on what a world may cost the real machine: code that never lets go can't be stopped by the world's own time.
+
+LOOK_S = 30.0  # of the processor's time, in which some time of the world has to pass; a large graph takes ten to load
+
+
+@contextlib.contextmanager
+def patience(loop: VirtualLoop, most_s: float = math.inf) -> Iterator[None]:
+    """`most_s` of the processor's time for all of it: another's load on the machine doesn't count.
+
+    Whatever runs is interrupted, again and again, until the loop ends with Stuck. In the main thread only, which is where
+    worlds live.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    step_s = min(LOOK_S, most_s)
+    spent_s, seen_s = 0.0, -1.0
+
+    def look(_signal: int, frame: FrameType | None) -> None:
+        nonlocal spent_s, seen_s
+        spent_s += step_s
+        before_s, seen_s = seen_s, loop.time()
+        if spent_s >= most_s or before_s == seen_s:
+            raise loop.give_up(f"not over after {spent_s:.0f} s of computing, now in {told(stack(frame))}")
+
+    before = signal.signal(signal.SIGVTALRM, look)
+    signal.setitimer(signal.ITIMER_VIRTUAL, step_s, step_s)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, before)

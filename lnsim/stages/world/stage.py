@@ -11,10 +11,9 @@ import msgspec
 
 from lnsim.chain import chain_control
 from lnsim.metrics.recorder import Recorder
-from lnsim.peers.clustered_peer import ClusteredPeer, groups_of
 from lnsim.peers.gauges import Gauges, answered
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
-from lnsim.peers.worker.pool import Crew, hosted, populate
+from lnsim.peers.worker.pool import ClusteredPeer, Crew, groups_of, hosted, populate
 from lnsim.peers.worker.worker import RUNTIME, WORKER
 from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.check import needs
@@ -27,9 +26,14 @@ from lnsim.scenario.workloads import STANDBY, InvalidHtlcs
 from lnsim.stages.cluster.standby import note_takeover
 from lnsim.stages.world.chain import MINER, WorldChain
 from lnsim.stages.world.checks.audit import Audit
-from lnsim.stages.world.checks.departed import unforgotten
-from lnsim.stages.world.checks.idle import may_lose_sessions
-from lnsim.stages.world.checks.inside import discrepancies, missed_gossip, remnants, unjust_refusals
+from lnsim.stages.world.checks.inside import (
+    discrepancies,
+    may_lose_sessions,
+    missed_gossip,
+    remnants,
+    unforgotten,
+    unjust_refusals,
+)
 from lnsim.stages.world.checks.overheard import Overheard
 from lnsim.stages.world.checks.sizes import sizes
 from lnsim.stages.world.cluster import Ground, WorldCluster

@@ -1,6 +1,6 @@
 """Connections in memory: two ends, and a way in either direction that takes its time, keeps the order and fills up.
 
-An end behaves as asyncio's socket transports do, as far as a protocol can tell.
+An end behaves as asyncio's socket transports do, as far as a protocol can tell. Nothing in a world closes one direction alone.
 """
 
 import asyncio
@@ -190,8 +190,6 @@ class End(asyncio.Transport):
         self._reading_paused = False
         self._inbox: deque[Item] = deque()  # what came while nobody read
         self._is_reset = False
-        self._ended_out = False  # write_eof was called
-        self._eof_sent = False
         self._closing = False
         self._lost = False
         self.tap: Tap | None = None  # who reads along
@@ -228,9 +226,6 @@ class End(asyncio.Transport):
         return self._protocol
 
     # reading, as asyncio.Transport
-
-    def is_reading(self) -> bool:
-        return not self._reading_paused and not self._closing
 
     def pause_reading(self) -> None:
         if not self._closing:
@@ -303,8 +298,6 @@ class End(asyncio.Transport):
             return
         if self.owner.fuse is not None and self.owner.burnt_out():
             return
-        if self._ended_out:
-            raise RuntimeError("write after write_eof")
         if self._is_reset:
             self._lose(BrokenPipeError("broken pipe"))
             return
@@ -321,28 +314,8 @@ class End(asyncio.Transport):
             self._writing_paused = True
             self._protocol.pause_writing()
 
-    def writelines(self, list_of_data: Any) -> None:
-        self.write(b"".join(list_of_data))
-
-    def can_write_eof(self) -> bool:
-        return True
-
-    def write_eof(self) -> None:
-        if not self._ended_out and not self._closing:
-            self._ended_out = True
-            if not self._unsent:
-                self._send_eof()
-
-    def _send_eof(self) -> None:
-        if not self._eof_sent:
-            self._eof_sent = True
-            self._way.carry(Signal.EOF)
-
     def get_write_buffer_size(self) -> int:
         return self._unsent_size
-
-    def get_write_buffer_limits(self) -> tuple[int, int]:
-        return self._low, self._high
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         if high is None:
@@ -357,12 +330,8 @@ class End(asyncio.Transport):
 
     def _push_on(self) -> None:
         self._push()
-        if self._unsent:
-            return
-        if self._closing:
+        if self._closing and not self._unsent:
             self._finish(None)
-        elif self._ended_out:
-            self._send_eof()
 
     def _push(self) -> None:
         while self._unsent and (room := WAY_BYTES - self._way.size) > 0:
@@ -377,9 +346,6 @@ class End(asyncio.Transport):
             self._protocol.resume_writing()
 
     # the end, as asyncio.Transport
-
-    def get_protocol(self) -> asyncio.BaseProtocol:
-        return self.protocol
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         assert isinstance(protocol, asyncio.Protocol)
@@ -418,7 +384,7 @@ class End(asyncio.Transport):
         self._lost = True
         self._forget()
         if not isinstance(error, ConnectionError):
-            self._send_eof()
+            self._way.carry(Signal.EOF)
         self._loop.call_soon(self._tell_lost, error, context=self.owner.context)
 
     def _tell_lost(self, error: Exception | None) -> None:

@@ -12,11 +12,11 @@ from typing import Any
 import psutil
 
 from lnsim.scenario.stage import MAX_COMPLAINTS
+from lnsim.stages.world.database import WorldStore
 from lnsim.stages.world.loop import Turn, VirtualLoop
 from lnsim.stages.world.network import Network
 from lnsim.stages.world.process import Process
 from lnsim.stages.world.runtime import EPOCH_S, WorldRuntime
-from lnsim.stages.world.store import WorldStore
 from lnsim.stages.world.trace import Trace
 
 MEMORY = Path("/dev/shm")  # noqa: S108 - where it exists files cost no disk

@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from lnsim.peers.foreign.programs import VARIABLES, find
+from lnsim.peers.foreign.driver import VARIABLES, find
 
 __all__ = ["VARIABLES", "bitcoind_version", "find", "ours"]
 

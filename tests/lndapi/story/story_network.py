@@ -11,8 +11,7 @@ import aiohttp
 from story.story_client import Client, Stream
 
 from lnsim.peers.foreign.bitcoind import Bitcoind
-from lnsim.peers.hub import Hub, Purse
-from lnsim.peers.peer import bitcoind_config
+from lnsim.peers.hub import Hub, Purse, bitcoind_config
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import Program, command
 from lnsim.process.waiting import wait_until

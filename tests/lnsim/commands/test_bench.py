@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from rich.console import Console
 from typer.testing import CliRunner
 
-from lnsim.commands.bench import onion_replay, table
+from lnsim.commands.bench import onion_replay
 from lnsim.commands.bench.command import _show, app
 from lnsim.commands.bench.measure import MIN_ROUNDS, Timed, compare, percentile
 from lnsim.commands.bench.plan import Plan
 from lnsim.commands.bench.registry import BENCHMARKS, Goal
-from lnsim.commands.bench.relay_table import relays
+from lnsim.commands.bench.relay import relays
 from lnsim.process.process import command
 from node.errors import Refused
 
@@ -258,13 +258,10 @@ def test_percentile():
     assert percentile(range(100), 0.99) == 99
 
 
-def test_goals_show_in_the_table():
+def test_goals_show_in_the_table(plan, capsys):
     assert Goal(("s",), at_most=3.0).met(2.9)
     assert not Goal(("ratio",), at_least=0.7).met(0.69)
-    result = table.table()
-    table.add(result, BENCHMARKS["graph_load"], {"s": 1.25, "rss_mb": 180.0})
-    console = Console(record=True, width=100)
-    console.print(result)
-    text = console.export_text()
+    _show({"graph_load": {"s": 1.25, "rss_mb": 180.0}}, plan)
+    text = capsys.readouterr().out
     assert "1.25" in text
     assert "<= 3" in text

@@ -12,7 +12,7 @@ from typing import Any
 import psutil
 import pytest
 
-from lnsim.peers.foreign.programs import find
+from lnsim.peers.foreign.driver import find
 from lnsim.process.process import command
 
 pytestmark = pytest.mark.e2e

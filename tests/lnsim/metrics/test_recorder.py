@@ -11,9 +11,9 @@ from lnsim.metrics.recorder import (
     Measured,
     Recorder,
     Snapshot,
+    Window,
     failures,
 )
-from lnsim.metrics.window import Window
 
 
 class Clock:

@@ -9,8 +9,7 @@ from report_pages import data_of, without_plotly
 from rich.console import Console
 
 from lnsim.metrics.histogram import Histogram
-from lnsim.metrics.recorder import Mark, Series
-from lnsim.metrics.window import Window
+from lnsim.metrics.recorder import Mark, Series, Window
 from lnsim.report import html, verdict
 from lnsim.report.panels import bars, distributions, line, over_time, role
 from lnsim.report.result import Check

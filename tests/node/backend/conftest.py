@@ -12,7 +12,7 @@ from databases import PostgresPlace, SqlitePlace
 from ledgers import CoreLedger, EmbeddedLedger
 
 from lnsim.chain.embedded import EmbeddedNode
-from lnsim.peers.foreign.programs import find
+from lnsim.peers.foreign.driver import find
 
 
 def pytest_generate_tests(metafunc):

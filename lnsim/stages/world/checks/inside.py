@@ -3,11 +3,18 @@
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeVar
 
-from lnsim.stages.world.checks.sizes import sizes
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.check import frontends
+from lnsim.scenario.model import Scenario
+from lnsim.stages.world.checks.sizes import CONTAINERS, attributes_within, members, sizes
+from lnsim.stages.world.runtime import EPOCH_S
 from node.backend.backend import Backend
+from node.backend.link.links import FrontendLink
+from node.backend.link.session import Session, SessionState
 from node.backend.store.tables import LAST, NOT_FORWARDED_IN_ORDER, Page
 from node.channel.model import ENDED
-from node.frontend.frontend import Frontend
+from node.frontend.connection import PeerConnection
+from node.frontend.frontend import NUMBER_BITS, Frontend
 from node.gossip.graph import Graph
 from node.gossip.raw import node_features
 from node.wire.bolt4 import FeeInsufficient
@@ -16,8 +23,12 @@ Key = TypeVar("Key", int, bytes)
 
 MAX_REFUSALS = 1_000  # the newest: a wrong rule shows in any thousand
 OF_HTLCS = (
-    *("Circuits._forwards", "Circuits._by_upstream", "Htlcs._waiting", "Sending._parts"),
-    *("table forwards", "table payment_parts"),
+    "Circuits._forwards",
+    "Circuits._by_upstream",
+    "Htlcs._waiting",
+    "Sending._parts",
+    "table forwards",
+    "table payment_parts",
 )
 
 Frontends = Mapping[str, Frontend]  # by their names
@@ -120,3 +131,75 @@ def _sessions(name: str, backend: Backend, frontends: Frontends) -> Iterator[str
             from_peer.sequence,
         ):
             yield f"{name}: session {key[0]}/{key[1]}: both ends of the link count differently"
+
+
+# What is gone has to be forgotten: connections, sessions and links that have ended, wherever a process still keeps them.
+
+
+def unforgotten(backend: Backend, frontends: Mapping[str, Frontend]) -> Iterator[str]:
+    """In words, of a cluster at rest."""
+    links = set(backend.switchboard.links.values())
+    numbers = {number for link in links for number in link.sessions}
+    ever = range(int(EPOCH_S) << NUMBER_BITS, int(backend.runtime.now() + 1) << NUMBER_BITS)
+    for where, thing in _kept(backend):
+        if type(thing) is int and thing in ever and thing not in numbers:
+            yield f"{where} keeps the number of session {thing}, which has ended"
+        if isinstance(thing, FrontendLink) and thing not in links:
+            yield f"{where} keeps a link of {thing.frontend_id} that is gone"
+        if isinstance(thing, Session) and thing.state is SessionState.ENDED:
+            yield f"{where} keeps session {thing.name}, which has ended"
+    for name, frontend in frontends.items():
+        for where, thing in _kept(frontend):
+            if isinstance(thing, PeerConnection) and thing.number not in frontend.connections:
+                yield f"{name}: {where} keeps connection {thing.number}, which is closed"
+        came = [each for each in frontend.connections.values() if each.dial is None]
+        there = len(came), sum(each.session is None for each in came)
+        if (counted := (frontend.admission.connections, frontend.admission.handshakes)) != there:
+            yield f"{name} counts {counted[0]} connections and {counted[1]} handshakes, and has {there[0]} and {there[1]}"
+
+
+def _kept(process: Backend | Frontend) -> Iterator[tuple[str, object]]:
+    """Only what is in a container can pile up."""
+    for where, value in attributes_within(process):
+        if isinstance(value, CONTAINERS):
+            yield from ((where, each) for each in members(value))
+
+
+# Sessions count: who is merely connected must not notice what becomes of the backend behind its frontend.
+
+# What goes on behind the frontends, or with other peers.
+BEHIND = (
+    wl.Payments,
+    wl.Hodl,
+    wl.ChannelChurn,
+    wl.ForceClose,
+    wl.Cheat,
+    wl.Withhold,
+    wl.Contest,
+    wl.StuckHtlcs,
+    wl.InvalidHtlcs,
+    wl.PeerOffline,
+    wl.Withdraw,
+    wl.RpcErrors,
+    wl.BitcoindRestart,
+    wl.WalletFault,
+    wl.SlowDisk,
+    wl.DatabaseAway,
+    wl.Mine,
+    wl.Reorg,
+    wl.FeeSpike,
+    wl.BlockStall,
+)
+
+
+def may_lose_sessions(scenario: Scenario) -> bool:
+    """Whether anything in it ends sessions of light peers, or may: frontends and links that are disturbed, storms."""
+    return not all(_is_behind(workload, scenario) for workload in scenario.workloads)
+
+
+def _is_behind(workload: wl.Workload, scenario: Scenario) -> bool:
+    if isinstance(workload, wl.ReconnectStorm):
+        return scenario.topology.peers[workload.group].channels is not None
+    if isinstance(workload, wl.Kill | wl.Restart):
+        return workload.what not in (wl.ANY_FRONTEND, *frontends(scenario))
+    return isinstance(workload, BEHIND)

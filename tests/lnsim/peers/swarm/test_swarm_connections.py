@@ -2,7 +2,7 @@
 
 import pytest
 
-from lnsim.peers.swarm import pings
+from lnsim.peers.swarm import crowd as crowd_module
 from node.errors import Refused
 from node.link.messages import Limits
 from node.wire import bolt1
@@ -53,7 +53,7 @@ async def test_a_pong_has_the_size_that_was_asked_for(site, asked, answered):
 
 
 async def test_who_does_not_answer_pings_is_dropped_and_tried_again(site, monkeypatch):
-    monkeypatch.setattr(pings, "PONG_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(crowd_module, "PONG_TIMEOUT_S", 0.1)
     node = await site.node()
     await site.swarm(node.address, count=2, ping_interval_s=0.1).connect(per_s=FAST)
 

@@ -3,12 +3,11 @@
 import pytest
 from swarm_site import PATIENCE_S
 
-from lnsim.peers.swarm import pings
+from lnsim.peers.swarm import crowd as crowd_module
 from lnsim.peers.swarm import sync as syncing
 from lnsim.peers.swarm.stamp import stamp, stamped_s
-from lnsim.peers.swarm.storm import Mixture, Storm
+from lnsim.peers.swarm.storm import Mixture, Storm, Updates
 from lnsim.peers.swarm.sync import EVER, Ids, Sync
-from lnsim.peers.swarm.updates import Updates
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP, generate, shape
 from node.errors import Refused
 from node.gossip import raw as gossip
@@ -89,7 +88,7 @@ async def test_who_loses_its_connection_or_hears_nothing_stays_incomplete(site):
 
 
 async def test_nobody_is_late_with_a_pong_while_it_takes_in_the_graph(site, monkeypatch):
-    monkeypatch.setattr(pings, "PONG_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(crowd_module, "PONG_TIMEOUT_S", 0.05)
     node = await site.node()
     swarm = site.swarm(node.address, count=1, ping_interval_s=0.1)
     await swarm.connect(per_s=FAST)

@@ -7,10 +7,9 @@ from swarm_site import PATIENCE_S
 
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.metrics.recorder import Recorder
-from lnsim.peers.swarm.attacks import invented_funding
 from lnsim.peers.swarm.crowd import Place
 from lnsim.peers.swarm.rude import ALL_WAYS, BEFORE_INIT
-from lnsim.peers.swarm.rude_peer import RudePeer
+from lnsim.peers.swarm.rude_ways import RudePeer, invented_funding
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.graph_generator import generate
 from node.backend.store.identity import CHAIN_HASHES

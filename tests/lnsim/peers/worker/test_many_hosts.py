@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from lnsim.peers.worker.many_hosts import ManyHosts
+from lnsim.peers.worker.light_runtime import ManyHosts
 
 
 class Heard(asyncio.Protocol):

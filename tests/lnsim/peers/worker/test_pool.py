@@ -3,8 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lnsim.peers.worker.handles import Part, SwarmHandle, merge, split
-from lnsim.peers.worker.pool import crews, node_names, populate
+from lnsim.peers.worker.pool import Part, SwarmHandle, crews, merge, node_names, populate, split
 from lnsim.scenario.model import ChannelsSpec, PeersSpec
 
 WHOLE = ChannelsSpec()

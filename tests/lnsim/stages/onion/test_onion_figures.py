@@ -4,7 +4,7 @@ from collections import defaultdict
 
 import pytest
 
-from lnsim.stages.onion.figures import Outages, Returns
+from lnsim.stages.onion.probe import Outages, Returns
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """What can't be had of a node that was not started here is refused before the run, with the path of the field."""
 
-import secrets
-
 import pytest
 
 from lnsim.commands.run.execute import Where
@@ -138,7 +136,7 @@ def test_options_that_exclude_each_other(options):
 
 async def test_nobody_there_is_told():
     with pytest.raises(Refused, match="nobody listens there"):
-        await greet(Target(NODE_ID, "127.0.0.1:1"), secrets.token_bytes)
+        await greet(Target(NODE_ID, "127.0.0.1:1"))
 
 
 def test_networks_are_test_networks():

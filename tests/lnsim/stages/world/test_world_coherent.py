@@ -3,7 +3,7 @@
 from built_world import built
 
 from lnsim.process.waiting import wait_until
-from lnsim.stages.world.checks.coherent import contradictions
+from lnsim.stages.world.checks.audit import contradictions
 from lnsim.stages.world.loop import run
 from node.gossip import raw as gossip
 

@@ -7,9 +7,7 @@ import threading
 import pytest
 
 from lnsim.stages.world import loop as world_loop
-from lnsim.stages.world import patience as world_patience
-from lnsim.stages.world.loop import Stuck, VirtualLoop, run
-from lnsim.stages.world.patience import patience
+from lnsim.stages.world.loop import Stuck, VirtualLoop, patience, run
 
 elapse = asyncio.sleep  # virtual time: nobody waits
 
@@ -87,7 +85,7 @@ def fails_and_goes_on():
 
 @pytest.mark.parametrize("work", [never_ends, fails_and_goes_on])
 def test_a_callback_that_never_ends_is_interrupted_and_named(monkeypatch, work):
-    monkeypatch.setattr(world_patience, "LOOK_S", 0.02)
+    monkeypatch.setattr(world_loop, "LOOK_S", 0.02)
 
     async def story():
         with patience(asyncio.get_running_loop()):

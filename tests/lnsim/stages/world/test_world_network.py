@@ -165,26 +165,6 @@ def test_an_abort_drops_what_is_unsent():
     story(tell)
 
 
-def test_half_of_a_connection_may_end():
-    async def tell(pair):
-        near, far = await pair.join(keep_open=True)
-        near.transport.write(b"question")
-        near.transport.write_eof()
-        await elapse(1)
-        far.transport.write(b"answer")
-        far.transport.close()
-        await elapse(1)
-        assert (far.data, near.data) == (b"question", b"answer")
-        assert far.events == ["made", "eof", "lost"]
-        assert near.events == ["made", "eof"]
-        near.transport.close()
-        await elapse(1)
-        assert near.events == ["made", "eof", "lost"]
-        assert far.events == ["made", "eof", "lost"]
-
-    story(tell)
-
-
 def test_writing_to_who_is_gone_ends_in_a_reset():
     async def tell(pair):
         near, far = await pair.join(keep_open=True)

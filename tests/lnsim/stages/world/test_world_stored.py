@@ -4,7 +4,7 @@ import pytest
 from built_world import built
 from msgspec.structs import replace
 
-from lnsim.stages.world.checks.stored import unstored
+from lnsim.stages.world.checks.audit import unstored
 from lnsim.stages.world.loop import run
 from node.backend.store.tables import CHANNELS
 

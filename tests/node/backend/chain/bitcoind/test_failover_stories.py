@@ -10,7 +10,7 @@ from fee_bump_steps import texts_of_alarms, two_channels
 from ledgers import EmbeddedLedger
 from several_bitcoinds import CoreNetwork, EmbeddedNetwork
 
-from lnsim.peers.foreign.programs import find
+from lnsim.peers.foreign.driver import find
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.channel import events as ev
 from node.channel.model import Phase

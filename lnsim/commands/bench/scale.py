@@ -1,0 +1,215 @@
+"""A backend that is started again with more in its database than it left there: many channels, or a long history."""
+
+import asyncio
+import os
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from itertools import islice
+from pathlib import Path
+from statistics import median
+
+from lnsim.commands.bench import forwards
+from lnsim.commands.bench.fixtures import stored_channels, watched_backend
+from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.peers.hub import HUB, Hub
+from lnsim.process.process import Child
+from lnsim.process.waiting import wait_until
+from lnsim.run.context import Context
+from lnsim.run.judge import EndedEarly
+from lnsim.scenario.workloads import BACKEND
+from node.backend.store.sqlite_store import DATABASE, SqliteStore
+from node.backend.store.tables import FORWARDED, GONE_HTLCS, EndedForwardRow, GoneHtlcRow, Parameters
+from node.channel.model import RevokedHtlc
+from node.channel.onchain.revoked import GoneHtlc, encode
+from node.wire.ids import ChannelId
+
+START_TIMEOUT_S = 900.0
+IN_FLIGHT = 50
+
+
+async def _unchecked(
+    plan: Plan, name: str, measure: Callable[[Context, Figures], Awaitable[None]]
+) -> Figures:
+    """The figures that `measure` fills in, on a cluster as `forwards` has it. Raises Refused."""
+    found = Figures()
+
+    async def timeline(context: Context) -> Figures:
+        await measure(context, found)
+        raise EndedEarly("no books explain what was put into the database")
+
+    await forwards.on_a_cluster(plan, name, timeline)
+    return found
+
+
+async def _start(cluster: Hub) -> Child:
+    """After it was stopped; returns once it says that it is ready."""
+    child = Child(
+        BACKEND, [*watched_backend.ARGV, str(cluster.directory / "backend.yaml")], cluster.directory
+    )
+    child.ready_timeout_s = START_TIMEOUT_S
+    await cluster.supervisor.look_after(child)
+    return child
+
+
+async def _restart(context: Context) -> tuple[Child, Figures]:
+    """Start it, timed. Then payer and payee are back, and a block is heard of: that comes after all that a start asks of the chain."""
+    cluster, began_s = forwards.cluster_of(context), time.monotonic()
+    child = await _start(cluster)
+    figures = {"start_s": time.monotonic() - began_s, "start_cpu_s": child.usage().cpu_s}
+    height = await cluster.mine(1)
+
+    async def is_there() -> bool:
+        peers = [node for group in context.stage.groups.values() for node in group.nodes]
+        views = [view for peer in peers for view in await peer.call("channels")]
+        known = (await cluster.api.call("getinfo"))["block_height"]
+        return known >= height and all(view["usable"] for view in views)
+
+    await wait_until(is_there, START_TIMEOUT_S, "payer and payee back, and a block heard of")
+    return child, figures
+
+
+async def _forward_cpu_ms(context: Context, seconds: float) -> float:
+    return float((await forwards.load(context, IN_FLIGHT, seconds))["backend_cpu_ms"])
+
+
+# How far one backend goes: the same work beside ten channels, and beside tens of thousands.
+
+BLOCKS = 3
+
+
+async def channels(plan: Plan) -> Figures:
+    """One cluster whose backend gets more and more channels between two starts; `lnsim.commands.bench.fixtures.stored_channels` makes them.
+
+    All their peers are away, and nothing is in flight but between a payer and a payee. `start_s` and `start_cpu_s` run
+    from the start of the process to its ready line; `rss_mb` is what it has once it has come to rest. `idle_ms` is the
+    CPU time of a second in which nothing happens, `block_cpu_ms` what a block costs beyond that, and `turn_cpu_ms` what
+    the loop's thread computed, blocks and all, while others waited for their turn, at most; `blocked_ms` by the clock.
+    `forward_cpu_ms` is the backend's part of a forward, 50 in flight.
+    """
+
+    async def grow(context: Context, found: Figures) -> None:
+        cluster, there = forwards.cluster_of(context), 0
+        for count in plan.stored_channels:
+            await cluster.supervisor.stop([BACKEND])
+            await stored_channels.add(cluster, there, count - there)
+            there = count
+            await _start(cluster)  # what it writes of channels that are new to it
+            await cluster.supervisor.stop([BACKEND])
+            found[str(count)] = await _with_channels(context, plan.seconds)
+
+    return await _unchecked(plan, "channels", grow)
+
+
+async def _with_channels(context: Context, seconds: float) -> Figures:
+    cluster = forwards.cluster_of(context)
+    child, of_start = await _restart(context)
+    await _share(child, seconds)
+    rss_mb, idle_share = child.usage().rss_mb, await _share(child, 2 * seconds)
+    since_s, block_share = time.monotonic(), 0.0
+    for _ in range(BLOCKS):
+        await cluster.mine(1)
+        block_share += await _share(child, 2 * seconds) - idle_share
+    turn = watched_backend.longest(cluster.directory / HUB, since_s)
+    return {
+        **of_start,
+        "rss_mb": rss_mb,
+        "idle_ms": idle_share * 1_000,
+        "block_cpu_ms": max(0.0, block_share) * 2 * seconds / BLOCKS * 1_000,  # 0: lost in the noise
+        "blocked_ms": turn.blocked_s * 1_000,
+        "turn_cpu_ms": turn.cpu_s * 1_000,
+        "forward_cpu_ms": await _forward_cpu_ms(context, seconds),
+    }
+
+
+async def _share(child: Child, seconds: float) -> float:
+    """What it takes of a core."""
+    began_s, before_s = time.monotonic(), child.usage().cpu_s
+    await asyncio.sleep(seconds)
+    return (child.usage().cpu_s - before_s) / (time.monotonic() - began_s)
+
+
+# A backend that has a long life behind it, beside the same one before.
+
+USED_CHANNELS = 1_000  # that the HTLCs went through
+DAYS, DAY_US = 100, 86_400 * 1_000_000
+A_TIME = 50_000  # rows in one transaction
+COMMITS, QUERIES = 30, 5
+
+
+async def history(plan: Plan) -> Figures:
+    """A cluster as `forwards` has it, with an empty database, and with ten million HTLCs and a million forwards in it.
+
+    Each HTLC left one commitment alone, which is the worst case: a row for each. `commit_ms` is a transaction of one HTLC
+    and one forward, its sync included; `day_ms` what the API takes to list the forwards of a day.
+    """
+
+    async def age(context: Context, found: Figures) -> None:
+        found["empty"] = await _with_history(context, plan.seconds, 0, 0)
+        found["full"] = await _with_history(context, plan.seconds, plan.past_htlcs, plan.past_forwards)
+
+    return await _unchecked(plan, "history", age)
+
+
+async def _with_history(context: Context, seconds: float, htlcs: int, ended: int) -> Figures:
+    cluster = forwards.cluster_of(context)
+    await cluster.supervisor.stop([BACKEND])
+    path = cluster.directory / HUB / DATABASE
+    commit_s = _fill(path, htlcs, ended)
+    child, of_start = await _restart(context)
+    forward_cpu_ms = await _forward_cpu_ms(context, seconds)
+    return {
+        "size_mb": path.stat().st_size / 1e6,
+        **of_start,
+        "rss_mb": child.usage().rss_mb,
+        "commit_ms": commit_s * 1_000,
+        "day_ms": min([await _list_a_day(cluster) for _ in range(QUERIES)]) * 1_000,
+        "forward_cpu_ms": forward_cpu_ms,
+    }
+
+
+def _fill(path: Path, htlcs: int, ended: int) -> float:
+    """What a transaction takes afterwards."""
+    store = SqliteStore(path)
+    try:
+        for sql, rows in ((GONE_HTLCS.put, _gone(htlcs)), (FORWARDED.put, _forwarded(ended))):
+            while part := list(islice(rows, A_TIME)):
+                store.commit([(sql, sorted(part))])  # each channel's together: less work for the database
+        took_s = list[float]()
+        for gone in _gone(COMMITS):
+            (forward,) = _forwarded(1, days=0)
+            began_s = time.monotonic()
+            store.commit([(GONE_HTLCS.put, [gone]), (FORWARDED.put, [forward])])
+            took_s.append(time.monotonic() - began_s)
+        return median(took_s)
+    finally:
+        store.close()
+
+
+def _gone(count: int) -> Iterator[Parameters]:
+    """All channels at work at once, as they are."""
+    channel_ids = [ChannelId(os.urandom(32)) for _ in range(USED_CHANNELS)]
+    for place in range(count):
+        number = place // USED_CHANNELS
+        data = encode(
+            (
+                GoneHtlc(
+                    number, RevokedHtlc(offered=True, payment_hash160=os.urandom(20), cltv_expiry=900_000)
+                ),
+            )
+        )
+        yield GoneHtlcRow(channel_ids[place % USED_CHANNELS], number, number, data)
+
+
+def _forwarded(count: int, days: int = DAYS) -> Iterator[Parameters]:
+    """Evenly over the last days."""
+    now_us = time.time_ns() // 1_000
+    for place in range(count, 0, -1):
+        number = now_us - place * days * DAY_US // count
+        yield EndedForwardRow(number, 800_000 << 40, 800_001 << 40, 1_000_000 + place, 999_000, 700)
+
+
+async def _list_a_day(cluster: Hub) -> float:
+    day_us = time.time_ns() // 1_000 - DAYS // 2 * DAY_US
+    began_s = time.monotonic()
+    await cluster.api.call("forwards", after=day_us, before=day_us + DAY_US)
+    return time.monotonic() - began_s
