@@ -5,12 +5,13 @@ import contextlib
 import datetime as dt
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 from msgspec import Struct
 
 from lnsim.chain.model import COIN, in_coins
+from lnsim.peers.foreign.bitcoind import Bitcoind
 from lnsim.process.api_client import CallFailed, ChainRpc, Node, NodeApi
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import Supervisor, command
@@ -123,16 +124,6 @@ class Purse(Struct, frozen=True):
     coin_sat: int = COIN_SAT
 
 
-class ChainProgram(Protocol):
-    """What runs the chain, where that is not `lnsim chain`."""
-
-    async def start(self, supervisor: Supervisor, directory: Path, blocks: int) -> dict[str, Any]:
-        """Its endpoint as `lnsim chain` tells it, and `miner`: the wallet with the coins of these blocks."""
-        ...
-
-    def close(self) -> None: ...
-
-
 class Hub:
     """The node under test and its chain. Every name of a process is a key of `supervisor.children`."""
 
@@ -151,7 +142,9 @@ class Hub:
         self.frontends = [f"f{number}" for number in range(1, frontends + 1)]
         self.node_id = ""
         self.endpoint: dict[str, Any] = {}  # the chain's
-        self.chain_program: ChainProgram | None = None  # to be set before `start_chain`
+        self.chain_program: Bitcoind | None = (
+            None  # in place of `lnsim chain`; to be set before `start_chain`
+        )
         self.is_standalone = False  # the backend's process takes peers itself; set before `start_backend`
         self._listen = listen
         self._port = ReservedPort(listen)

@@ -4,14 +4,20 @@ import io
 import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Iterator
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
+from msgspec import Struct
 from multiprocess import context, popen_spawn_posix, reduction, spawn, util
-from multiprocess.connection import Connection, Pipe
+from multiprocess.connection import Connection, Pipe, wait
 
-from lnsim.process.process import die_with
+from lnsim.process.process import STOP_GRACE_S, die_with
+
+T = TypeVar("T")
+R = TypeVar("R")
 
 
 class _Launcher(popen_spawn_posix.Popen):  # type: ignore[misc]  # multiprocess has no types
@@ -73,3 +79,58 @@ class Process(context.SpawnProcess):  # type: ignore[misc]  # multiprocess has n
                 os.dup2(log.fileno(), sys.stderr.fileno())
         main, arguments = reduction.ForkingPickler.loads(self._work)
         main(self._connection, *arguments)
+
+
+class Died(Struct, frozen=True):
+    """In place of a result."""
+
+    status: int
+
+
+def in_pool(
+    work: Callable[[T], R], items: Iterator[T], jobs: int
+) -> Generator[tuple[T, R | Died], None, None]:
+    """Each item with its result, as they end. Closing it ends the workers.
+
+    `multiprocess.Pool` waits for ever for a worker that has died. Here that is told, and another one goes on.
+    """
+    workers: dict[Connection, Process] = {}
+    running: dict[Connection, T] = {}
+    try:
+        while True:
+            for item in islice(items, jobs - len(running)):
+                if len(workers) == len(running):
+                    process = Process(_work, work)
+                    workers[process.open()] = process
+                idle = next(each for each in workers if each not in running)
+                running[idle] = item
+                with suppress(ConnectionError):  # told below
+                    idle.send(item)
+            if not running:
+                return
+            connection = wait(running)[0]
+            try:
+                result = connection.recv()
+            except (EOFError, ConnectionError):
+                result = Died(_end(connection, workers.pop(connection)))
+            yield running.pop(connection), result
+    finally:
+        for connection, process in workers.items():
+            _end(connection, process)
+
+
+def _work(connection: Connection, work: Callable[[Any], Any]) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # so that the work cleans up after itself
+    with suppress(EOFError):
+        while True:
+            connection.send(work(connection.recv()))
+
+
+def _end(connection: Connection, process: Process) -> int:
+    """Its exit status."""
+    process.terminate()
+    process.join(STOP_GRACE_S)
+    process.kill()
+    process.join()
+    connection.close()
+    return int(process.exitcode)

@@ -9,7 +9,7 @@ from typing import Any, assert_never
 
 from msgspec import Struct
 
-from lnsim.peers.generator import limit
+from lnsim.peers.gauges import limit
 from lnsim.process.api_client import CallFailed, Node
 from lnsim.process.process import ProcessFailed
 from lnsim.report.result import Check, RunResult

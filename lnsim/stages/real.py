@@ -1,23 +1,60 @@
 """What the stages in real processes share: a directory, a supervisor, workers with the peers, and their gauges."""
 
 import asyncio
+import os
 import time
-from collections.abc import Callable, Sequence
+from abc import abstractmethod
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 from lnsim.metrics.recorder import Recorder
-from lnsim.peers.gauges import Gauges, Measured, answered
-from lnsim.peers.generator import GeneratorGauge
-from lnsim.peers.worker.fleet import Fleet, Host, Processes
+from lnsim.peers.gauges import Gauges, GeneratorGauge, Measured, answered
+from lnsim.peers.hub import Purse
+from lnsim.peers.worker.fleet import Commanded, Host
+from lnsim.peers.worker.pool import FEWEST_NODES_EACH, Crew, crews, hosted, populate
+from lnsim.peers.worker.process import main
+from lnsim.process.json_lines import Remote
 from lnsim.process.place import make_place, remove_place
 from lnsim.process.process import Supervisor
-from lnsim.scenario.model import Scenario
+from lnsim.process.waiting import all_of
+from lnsim.scenario.model import PeersSpec, Scenario
+from lnsim.scenario.network import node_names, wallets
 from lnsim.scenario.stage import MAX_COMPLAINTS, Stage
 
 WORKERS = "workers"  # all of them, in figures
 
 
+class Processes:
+    """Implements `Host`: each worker is a process of this machine."""
+
+    is_here, is_durable = True, False
+
+    def __init__(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
+        self._workers: list[Remote] = []
+
+    async def open(self) -> int:
+        return (os.cpu_count() or 1) + 1
+
+    async def start(self, count: int) -> Sequence[Commanded]:
+        self._workers = [Remote(f"worker{number}", main, self.is_durable) for number in range(1, count + 1)]
+        await all_of(*(worker.spawn(self._supervisor) for worker in self._workers))
+        return self._workers
+
+    def measured(self) -> Sequence[Measured]:
+        return [self._supervisor.children[name] for name in self._started()]
+
+    async def stop(self) -> None:
+        await self._supervisor.stop(self._started())
+
+    def _started(self) -> list[str]:
+        return [worker.name for worker in self._workers if worker.name in self._supervisor.children]
+
+
 class RealStage(Stage):
+    """To start: `_hire`, then `_populate` once the node under test is up."""
+
     def __init__(
         self,
         scenario: Scenario,
@@ -35,7 +72,10 @@ class RealStage(Stage):
         self._owns_place = directory is None
         self._place = directory or make_place("run")
         self._supervisor = Supervisor(self._place, self._say)
-        self.fleet = Fleet(scenario, seed, host or Processes(self._supervisor))
+        self.workers_host = host or Processes(self._supervisor)
+        self._peers = hosted(scenario)
+        self._crews: Sequence[Crew] = ()
+        self._workers: Sequence[Commanded] = ()
         self._is_started = False
 
     def left_over(self) -> int:
@@ -45,12 +85,12 @@ class RealStage(Stage):
         """Everything is asked at once, and whoever does not answer has no figures this time. Processes only, while it starts."""
         self.gauges.processes(self.rows())
         if self._is_started:
-            self.fleet.weigh(self._generator)
-            await asyncio.gather(self._sample_node(), self._sample_chain(), self.fleet.read(self.gauges))
+            self._generator.sample(self.workers_host.measured(), here=self.workers_host.is_here)
+            await asyncio.gather(self._sample_node(), self._sample_chain(), self._sample_workers())
 
     def rows(self) -> dict[str, Sequence[Measured]]:
         """The processes that are measured, by their names in figures."""
-        return {WORKERS: self.fleet.measured()}
+        return {WORKERS: self.workers_host.measured()}
 
     async def _sample_node(self) -> None:
         """What the node under test tells, where it can be asked."""
@@ -58,6 +98,35 @@ class RealStage(Stage):
     async def _sample_chain(self) -> None:
         if self.chain is not None and (height := await answered(self.chain.height())) is not None:
             self.gauges.chain(height)
+
+    async def _sample_workers(self) -> None:
+        answers = await asyncio.gather(*(answered(worker.call("", "stats", {})) for worker in self._workers))
+        self.gauges.workers({str(number): answer for number, answer in enumerate(answers) if answer})
+
+    def _purses(self) -> dict[str, Purse]:
+        """Enough coins for what each peer in a worker will fund, and some to spare."""
+        purses = wallets(self.scenario.topology)
+        whole = [(group, spec) for group, spec in self._peers.items() if spec.channels is not None]
+        return {name: Purse(*purses[name]) for group, spec in whole for name in node_names(group, spec)}
+
+    async def _hire(self) -> None:
+        """All workers up, nobody in them. Raises ProcessFailed, CallFailed."""
+        host = self.workers_host
+        self._crews = crews(self._peers, await host.open(), 1 if host.is_durable else FEWEST_NODES_EACH)
+        self._workers = await host.start(len(self._crews))
+
+    async def _populate(self) -> None:
+        """Everybody there, and watched. Raises CallFailed."""
+        self.groups = await populate(
+            self._workers, self._crews, self._peers, self.seed, self._node_config, self._swarm_config
+        )
+        await all_of(*(worker.call("", "watch", {"hub_id": self.hub_id}) for worker in self._workers))
+
+    @abstractmethod
+    def _node_config(self, name: str) -> Mapping[str, Any]: ...
+
+    @abstractmethod
+    def _swarm_config(self, spec: PeersSpec) -> Mapping[str, Any]: ...
 
     def _started(self, text: str) -> None:
         self._is_started = True

@@ -10,7 +10,7 @@ import msgspec
 
 from lnsim.chain.keys import address_of
 from lnsim.chain.model import COIN
-from lnsim.commands.bench.fixtures.closing_channels import CAPACITY_SAT, FUNDING_DEPTH, Closing, Pair, Us
+from lnsim.commands.bench.fixtures.channels import CAPACITY_SAT, FUNDING_DEPTH, Closing, Pair, Us
 from lnsim.commands.bench.fixtures.watched_backend import Watch
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.peers.hub import HUB, MAX_OUTPUTS, Hub, Purse, bitcoind_config

@@ -146,7 +146,7 @@ async def on_a_cluster(plan: Plan, name: str, measure: Measure, *, tls: bool = F
 
     async def stage_of(recorder: Recorder) -> Stage:
         stage = ClusterStage(SCENARIO, SEED, recorder, Quiet().say, directory=plan.scratch(name))
-        stage.fleet.host.is_durable = True
+        stage.workers_host.is_durable = True
         if tls:
             stage.cluster.use_tls()
         return stage

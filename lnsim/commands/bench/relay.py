@@ -25,7 +25,7 @@ from lnsim.commands.bench.forwards import (
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.commands.run.show import Quiet
 from lnsim.metrics.recorder import Recorder
-from lnsim.peers.generator import limit
+from lnsim.peers.gauges import limit
 from lnsim.peers.hub import Hub
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.run.context import Context
@@ -33,8 +33,8 @@ from lnsim.scenario.model import MAX_DURATION_S, ChannelsSpec, PeersSpec, Scenar
 from lnsim.scenario.stage import PeerNode, Stage
 from lnsim.scenario.workloads import BACKEND
 from lnsim.stages.cluster.stage import ClusterStage
-from lnsim.stages.target.relay_process import RelayProcess
 from lnsim.stages.target.stage import aim
+from lnsim.stages.target.target import RelayProcess
 
 PAYERS, PAYEES = (
     ("one", "other"),

@@ -9,7 +9,8 @@ from pathlib import Path
 from statistics import median
 
 from lnsim.commands.bench import forwards
-from lnsim.commands.bench.fixtures import stored_channels, watched_backend
+from lnsim.commands.bench.fixtures import watched_backend
+from lnsim.commands.bench.fixtures.channels import add_stored
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.peers.hub import HUB, Hub
 from lnsim.process.process import Child
@@ -78,7 +79,7 @@ BLOCKS = 3
 
 
 async def channels(plan: Plan) -> Figures:
-    """One cluster whose backend gets more and more channels between two starts; `lnsim.commands.bench.fixtures.stored_channels` makes them.
+    """One cluster whose backend gets more and more channels between two starts; `lnsim.commands.bench.fixtures.channels` makes them.
 
     All their peers are away, and nothing is in flight but between a payer and a payee. `start_s` and `start_cpu_s` run
     from the start of the process to its ready line; `rss_mb` is what it has once it has come to rest. `idle_ms` is the
@@ -91,7 +92,7 @@ async def channels(plan: Plan) -> Figures:
         cluster, there = forwards.cluster_of(context), 0
         for count in plan.stored_channels:
             await cluster.supervisor.stop([BACKEND])
-            await stored_channels.add(cluster, there, count - there)
+            await add_stored(cluster, there, count - there)
             there = count
             await _start(cluster)  # what it writes of channels that are new to it
             await cluster.supervisor.stop([BACKEND])

@@ -7,7 +7,7 @@ from typing import TypeGuard
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.peers.generator import BUSY_SHARE, FULL_SHARE
+from lnsim.peers.gauges import BUSY_SHARE, FULL_SHARE
 from lnsim.report.result import RunResult
 from lnsim.report.verdict import found
 from lnsim.run.caveats import generator_lag

@@ -10,8 +10,7 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from lnsim.commands.explore.search import Found, Runs, Tried, search, smallest
-from lnsim.commands.explore.shrink import MAX_RUNS
+from lnsim.commands.explore.search import MAX_RUNS, Found, Runs, Tried, search, smallest
 from lnsim.report.time_left import TimeLeft, spoken
 from lnsim.scenario.library import find
 from lnsim.scenario.load import dump, load

@@ -1,22 +1,18 @@
-"""Seed after seed on all cores, until the time is up or something breaks."""
+"""Seed after seed on all cores, until the time is up or something breaks; then that failure is made small."""
 
-import signal
-import sys
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 from itertools import chain, islice, takewhile
 
 import msgspec
 from msgspec import Struct
-from multiprocess.connection import Connection, wait
 
 from lnsim.commands.explore.draw import scenario_of, with_faults
-from lnsim.commands.explore.shrink import shrink
-from lnsim.process.process import STOP_GRACE_S
-from lnsim.process.spawn import Process
+from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
-from lnsim.scenario.model import Scenario
+from lnsim.scenario.model import Scenario, Topology
 from node.errors import Refused
 
 Runs = Callable[[Scenario, int], tuple[str, ...]]  # one world run: what broke, nothing if it held
@@ -61,54 +57,15 @@ def search(
     in_time = takewhile(lambda _: until_s is None or time.perf_counter() - began_s <= until_s, seeds)
     if jobs == 1:
         yield from (try_seed(base, seed, run) for seed in chain(first, in_time))
-    else:
-        yield from _in_pool(base, chain(first, in_time), jobs, run)
+        return
+    from lnsim.process.spawn import Died, in_pool  # noqa: PLC0415 - every command imports this module
 
-
-def _in_pool(base: Scenario | None, seeds: Iterator[int], jobs: int, run: Runs) -> Iterator[Tried]:
-    """`multiprocess.Pool` waits for ever for a worker that has died. Here that is a finding, and another one goes on."""
-    workers: dict[Connection, Process] = {}
-    running: dict[Connection, int] = {}
-    try:
-        while True:
-            for seed in islice(seeds, jobs - len(running)):
-                if len(workers) == len(running):
-                    process = Process(_work, base, run)
-                    workers[process.open()] = process
-                idle = next(each for each in workers if each not in running)
-                running[idle] = seed
-                with suppress(ConnectionError):  # told below
-                    idle.send(seed)
-            if not running:
-                return
-            connection = wait(running)[0]
-            seed = running.pop(connection)
-            try:
-                tried = connection.recv()
-            except (EOFError, ConnectionError):
-                status = _end(connection, workers.pop(connection))
-                tried = Tried(seed, _drawn(base, seed), (f"its process ended with status {status}",))
-            yield tried
-    finally:
-        for connection, process in workers.items():
-            _end(connection, process)
-
-
-def _work(connection: Connection, base: Scenario | None, run: Runs) -> None:
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # so that a world removes its directory
-    with suppress(EOFError):
-        while True:
-            connection.send(try_seed(base, connection.recv(), run))
-
-
-def _end(connection: Connection, process: Process) -> int:
-    """Its exit status."""
-    process.terminate()
-    process.join(STOP_GRACE_S)
-    process.kill()
-    process.join()
-    connection.close()
-    return int(process.exitcode)
+    with closing(in_pool(partial(try_seed, base, run=run), chain(first, in_time), jobs)) as results:
+        for seed, tried in results:
+            if isinstance(tried, Died):
+                yield Tried(seed, _drawn(base, seed), (f"its process ended with status {tried.status}",))
+            else:
+                yield tried
 
 
 def smallest(tried: Tried, run: Runs) -> Found:
@@ -126,3 +83,118 @@ def smallest(tried: Tried, run: Runs) -> Found:
 
     scenario, runs = shrink(tried.scenario, fails)
     return Found(tried.seed, msgspec.structs.replace(scenario, seed=tried.seed), last, runs)
+
+
+# From a scenario that fails to the smallest one that still does.
+
+MAX_RUNS = 60  # of one shrinking: each is a whole run
+
+Fails = Callable[[Scenario], bool]
+replace = msgspec.structs.replace
+
+
+def shrink(scenario: Scenario, fails: Fails) -> tuple[Scenario, int]:
+    """The smallest found, and how many runs it took; each step is kept only if it still fails."""
+    runs = 0
+    found = True
+    while found and runs < MAX_RUNS:
+        found = False
+        for smaller in _smaller(scenario):
+            if runs == MAX_RUNS:
+                break
+            runs += 1
+            if fails(smaller):
+                scenario, found = smaller, True
+                break
+    return scenario, runs
+
+
+def _smaller(scenario: Scenario) -> Iterator[Scenario]:
+    """Every scenario that is one step smaller, the largest steps first."""
+    workloads = scenario.workloads
+    for size in _sizes(len(workloads)):
+        for start in range(0, len(workloads), size):
+            yield replace(scenario, workloads=workloads[:start] + workloads[start + size :])
+    yield from _shorter(scenario)
+    yield from _fewer(scenario)
+    for number, workload in enumerate(workloads):
+        for milder in _milder(workload):
+            yield replace(scenario, workloads=(*workloads[:number], milder, *workloads[number + 1 :]))
+
+
+def _sizes(count: int) -> Iterator[int]:
+    size = count // 2
+    while size > 1:
+        yield size
+        size //= 2
+    if count:
+        yield 1
+
+
+def _shorter(scenario: Scenario) -> Iterator[Scenario]:
+    """End soon after the last thing begins."""
+    last_s = max((workload.start_s for workload in scenario.workloads), default=0.0)
+    for duration_s in (last_s + 1.0, (last_s + scenario.duration_s) / 2):
+        shorter_s = round(max(duration_s, 1.0), 2)
+        if shorter_s < scenario.duration_s - 0.5:
+            yield replace(scenario, duration_s=shorter_s)
+
+
+def _fewer(scenario: Scenario) -> Iterator[Scenario]:
+    """Nobody around, fewer frontends, fewer peers, fewer channels; whoever is named by a workload stays."""
+    topology = scenario.topology
+    if topology.graph is not None:
+        yield _with(scenario, replace(topology, graph=None))
+    if topology.cluster.standby:
+        yield _with(scenario, replace(topology, cluster=replace(topology.cluster, standby=False)))
+    if topology.cluster.wallet is not None:
+        yield _with(scenario, replace(topology, cluster=replace(topology.cluster, wallet=None)))
+    named = {getattr(workload, "what", "") for workload in scenario.workloads}
+    count = topology.cluster.frontends
+    if count > 1 and f"f{count}" not in named:
+        cluster = replace(topology.cluster, frontends=count - 1)
+        yield _with(scenario, replace(topology, cluster=cluster))
+    for name, spec in topology.peers.items():
+        if spec.channels is None and name not in {getattr(each, "group", "") for each in scenario.workloads}:
+            others = {other: kept for other, kept in topology.peers.items() if other != name}
+            yield _with(scenario, replace(topology, peers=others))
+        if spec.channel_config or spec.fees:
+            alike = replace(spec, channel_config={}, fees={})
+            yield _with(scenario, replace(topology, peers={**topology.peers, name: alike}))
+        if spec.frontends:
+            yield _with(
+                scenario, replace(topology, peers={**topology.peers, name: replace(spec, frontends=0)})
+            )
+        if spec.count > 1:
+            peers = {**topology.peers, name: replace(spec, count=spec.count - 1)}
+            yield _with(scenario, replace(topology, peers=peers))
+        if spec.channels is not None and spec.channels.each > 1:
+            channels = replace(spec.channels, each=spec.channels.each - 1)
+            yield _with(
+                scenario, replace(topology, peers={**topology.peers, name: replace(spec, channels=channels)})
+            )
+    if topology.chain.block_interval_s is not None:
+        yield _with(scenario, replace(topology, chain=replace(topology.chain, block_interval_s=None)))
+
+
+def _milder(workload: wl.Workload) -> Iterator[wl.Workload]:
+    if isinstance(workload, wl.Payments):
+        if workload.rate_per_s is not None and workload.rate_per_s > 0.5:
+            yield replace(workload, rate_per_s=workload.rate_per_s / 2)
+        if workload.multipart:
+            yield replace(workload, multipart=0.0)
+    if isinstance(workload, wl.StuckHtlcs) and workload.htlcs > 1:
+        yield replace(workload, htlcs=workload.htlcs // 2)
+    if isinstance(workload, wl.DataLoss) and (workload.kills or workload.again_after_s):
+        yield replace(workload, kills=0, again_after_s=None)
+    if isinstance(workload, wl.InvalidHtlcs) and (half := len(workload.ways) // 2):
+        yield replace(workload, ways=workload.ways[:half])
+        yield replace(workload, ways=workload.ways[half:])
+    if isinstance(workload, wl.Fault) and workload.every_s is not None:
+        yield replace(workload, every_s=None)
+    if isinstance(workload, wl.Pause | wl.LinkFault | wl.SlowDisk | wl.DatabaseAway) and workload.for_s > 0.5:
+        yield replace(workload, for_s=round(workload.for_s / 2, 3))
+
+
+def _with(scenario: Scenario, topology: Topology) -> Scenario:
+    return replace(scenario, topology=topology)

@@ -16,7 +16,7 @@ MINER = "miner"  # the wallet that blocks pay
 
 
 class Bitcoind:
-    """Implements `lnsim.stages.cluster.cluster.ChainProgram`."""
+    """`start` it; `close` it once its process is stopped."""
 
     def __init__(self, path: str, *, txindex: bool = True) -> None:
         """`txindex`: other implementations need it; without it a run shows that our node does not."""

@@ -3,10 +3,11 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate
-from typing import Any, Protocol
+from typing import Any
 
 from msgspec import Struct
 
+from lnsim.peers.worker.fleet import Commanded
 from lnsim.process.api_client import Node, Unreachable
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import OURS, PeersSpec, Scenario, Topology
@@ -19,12 +20,6 @@ from node.backend.api.commands import READS
 
 SHARED_RATES = frozenset({"per_s"})  # arguments of a swarm's commands that its parts divide among themselves
 SHARED_COUNTS = frozenset({"count", "max_open"})
-
-
-class Commanded(Protocol):
-    """A worker, or our end of one that is elsewhere. Raises CallFailed."""
-
-    async def call(self, target: str, name: str, arguments: Mapping[str, Any]) -> Any: ...
 
 
 class HostedNode:

@@ -26,7 +26,7 @@ AUTO = "auto"  # the cluster that this machine is a node of
 
 
 class RayHandle:
-    """Our end of one actor. Implements `lnsim.peers.worker.fleet.Hired` and `lnsim.peers.gauges.Measured`."""
+    """Our end of one actor. Implements `lnsim.peers.worker.fleet.Commanded` and `lnsim.peers.gauges.Measured`."""
 
     def __init__(self, name: str, actor: Any) -> None:
         self.name = name

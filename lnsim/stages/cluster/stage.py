@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -17,19 +17,19 @@ from lnsim.peers.foreign.neighbourhood import Neighbourhood
 from lnsim.peers.gauges import Measured, answered
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, MINER, Hub, Purse, peer_config
 from lnsim.peers.worker.fleet import Host
-from lnsim.process.api_client import CallFailed
+from lnsim.peers.worker.pool import ClusteredPeer, groups_of
+from lnsim.process.api_client import CallFailed, NodeApi
 from lnsim.process.json_lines import Remote
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import Child
+from lnsim.process.process import Child, command
 from lnsim.process.waiting import all_of
 from lnsim.scenario.background_graph import deltas, plant
-from lnsim.scenario.clusters import BACKENDS
-from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario
+from lnsim.scenario.clusters import BACKENDS, clustered, other_processes, process_names
+from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import node_names, node_settings, wallet_kind, wallet_settings, wallets
-from lnsim.scenario.stage import Chain, LinkState, fill_blocks
+from lnsim.scenario.stage import Chain, Group, LinkState, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.stages.cluster import link_proxy
-from lnsim.stages.cluster.others import OtherClusters
 from lnsim.stages.cluster.postgres import Postgres
 from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
 from lnsim.stages.cluster.slow_backend import write_away, write_delay
@@ -101,22 +101,22 @@ class ClusterStage(RealStage):
     async def start(self) -> None:
         await self._direct.keep_alive()
         opening = [] if self.onion is None else [self.onion.open()]
-        await all_of(self._start_hub(), self.fleet.hire(), *opening)
+        await all_of(self._start_hub(), self._hire(), *opening)
         self.hub_id = self.cluster.node_id
-        groups = await self.fleet.populate(self.hub_id, self._node_config, self._swarm_config)
-        self.groups = {**groups, **self._others.groups, **self._neighbours.groups}
+        await self._populate()
+        self.groups = {**self.groups, **self._others.groups, **self._neighbours.groups}
         self.versions = {**self.versions, **self._neighbours.versions}
         if self.onion is not None and self.probes_onion:
             self.onion.knock(self.hub_id, REGTEST_HASH)
         if self.cluster.page is not None:
             self._say("info", f"watch it at {self.cluster.page.url}")
-        self._started(f"backend, {len(self.frontends)} frontends and {self.fleet.workers} workers up")
+        self._started(f"backend, {len(self.frontends)} frontends and {len(self._workers)} workers up")
 
     async def stop(self) -> None:
         """Everything down, after a last look at what the workers measured."""
-        await self.fleet.read(self.gauges)
+        await self._sample_workers()
         try:
-            await self.fleet.stop()
+            await self.workers_host.stop()
         finally:
             if self.onion is not None:
                 await self.onion.close()
@@ -286,7 +286,7 @@ class ClusterStage(RealStage):
 
     def _purses(self) -> dict[str, Purse]:
         coins = wallets(self.scenario.topology)
-        return {name: Purse(*coins[name]) for name in (HUB, *self._others.nodes)} | self.fleet.purses()
+        return {name: Purse(*coins[name]) for name in (HUB, *self._others.nodes)} | super()._purses()
 
     def _node_config(self, name: str) -> dict[str, Any]:
         config = peer_config(self._place, name, self.cluster.endpoint, FLUSH_INTERVAL_S)
@@ -353,3 +353,42 @@ class ClusterStage(RealStage):
 
     def _has(self, kind: type) -> bool:
         return any(isinstance(workload, kind) for workload in self.scenario.workloads)
+
+
+# Peers that are clusters themselves, as real processes beside the node under test and on its chain.
+
+
+class OtherClusters:
+    """`start` them once the chain is there; `close` once their processes are stopped."""
+
+    def __init__(self, topology: Topology, listen: str) -> None:
+        groups = clustered(topology).items()
+        self.nodes = {name: spec for group, spec in groups for name in node_names(group, spec)}
+        self.processes = other_processes(topology)
+        self.groups: Mapping[str, Group] = {}
+        self._topology = topology
+        self._listen = listen
+        self._ports = {name: ReservedPort(listen) for name in self.nodes}
+
+    async def start(self, hub: Hub) -> None:
+        """Raises ProcessFailed."""
+        peers = await all_of(*(self._start(hub, name) for name in self.nodes))
+        self.groups = groups_of(self._topology, {peer.name: peer for peer in peers})
+
+    def close(self) -> None:
+        for port in self._ports.values():
+            port.close()
+
+    async def _start(self, hub: Hub, name: str) -> ClusteredPeer:
+        backend, *frontends = process_names(name, self.nodes[name].frontends)
+        address = join_address(self._listen, self._ports[name].number)
+        config = peer_config(hub.directory, name, hub.endpoint, FLUSH_INTERVAL_S)["backend"] | {
+            "announce_addresses": [address],
+            **node_settings(self._topology, name),
+            "assume_channels_valid": self._topology.graph is not None,
+        }
+        argv = [*command("lnnode"), "backend", hub.write(backend, config)]
+        ready = (await hub.supervisor.start(backend, argv, restart=True)).ready
+        own = {"listen": address, "backend": ready["link"], "limits_exempt": [self._listen]}
+        await all_of(*(hub.start_frontend(frontend, own) for frontend in frontends))
+        return ClusteredPeer(name, ready["node_id"], address, NodeApi(ready["api"]))

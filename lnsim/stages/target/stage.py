@@ -121,16 +121,16 @@ class TargetStage(RealStage):
         self._network = network
 
     async def start(self) -> None:
-        await all_of(self._endow(), self.fleet.hire())
-        self.groups = await self.fleet.populate(self.hub_id, self._node_config, self._swarm_config)
-        self._started(f"{self.fleet.workers} workers up, aimed at {self.hub_id[:16]} on {self._network}")
+        await all_of(self._endow(), self._hire())
+        await self._populate()
+        self._started(f"{len(self._workers)} workers up, aimed at {self.hub_id[:16]} on {self._network}")
 
     async def stop(self) -> None:
         """After a last look at what the workers measured; what was opened is closed, and the target must still be there."""
-        await self.fleet.read(self.gauges)
+        await self._sample_workers()
         try:
             await self._close_channels()
-            await self.fleet.stop()
+            await self.workers_host.stop()
             await self._greet_again()
         finally:
             await self._supervisor.stop()
@@ -142,7 +142,7 @@ class TargetStage(RealStage):
 
     async def _endow(self) -> None:
         if self._chain is not None:
-            await self._chain.endow(self.fleet.purses())
+            await self._chain.endow(self._purses())
 
     def _node_config(self, name: str) -> dict[str, Any]:
         assert self._chain is not None, "peers with channels were let through without a chain"

@@ -7,8 +7,7 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from lnsim.conformance.forwards import Asked, Forwards
-from lnsim.conformance.listener import Neighbour, Tap
+from lnsim.conformance.listener import Asked, Forwards, Neighbour, Tap
 from lnsim.peers.hub import HUB
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.clusters import BACKENDS, process_names

@@ -22,7 +22,7 @@ from node.standalone import open_store
 
 
 class Peers:
-    """A `lnsim.peers.worker.pool.Commanded`: the worker that hosts them, whose calls are lost with the peer that they were for."""
+    """A `lnsim.peers.worker.fleet.Commanded`: the worker that hosts them, whose calls are lost with the peer that they were for."""
 
     def __init__(self, world: World, chain: WorldChain, plant: Callable[[Store], None]) -> None:
         """`plant`: puts what everybody knows into a new database."""

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from lnsim.metrics.recorder import Recorder
-from lnsim.peers.generator import GeneratorGauge, limit
+from lnsim.peers.gauges import GeneratorGauge, limit
 from lnsim.process.process import Usage
 
 CORES = os.cpu_count() or 1

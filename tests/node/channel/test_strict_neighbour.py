@@ -9,8 +9,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant
 
-from lnsim.conformance.forwards import Asked, Forwards
-from lnsim.conformance.listener import Neighbour
+from lnsim.conformance.listener import Asked, Forwards, Neighbour
 from node.link import frames
 from node.link.messages import CloseSession, Hello
 

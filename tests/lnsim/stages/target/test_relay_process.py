@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from lnsim.stages.target.relay_process import RelayProcess
+from lnsim.stages.target.target import RelayProcess
 from node.errors import Refused
 
 # It listens, and has a child spend a tenth of a second of CPU before it says so.

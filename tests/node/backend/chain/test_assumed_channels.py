@@ -3,7 +3,7 @@
 import pytest
 from backend_bench import Bench
 
-from lnsim.peers.swarm.invented import announcement
+from lnsim.peers.swarm.rude_ways import announcement
 from lnsim.scenario.graph_generator import TIMESTAMP, generate, message_of
 from node.gossip.graph import ChannelAdded
 from node.gossip.validation import Verdict
