@@ -114,9 +114,9 @@ def bump_tx(
     yes: Yes = False,
 ) -> None:
     """Speed up an unconfirmed transaction: a withdrawal by RBF, a channel funding or a deposit by CPFP."""
-    limits = {
+    limits: dict[str, Any] = {
         "feerate_per_kw": per_kw(sat_per_vbyte),
-        "max_fee_sat": max_fee and parse_sat(max_fee, "--max-fee"),
+        "max_fee_sat": None if max_fee is None else parse_sat(max_fee, "--max-fee"),
     }
     found = node("transactiondetails", txids=[txid])
     if not found:

@@ -76,7 +76,8 @@ def address(
     node: Node, taproot: Annotated[bool, typer.Option("--taproot", help="P2TR instead of P2WPKH.")] = False
 ) -> None:
     """Print a new on-chain address."""
-    typer.echo(node("newaddress", **({"address_type": "bech32m"} if taproot else {}))["address"])
+    made = node("newaddress", address_type="bech32m") if taproot else node("newaddress")
+    typer.echo(made["address"])
 
 
 def withdraw(

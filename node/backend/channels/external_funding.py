@@ -76,10 +76,11 @@ class ExternalFunding:
     async def outcome(self) -> dict[str, Any]:
         """What was opened. Raises Refused."""
         await self._ended.wait()
-        assert self._outcome is not None
-        if isinstance(error := self._outcome, Refused):
-            raise Refused(f"{error}; {NEVER_BROADCAST}" if self.wants else error, error_code=error.error_code)
-        return self._outcome
+        found = self._outcome
+        assert found is not None
+        if isinstance(found, Refused):
+            raise Refused(f"{found}; {NEVER_BROADCAST}" if self.wants else found, error_code=found.error_code)
+        return found
 
     def _accept(self, wants: Wants) -> None:
         self.wants, self._until_s = wants, self._runtime.monotonic() + self._wallet_timeout_s

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, suppress
 from typing import Any
 
-from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.wallet import choice
 from node.backend.store.sqlite_store import DATABASE
 from node.errors import Refused
@@ -19,7 +19,7 @@ from node.runtime.http.api_client import api_of, call
 ANSWER_S = 5.0
 
 
-async def examine(config: BackendConfig, client: Bitcoind) -> AsyncIterator[Finding]:
+async def examine(config: BackendConfig, client: ChainClient) -> AsyncIterator[Finding]:
     """Raises Refused where bitcoind's wallet is needed and does not answer."""
     status = await asyncio.to_thread(_status, config)
     stored = status["kind"] if status else await asyncio.to_thread(_stored_kind, config)
@@ -39,11 +39,11 @@ async def examine(config: BackendConfig, client: Bitcoind) -> AsyncIterator[Find
                 f'wallet: "{name}" is locked, no channel can be opened',
                 "unlock it with bitcoin-cli walletpassphrase",
             )
-    for each in _under_way(status) if status else ():
+    for each in under_way(status) if status else ():
         yield each
 
 
-def _under_way(status: dict[str, Any]) -> Iterator[Finding]:
+def under_way(status: dict[str, Any]) -> Iterator[Finding]:
     if rescan := status["rescan"]:
         yield warn(
             f"wallet: rescanning, {rescan_text(rescan)}",

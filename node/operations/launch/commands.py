@@ -52,6 +52,34 @@ Directory = Annotated[
         help="Keep everything in this directory, and create no user or unit. Without root: ~/.lnnode.",
     ),
 ]
+Announce = Annotated[list[str] | None, typer.Option(help="Public HOST or HOST:PORT to announce. Repeatable.")]
+Balancers = Annotated[
+    list[str] | None,
+    typer.Option(help="IP address of a load balancer that sends PROXY headers. Repeatable."),
+]
+Frontends = Annotated[
+    int | None,
+    typer.Option(min=0, max=MAX_FRONTENDS, help="Frontends on this host. Default: 1, or 0 with --balancer."),
+]
+BitcoinDir = Annotated[
+    Path | None,
+    typer.Option(exists=True, file_okay=False, help="bitcoind's data directory, if it is not found."),
+]
+FallbackUrls = Annotated[
+    list[str] | None,
+    typer.Option(help="RPC URL of a further bitcoind, which needs no wallet. Repeatable."),
+]
+FallbackUser = Annotated[str, typer.Option(help="RPC user of the fallbacks. Without it, each is asked for.")]
+FallbackPassword = Annotated[
+    str, typer.Option(envvar="LNNODE_FALLBACK_PASSWORD", help="RPC password of the fallbacks.")
+]
+Wallet = Annotated[
+    str, typer.Option(help="Use or create this wallet of bitcoind, instead of the built-in one.")
+]
+BuiltinWallet = Annotated[
+    bool,
+    typer.Option("--builtin-wallet", help="With --seed: use the built-in wallet, whatever bitcoind has."),
+]
 Start = Annotated[bool, typer.Option(help="Start what was set up, and wait until it is ready.")]
 Wait = Annotated[float, typer.Option("--wait", min=0, help="Seconds to wait for each process.")]
 
@@ -74,43 +102,21 @@ def init_options() -> list[inspect.Parameter]:
 def init(
     *,
     alias: Annotated[str, typer.Option(help="The node's alias.")] = "",
-    announce: Annotated[
-        list[str] | None, typer.Option(help="Public HOST or HOST:PORT to announce. Repeatable.")
-    ] = None,
+    announce: Announce = None,
     network: Annotated[str, typer.Option(help="Bitcoin network. By default, bitcoind's.")] = "",
     database: Database = "",
-    balancer: Annotated[
-        list[str] | None,
-        typer.Option(help="IP address of a load balancer that sends PROXY headers. Repeatable."),
-    ] = None,
-    frontends: Annotated[
-        int | None,
-        typer.Option(
-            min=0, max=MAX_FRONTENDS, help="Frontends on this host. Default: 1, or 0 with --balancer."
-        ),
-    ] = None,
-    bitcoin_dir: Annotated[
-        Path | None,
-        typer.Option(exists=True, file_okay=False, help="bitcoind's data directory, if it is not found."),
-    ] = None,
+    balancer: Balancers = None,
+    frontends: Frontends = None,
+    bitcoin_dir: BitcoinDir = None,
     bitcoind_url: Url = "",
     bitcoind_user: User = "",
     bitcoind_password: Password = "",
     bitcoind_cookie: Annotated[Path | None, typer.Option(help="bitcoind's .cookie file.")] = None,
     bitcoind_zmq: Zmq = "",
-    fallback_url: Annotated[
-        list[str] | None,
-        typer.Option(help="RPC URL of a further bitcoind, which needs no wallet. Repeatable."),
-    ] = None,
-    fallback_user: Annotated[
-        str, typer.Option(help="RPC user of the fallbacks. Without it, each is asked for.")
-    ] = "",
-    fallback_password: Annotated[
-        str, typer.Option(envvar="LNNODE_FALLBACK_PASSWORD", help="RPC password of the fallbacks.")
-    ] = "",
-    wallet: Annotated[
-        str, typer.Option(help="Use or create this wallet of bitcoind, instead of the built-in one.")
-    ] = "",
+    fallback_url: FallbackUrls = None,
+    fallback_user: FallbackUser = "",
+    fallback_password: FallbackPassword = "",
+    wallet: Wallet = "",
     seed: Annotated[Path | None, typer.Option(help="Seed file of a node that is being restored.")] = None,
     name: Name = "",
     address: Address = "",
@@ -119,10 +125,7 @@ def init(
     directory: Directory = None,
     start: Start = True,
     wait_s: Wait = WAIT_S,
-    builtin_wallet: Annotated[
-        bool,
-        typer.Option("--builtin-wallet", help="With --seed: use the built-in wallet, whatever bitcoind has."),
-    ] = False,
+    builtin_wallet: BuiltinWallet = False,
     restore: "Restore | None" = None,
 ) -> None:
     """Set up and start a new node on this host, and show its recovery words. Safe to repeat; never overwrites a seed."""

@@ -280,6 +280,7 @@ class Migration:
                 yield f"the cooperative close of {name} pays it", ch.closing.local_script
             elif ch.local.upfront_shutdown_script:
                 yield f"{name} has it as its upfront shutdown script", ch.local.upfront_shutdown_script
-        for name in self._chain.publisher.waiting:
-            for output in parse(claim).outputs if (claim := self._chain.publisher.claim(name)) else ():
-                yield f"the sweep {name[::-1].hex()} pays it", output.script
+        publisher = self._chain.publisher
+        for claim in filter(None, map(publisher.claim, publisher.waiting)):
+            for output in parse(claim).outputs:
+                yield f"the sweep {txid(claim)[::-1].hex()} pays it", output.script

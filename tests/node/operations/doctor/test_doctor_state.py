@@ -1,20 +1,25 @@
 """`lnnode doctor` fails a database on which the backend would refuse to start."""
 
 import time
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import pytest
 from databases import PostgresPlace
 from msgspec.structs import replace
 
+from lnsim.chain.embedded import EmbeddedNode
+from node.backend.chain.wallet import choice
 from node.backend.store import identity, transfer
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Position
+from node.backend.store.tables import META
 from node.backend.store.watermark import Watermark
+from node.errors import Refused
 from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor import wallet as doctor_wallet
 from node.operations.doctor.finding import Level
 from node.operations.doctor.state import node_id_of
-from node.runtime.config.model import BackendConfig
+from node.runtime.config.model import BackendConfig, BitcoindConfig
 
 
 @pytest.fixture
@@ -91,3 +96,32 @@ def test_a_role_that_does_not_exist_or_may_only_read(config, postgres):
     assert "may not create tables" in failures(reader)
     use(PostgresPlace(config.database).open(), config)
     assert "may not write" in failures(reader)
+
+
+@pytest.mark.parametrize("is_on_sqlite", [True, False])
+async def test_the_database_says_which_wallet_is_checked(config, is_on_sqlite):
+    """Against a bitcoind with -disablewallet, and a configuration that names a wallet which the node has left."""
+    config = replace(
+        config, database="" if is_on_sqlite else config.database, bitcoind=BitcoindConfig(wallet="old")
+    )
+    chain = EmbeddedNode(time.time, blocks=1)
+
+    def store():
+        return (
+            SqliteStore(config.directory / DATABASE)
+            if is_on_sqlite
+            else PostgresPlace(config.database).open()
+        )
+
+    async def findings():
+        return [each.text async for each in doctor_wallet.examine(config, chain.client(disablewallet=True))]
+
+    with closing(store()) as opened, closing(chain):
+        identity.remember(opened, node_id_of(config))
+        if is_on_sqlite:
+            opened.close()
+        with pytest.raises(Refused):
+            await findings()
+        with closing(store()) if is_on_sqlite else nullcontext(opened) as again:
+            again.commit([(META.put, [(choice.KEY, choice.MOVED)])])
+        assert await findings() == ["wallet: built in; the recovery words restore it"]
