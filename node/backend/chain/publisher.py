@@ -195,7 +195,7 @@ class Publisher:
 
     def forget(self, outpoint: Outpoint) -> None:
         """What spends it is not wanted any more."""
-        self._drop(list(self._spenders.get(outpoint, ())))
+        self._drop(sorted(self._spenders.get(outpoint, ())))  # a set's order differs between processes
 
     def _drop(self, names: Iterable[bytes]) -> None:
         for name in names:
