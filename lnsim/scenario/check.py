@@ -137,6 +137,8 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
         yield from _bitcoind(scenario)
     cluster = topology.cluster
     yield from _wallet(scenario)
+    if cluster.bitcoinds > 1:
+        yield from _world_only("topology.cluster.bitcoinds", "a second bitcoind", scenario)
     yield from _settings("topology.cluster.channels", cluster.channels, ChannelConfig)
     yield from _settings("topology.cluster.backend", cluster.backend, BackendConfig, SET_BY_THE_RUN)
     if cluster.tor is not None:

@@ -47,7 +47,7 @@ COUNTS = {
     ),
     "invalid_htlcs": ("rejected", "inconclusive"),
     "withdrawals": ("sent", "refused"),
-    "bitcoind": ("failed_calls",),
+    "bitcoind": ("failed_calls", "failovers"),
     "ping": ("answered", "late", "wrong"),
     "swarm": ("lost", "refused", "errors", "warnings", "churn_skipped"),
     "sync": ("incomplete", "messages", "bytes"),

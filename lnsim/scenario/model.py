@@ -59,6 +59,7 @@ class ClusterSpec(Section, frozen=True, kw_only=True):
     wallet: WalletSpec | None = None  # None: a large UTXO for each channel that it funds, and four more
     # builtin or bitcoind. None: builtin, unless the scenario has a `wallet_fault`. Simulated peers have bitcoind's.
     wallet_kind: str | None = None
+    bitcoinds: Annotated[int, Meta(ge=1, le=3)] = 1  # all but the first are fallbacks without a wallet
 
 
 class ChannelsSpec(Section, frozen=True, kw_only=True):

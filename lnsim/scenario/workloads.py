@@ -248,9 +248,10 @@ class RpcErrors(Fault, frozen=True, kw_only=True, tag="rpc_errors"):
 
 
 class BitcoindRestart(Fault, frozen=True, kw_only=True, tag="bitcoind_restart"):
-    """The hub's bitcoind is down for `for_s`, and comes back with its wallet unloaded and its UTXO locks gone."""
+    """The bitcoind that the hub uses is killed, and comes back after `for_s` with its wallet unloaded and its UTXO locks gone."""
 
     for_s: Rate = 2.0
+    freezes: bool = False  # instead it leaves calls unanswered, and loses nothing
 
 
 class WalletFault(Fault, frozen=True, kw_only=True, tag="wallet_fault"):

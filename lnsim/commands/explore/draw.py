@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator, Sequence
 import msgspec
 
 from lnsim.commands.explore.emergencies import (
+    BURST_S,
+    FAULTS_END_S,
     MANY_UTXOS,
     ONE_UTXO,
     bounded_faults,
@@ -26,7 +28,7 @@ from lnsim.scenario.model import (
     Scenario,
     Topology,
 )
-from lnsim.scenario.network import at_hub_alone, mortals
+from lnsim.scenario.network import at_hub_alone, mortals, wallet_kind
 from node.channel.deadlines import MIN_DELTA_BLOCKS
 from node.runtime.config.model import BackendConfig
 
@@ -66,6 +68,7 @@ EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.commands.explore.emer
 INVALID_SHARE = 0.35  # of everyday networks whose peers also offer invalid HTLCs
 BITCOIND_WALLET_SHARE = 0.3  # of seeds; those with a wallet fault have bitcoind's wallet too
 BITCOIND_SHARE = 0.3  # of seeds with mixed faults, in which the hub's bitcoind or wallet fails too
+FALLBACK_SHARE = 0.3  # of seeds in which the hub has a second bitcoind, and loses the one in use
 WITHDRAW_SHARE = 0.25  # of seeds without force closes
 OTHER, BEYOND = "other", "beyond"
 
@@ -79,6 +82,10 @@ def scenario_of(seed: int) -> Scenario:
     if random.Random(f"wallet kind {seed}").random() < BITCOIND_WALLET_SHARE:
         cluster = msgspec.structs.replace(topology.cluster, wallet_kind="bitcoind")
         topology = msgspec.structs.replace(topology, cluster=cluster)
+    if random.Random(f"fallback {seed}").random() < FALLBACK_SHARE:
+        topology = msgspec.structs.replace(
+            topology, cluster=msgspec.structs.replace(topology.cluster, bitcoinds=2)
+        )
     return Scenario(
         name="explore",
         claim="Whatever breaks, no msat is lost.",
@@ -207,7 +214,11 @@ def with_faults(scenario: Scenario, seed: int) -> Scenario:
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
     if is_emergency(scenario.workloads):
         drawn = bounded_faults(random.Random(f"bounded {seed}"), scenario.workloads)
-        faults = [fault for fault in drawn if fault.start_s < scenario.duration_s]
+        faults = [
+            fault
+            for fault in (*drawn, *_failover(scenario, seed, end_s))
+            if fault.start_s < scenario.duration_s
+        ]
     else:
         faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))
     if any(isinstance(fault, wl.Contest) for fault in faults):  # which may leave things for no block to take
@@ -225,6 +236,7 @@ def _faults(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload
     faults = list((_alone if is_alone else _mixed)(scenario, seed, end_s))
     yield from faults
     if not is_alone:
+        yield from _failover(scenario, seed, end_s)
         is_builtin = scenario.topology.cluster.wallet_kind == "builtin"
         yield from (
             each for each in _bitcoind(seed, end_s) if not (is_builtin and isinstance(each, wl.WalletFault))
@@ -245,6 +257,19 @@ def _bitcoind(seed: int, end_s: float) -> Iterator[wl.Workload]:
             wl.WalletFault(how=draw.choice(("locked", "unloaded")), start_s=start_s, for_s=2 * for_s),
         ]
         yield draw.choice(ways)
+
+
+def _failover(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
+    """With bitcoind's wallet it is brief in an emergency: the first bitcoind pays for the fee bumps."""
+    if scenario.topology.cluster.bitcoinds == 1:
+        return
+    draw, start_s, for_s = random.Random(f"failover {seed}"), FIRST_FAULT_S, 10.0
+    if not is_emergency(scenario.workloads):
+        start_s, for_s = _seconds(draw, start_s, end_s), _seconds(draw, 1.0, for_s)
+        yield wl.BitcoindRestart(start_s=start_s, for_s=for_s, freezes=draw.random() < 0.4)
+    else:
+        for_s = for_s if wallet_kind(scenario) == "builtin" else 1.0
+        yield wl.BitcoindRestart(start_s=_seconds(draw, BURST_S - 0.5, FAULTS_END_S), for_s=for_s)
 
 
 def _withdrawals(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:

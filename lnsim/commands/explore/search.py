@@ -147,6 +147,8 @@ def _fewer(scenario: Scenario) -> Iterator[Scenario]:
         yield _with(scenario, replace(topology, graph=None))
     if topology.cluster.standby:
         yield _with(scenario, replace(topology, cluster=replace(topology.cluster, standby=False)))
+    if topology.cluster.bitcoinds > 1:
+        yield _with(scenario, replace(topology, cluster=replace(topology.cluster, bitcoinds=1)))
     if topology.cluster.wallet is not None:
         yield _with(scenario, replace(topology, cluster=replace(topology.cluster, wallet=None)))
     named = {getattr(workload, "what", "") for workload in scenario.workloads}

@@ -15,6 +15,8 @@ from node.channel.model import State
 ALARMED = "an unusable wallet raises an alarm"
 ALARM_S = 12.0  # for a hub that is up all the time: it looks at bitcoind every five seconds
 ALARM_POLL_S = 1.0
+FAILED_OVER = "the hub fails over to another bitcoind"
+FAILOVER_S = 6.0  # it takes 3 s to give up on one that hangs
 DISCONNECT_S = 0.5  # for peers to notice, and to drop the updates that no signature covers
 DECIDED_TIMEOUT_S = 300.0  # for each channel to go on or be closed: peers dial with growing pauses
 DECIDED_POLL_S = 0.5
@@ -24,7 +26,7 @@ REMOVING = frozenset(state.name.lower() for state in State if state > State.COMM
 class BitcoindFault(Repeated[wl.BitcoindFault]):
     """Runs one `rpc_errors`, `bitcoind_restart` or `wallet_fault` entry."""
 
-    counters = ("bitcoind.failed_calls",)
+    counters = ("bitcoind.failed_calls", "bitcoind.failovers")
 
     async def _act(self) -> None:
         spec, host = self._spec, host_of(self._stage)
@@ -32,7 +34,8 @@ class BitcoindFault(Repeated[wl.BitcoindFault]):
             case wl.RpcErrors():
                 text, fault = f"{spec.share:.0%} of RPCs fail", host.rpc_errors(spec.share, spec.methods)
             case wl.BitcoindRestart():
-                text, fault = "bitcoind restarts", host.bitcoind_down()
+                text = "bitcoind freezes" if spec.freezes else "bitcoind restarts"
+                fault = host.bitcoind_down(freezes=spec.freezes)
             case wl.WalletFault():
                 text, fault = f"wallet {spec.how}", host.wallet_fault(spec.how)
             case _:
@@ -41,12 +44,31 @@ class BitcoindFault(Repeated[wl.BitcoindFault]):
         # the hub loads an unloaded wallet by itself
         expects_alarm = isinstance(spec, wl.WalletFault) and spec.how != "unloaded" and spec.for_s > ALARM_S
         watching = asyncio.create_task(self._expect_alarm(text)) if expects_alarm else None
+        if isinstance(spec, wl.BitcoindRestart) and self._stage.scenario.topology.cluster.bitcoinds > 1:
+            watching = asyncio.create_task(self._expect_failover(text))
         try:
             with fault:
                 await asyncio.sleep(spec.for_s)
         finally:
             if watching is not None:
                 watching.cancel()
+
+    async def _expect_failover(self, fault: str) -> None:
+        violations = self._ledger.violations.setdefault(FAILED_OVER, [])
+        waited_s = 0.0
+        while waited_s < FAILOVER_S:
+            await asyncio.sleep(ALARM_POLL_S)
+            try:
+                shown = (await self._context.node(HUB).call("getinfo"))["bitcoinds"]
+            except CallFailed:
+                waited_s = 0.0
+                continue
+            has_noticed = any(each["standing"] == "away" for each in shown)
+            if has_noticed and any(each["in_use"] and each["standing"] == "synced" for each in shown):
+                self._recorder.count("bitcoind.failovers")
+                return
+            waited_s = waited_s + ALARM_POLL_S if host_of(self._stage).has_sound_bitcoind else 0.0
+        violations.append(f"{HUB}: {fault}, and no other is in use after {FAILOVER_S:g} s")
 
     async def _expect_alarm(self, fault: str) -> None:
         violations = self._ledger.violations.setdefault(ALARMED, [])

@@ -44,7 +44,7 @@ class Broadcasts:
         self._chain.subscribe(self._receive)
 
     def _receive(self, event: Event) -> None:
-        assumed_per_kw = FALLBACK_PER_KW if self._lines.bitcoind.failures else 0
+        assumed_per_kw = FALLBACK_PER_KW if self._lines.failures else 0
         self._highest_per_kw = max(self._highest_per_kw, self._chain.fee_estimate(1) // 4, assumed_per_kw)
         if not isinstance(event, TransactionAdded) or event.tx.txid in self._seen:
             return

@@ -21,10 +21,13 @@ from lnsim.chain.wallet import Wallet
 from lnsim.scenario.workloads import HUB
 from lnsim.stages.world.runtime import WorldRuntime
 from lnsim.stages.world.world import World
+from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.bitcoind.client import Bitcoind
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
+from node.backend.chain.bitcoind.source import Server
 from node.backend.chain.watch.chain_watcher import Hints
+from node.runtime.config.model import BackendConfig
 
 # The bitcoind of the node under test, as its own line to the shared chain: it fails calls, restarts, loses its wallet.
 
@@ -50,7 +53,11 @@ class FaultyBitcoind:
         return self._active["down"] > 0
 
     @property
-    def _is_faulty(self) -> bool:
+    def is_frozen(self) -> bool:
+        return self._active["frozen"] > 0
+
+    @property
+    def is_faulty(self) -> bool:
         return bool(self._errors) or self._active.total() > 0
 
     @contextmanager
@@ -62,10 +69,11 @@ class FaultyBitcoind:
             self._errors.remove((share, methods))
 
     @contextmanager
-    def down(self) -> Iterator[None]:
+    def down(self, *, freezes: bool = False) -> Iterator[None]:
         """The mempool is the network's, and stays."""
-        self._unload()
-        with self._while("down"):
+        if not freezes:
+            self._unload()
+        with self._while("frozen" if freezes else "down"):
             yield
 
     @contextmanager
@@ -88,8 +96,8 @@ class FaultyBitcoind:
 
     def answer(self, body: bytes, wallet: str | None) -> tuple[int, bytes]:
         """As `lnsim.chain.rpc.answer`. Raises ConnectionError."""
-        if not self._is_faulty:
-            return answer(body, self._node.session(wallet))
+        if not self.is_faulty:
+            return answer(body, self._node.session(wallet, disablewallet=self._wallet == NO_WALLET))
         if self.is_down:
             self.failures += 1
             raise ConnectionRefusedError("connection refused")
@@ -136,6 +144,7 @@ def _error(body: bytes, code: int, message: str) -> tuple[int, bytes]:
 
 RPC_LATENCY_S = (0.000_2, 0.003)  # each way
 MAX_OUTPUTS = 1_000  # of one funding transaction: well below what is standard
+THAW_POLL_S = 0.1
 MINER = ""
 PUBLISHED = re.compile(rb'"(?:sendrawtransaction|submitpackage)", ?"params": ?\[\[?"([0-9a-f]+)"')
 
@@ -143,13 +152,22 @@ PUBLISHED = re.compile(rb'"(?:sendrawtransaction|submitpackage)", ?"params": ?\[
 class WorldChain:
     """Coins for wallets, and clients for processes."""
 
-    def __init__(self, world: World, blocks: int) -> None:
+    def __init__(self, world: World, blocks: int, bitcoinds: int = 1) -> None:
         """`blocks` beyond the first hundred are coins of 50 BTC that can be given away."""
         self.node = EmbeddedNode(world.now, datadir=world.directory, blocks=blocks)
         self.on_publish: Callable[[str, bytes], None] = lambda *_: None  # whose wallet, and the transaction
         self.bitcoind = FaultyBitcoind(self.node, HUB, world.random("bitcoind faults"))  # of the hub
+        fallbacks = (
+            FaultyBitcoind(self.node, NO_WALLET, world.random(f"fallback {n}")) for n in range(1, bitcoinds)
+        )
+        self.bitcoinds = [self.bitcoind, *fallbacks]
         self.sender: str | None = None  # whose call is being answered
         self._world = world
+
+    @property
+    def failures(self) -> int:
+        """Calls of the hub that a fault has failed."""
+        return sum(each.failures for each in self.bitcoinds)
 
     def endow(self, wallets: dict[str, tuple[int, int]]) -> None:
         """A wallet for each name, with so many coins of so many sat; in the next block."""
@@ -163,27 +181,41 @@ class WorldChain:
             call(self.node.session(MINER), "sendmany", ["", amounts])
         self.node.mine(1)
 
-    def client(self, wallet: str, runtime: WorldRuntime) -> tuple[ChainClient, Hints]:
+    def client(
+        self, wallet: str, runtime: WorldRuntime, config: BackendConfig | None = None
+    ) -> tuple[ChainClient, Hints]:
         """The production client and its notices, both gone with the process."""
+        if wallet == HUB and config is not None and len(self.bitcoinds) > 1:
+            servers = [
+                Server(f"bitcoind{n + 1}", *self._connect(wallet, runtime, n))
+                for n in range(len(self.bitcoinds))
+            ]
+            several = Bitcoinds(runtime, config, servers)
+            return several, several
+        return self._connect(wallet, runtime, 0)
+
+    def _connect(self, wallet: str, runtime: WorldRuntime, index: int) -> tuple[Bitcoind, Hints]:
+        bitcoind = self.bitcoinds[index] if wallet == HUB else None
+        chance = self._world.random(f"chain {wallet} {runtime.process.life}{'+' * index}")
         line = _Line(
-            partial(self._answer, wallet),
+            partial(self._answer, wallet, bitcoind),
             runtime,
-            self._world.random(f"chain {wallet} {runtime.process.life}"),
+            chance,
             partial(self.on_publish, wallet),
+            bitcoind,
         )
         hints = self.node.hints()
         runtime.process.detach.append(hints.close)
-        return Bitcoind(BitcoindRpc(line, lambda: ("", ""), wallet=wallet)), _Notices(
-            hints, self.bitcoind
-        ) if wallet == HUB else hints
+        client = Bitcoind(BitcoindRpc(line, lambda: ("", ""), wallet=wallet))
+        return client, hints if bitcoind is None else _Notices(hints, bitcoind)
 
-    def _answer(self, caller: str, body: bytes, wallet: str | None) -> tuple[int, bytes]:
+    def _answer(
+        self, caller: str, bitcoind: FaultyBitcoind | None, body: bytes, wallet: str | None
+    ) -> tuple[int, bytes]:
         self.sender = caller
         try:
             return (
-                self.bitcoind.answer(body, wallet)
-                if caller == HUB
-                else answer(body, self.node.session(wallet))
+                answer(body, self.node.session(wallet)) if bitcoind is None else bitcoind.answer(body, wallet)
             )
         finally:
             self.sender = None
@@ -202,7 +234,7 @@ class _Notices:
     async def next(self) -> bytes | None:
         while True:
             hint = await self._hints.next()
-            if not self._bitcoind.is_down:
+            if not (self._bitcoind.is_down or self._bitcoind.is_frozen):
                 return hint
 
     def close(self) -> None:
@@ -218,11 +250,13 @@ class _Line:
         runtime: WorldRuntime,
         chance: random.Random,
         published: Callable[[bytes], None],
+        bitcoind: FaultyBitcoind | None,
     ) -> None:
         self._answer = answer
         self._process = runtime.process
         self._random = chance
         self._published = published
+        self._bitcoind = bitcoind
 
     async def post(
         self, path: str, body: bytes, headers: dict[str, str], timeout_s: float
@@ -230,6 +264,11 @@ class _Line:
         for tx in PUBLISHED.findall(body):
             self._published(bytes.fromhex(tx.decode()))
         await asyncio.sleep(self._random.uniform(*RPC_LATENCY_S))
+        if self._bitcoind is not None and self._bitcoind.is_frozen:
+            self._bitcoind.failures += 1
+            async with asyncio.timeout(timeout_s):
+                while self._bitcoind.is_frozen:  # noqa: ASYNC110 - virtual time
+                    await asyncio.sleep(THAW_POLL_S)
         if self._process.is_over:
             raise asyncio.CancelledError
         _, _, name = path.partition("/wallet/")

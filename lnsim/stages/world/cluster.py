@@ -192,7 +192,7 @@ class WorldCluster:
         self._terms += 1
         fees = replace(config.fees, base_msat=config.fees.base_msat + more_msat)
         config = replace(config, fees=fees, link=f"unix:{_link(runtime.process.name)}")
-        client, hints = self._ground.chain.client(config.bitcoind.wallet, runtime)
+        client, hints = self._ground.chain.client(config.bitcoind.wallet, runtime, config)
         backend = Backend(runtime, config, client, store, release(), hints, accept_older=self._accepts_older)
         self._excuse_failed_start(runtime, backend)
         window_bytes = self._world.random("credit").choice(WINDOWS_BYTES)
@@ -207,11 +207,11 @@ class WorldCluster:
 
     def _excuse_failed_start(self, runtime: WorldRuntime, backend: Backend) -> None:
         """A start that bitcoind answers with errors may end the process; its supervisor tries again."""
-        otherwise, bitcoind = runtime.process.may_end_with, self._ground.chain.bitcoind
-        failures = bitcoind.failures
+        otherwise, chain = runtime.process.may_end_with, self._ground.chain
+        failures = chain.failures
         runtime.process.may_end_with = lambda error: (
             otherwise(error)
-            or (isinstance(error, Refused) and backend is not self._started and bitcoind.failures > failures)
+            or (isinstance(error, Refused) and backend is not self._started and chain.failures > failures)
         )
 
     def _frontend(self, runtime: WorldRuntime) -> Program:

@@ -41,7 +41,7 @@ class WorldHost:
         self.builtin: BuiltinFunds | None = None  # where the hub has the built-in wallet
         self._hub = hub
         self._node = chain.node
-        self._bitcoind = chain.bitcoind
+        self._bitcoind, self._bitcoinds = chain.bitcoind, chain.bitcoinds
         self._wallet = chain.bitcoind.load_wallet()
         self._backends = backends
         self._copy = hub.directory.with_name(f"{HUB}.copy")
@@ -54,8 +54,15 @@ class WorldHost:
     def rpc_errors(self, share: float, methods: Collection[str]) -> AbstractContextManager[None]:
         return self._bitcoind.rpc_errors(share, methods)
 
-    def bitcoind_down(self) -> AbstractContextManager[None]:
-        return self._bitcoind.down()
+    def bitcoind_down(self, *, freezes: bool = False) -> AbstractContextManager[None]:
+        hub = self._backends().get(HUB)
+        statuses = [] if hub is None or hub.bitcoinds is None else hub.bitcoinds.statuses
+        in_use = next((n for n, each in enumerate(statuses) if each.is_in_use), 0)
+        return self._bitcoinds[in_use].down(freezes=freezes)
+
+    @property
+    def has_sound_bitcoind(self) -> bool:
+        return not all(each.is_faulty for each in self._bitcoinds)
 
     def wallet_fault(self, how: str) -> AbstractContextManager[None]:
         return self._bitcoind.wallet_fault(how)

@@ -82,7 +82,7 @@ class WorldStage(Stage):
         self._specs = hosted(scenario)
         purses = wallets(scenario.topology)
         blocks = MINED + sum(coins * sat for coins, sat in purses.values()) // COINBASE_SAT
-        self._chain = WorldChain(self.world, blocks)
+        self._chain = WorldChain(self.world, blocks, scenario.topology.cluster.bitcoinds)
         self._purse = purses[HUB] if wallet_kind(scenario) == "builtin" else None
         self._chain.endow(purses | {HUB: (0, 0)} if self._purse else purses)
         self.chain = self._control = chain_control.embedded(self._chain.node)
@@ -134,7 +134,7 @@ class WorldStage(Stage):
     async def stop(self) -> None:
         if self._auditing is not None:
             self._auditing.cancel()
-        if failures := self._chain.bitcoind.failures:
+        if failures := self._chain.failures:
             self.recorder.count("bitcoind.failed_calls", failures)
         await self._read_worker()
         await self._peers.stop()

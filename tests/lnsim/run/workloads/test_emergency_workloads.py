@@ -3,6 +3,7 @@
 from contextlib import contextmanager
 
 import pytest
+from msgspec.structs import replace
 
 from lnsim.commands.run.show import Quiet
 from lnsim.commands.world_run import run_world
@@ -19,6 +20,7 @@ from lnsim.scenario.model import (
     WalletSpec,
 )
 from node.backend.api.calls.cluster_calls import ClusterCalls
+from node.backend.chain.bitcoind import failover
 from node.backend.recovery.recovery import Recovery
 from node.errors import Refused
 from node.payment import htlc, relay
@@ -33,8 +35,8 @@ TOPOLOGY = Topology(
 )
 
 
-def scenario(*workloads, duration_s=4, modes=("world",)):
-    return Scenario(duration_s=duration_s, topology=TOPOLOGY, workloads=workloads, modes=modes)
+def scenario(*workloads, duration_s=4, modes=("world",), topology=TOPOLOGY):
+    return Scenario(duration_s=duration_s, topology=topology, workloads=workloads, modes=modes)
 
 
 def run(*workloads, **more):
@@ -141,3 +143,13 @@ def test_a_recovery_that_takes_up_no_channel_is_found():
 def test_a_wrong_field_is_named(wrong, complaint):
     with pytest.raises(Refused, match=complaint):
         check(wrong)
+
+
+def test_htlcs_are_claimed_through_the_second_bitcoind_and_a_hub_that_does_not_fail_over_is_found():
+    stuck, killed = wl.StuckHtlcs(group="peers", htlcs=2), wl.BitcoindRestart(start_s=1, for_s=20)
+    two = replace(TOPOLOGY, cluster=replace(TOPOLOGY.cluster, bitcoinds=2))
+    result = run(stuck, killed, topology=two)
+    assert (result.complaints, result.metrics["bitcoind.failovers"]) == ([], 1)
+    assert result.metrics["closes.stuck_htlcs"] == 2
+    with planted(failover, "_in_use", lambda *_: 0):
+        assert "the hub fails over to another bitcoind" in violated(run(killed, topology=two, duration_s=10))
