@@ -130,9 +130,8 @@ def expected(progress: Progress, width: int) -> list[Text]:
     for each in progress.standings:
         now = "" if each.value is None else f"{each.value:.4g}"
         sign = ("✓ ", style.GOOD) if each.holds else ("✗ ", style.BAD) if each.is_final else ("· ", style.DIM)
-        lines.append(
-            Text.assemble(sign, (f"{each.text:<{width - 12}}", style.TEXT), (f"{now:>10}", style.STRONG))
-        )
+        text = fit(Text.assemble(sign, (each.text, style.TEXT)), width - len(now) - 1)
+        lines.append(text.append(f" {now}", style.STRONG))
     return lines or [Text("only the invariants", style.DIM)]
 
 

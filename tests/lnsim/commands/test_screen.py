@@ -40,6 +40,7 @@ def test_a_screen_says_how_the_run_stands(width, height):
     text = render(screen.scene(run), width, height).plain
     assert len(text.splitlines()) == height
     assert max(map(cell_len, text.splitlines())) == width
+    assert " 2 │" in text, "where an expectation stands"
     for words in (
         "5 of 20 s",
         "Shops pay.",
