@@ -1,6 +1,6 @@
 """What the types of a scenario can't say: names that must exist, values that must fit each other."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 from itertools import chain, islice
 from pathlib import Path
@@ -9,7 +9,12 @@ from typing import Any, assert_never
 import msgspec
 
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.clusters import cluster_complaints, clustered, other_processes
+from lnsim.scenario.clusters import (
+    cluster_complaints,
+    cluster_only,
+    clustered,
+    other_processes,
+)
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.metrics import FORWARDS, closest, is_metric
 from lnsim.scenario.model import (
@@ -21,6 +26,7 @@ from lnsim.scenario.model import (
     OURS,
     BetweenSpec,
     ChannelsSpec,
+    Complaints,
     PeersSpec,
     Scenario,
     Topology,
@@ -71,7 +77,7 @@ def check(scenario: Scenario) -> None:
         raise Refused("\n".join(lines[:MAX_COMPLAINTS]))
 
 
-def _lines(scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _lines(scenario: Scenario) -> Complaints:
     """What is wrong in a workload may have others of its fields look wrong, too: the first is told."""
     names = {WARMUP.rstrip(".")} if scenario.warmup_s else set[str]()
     if scenario.warmup_s >= scenario.duration_s:
@@ -102,7 +108,7 @@ def _expectation(line: str, scenario: Scenario) -> str:
     )
 
 
-def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _topology(scenario: Scenario) -> Complaints:
     topology = scenario.topology
     if not scenario.modes or not set(scenario.modes) <= set(MODES):
         yield "modes", f"a list of {' and '.join(MODES)}"
@@ -142,17 +148,17 @@ def _topology(scenario: Scenario) -> Iterator[tuple[str, str]]:
     yield from _settings("topology.cluster.channels", cluster.channels, ChannelConfig)
     yield from _settings("topology.cluster.backend", cluster.backend, BackendConfig, SET_BY_THE_RUN)
     if cluster.tor is not None:
-        if scenario.modes != ("cluster",):
-            yield "modes", "[cluster] where topology.cluster.tor is set: world mode has no Tor"
+        yield from cluster_only(scenario, "topology.cluster.tor is set", "has no Tor")
         yield from _settings("topology.cluster.tor.service", cluster.tor.service, Service, OURS_OF_TOR)
         yield from _settings("topology.cluster.tor.check", cluster.tor.check, Check)
 
 
-def supply_complaints(topology: Topology) -> Iterator[tuple[str, str]]:
+def supply_complaints(topology: Topology) -> Complaints:
     """A regtest chain has only so many coins."""
-    funded = [spec for spec in topology.peers.values() if spec.channels is not None]
+    groups = topology.peers.values()
+    star_sat = sum(it.count * it.channels.each * it.channels.capacity_sat for it in groups if it.channels)
     between_sat = sum(edge.spec.capacity_sat for edge in edges(topology))
-    if sum(_funding_sat(spec) for spec in funded) + between_sat > MAX_TOTAL_SAT:
+    if star_sat + between_sat > MAX_TOTAL_SAT:
         yield "topology.peers", f"at most {MAX_TOTAL_SAT:,} sat in all channels: a regtest chain has no more"
     needed_sat = sum(coins * sat for coins, sat in wallets(topology).values())
     if needed_sat > MAX_COINS_SAT:
@@ -160,7 +166,7 @@ def supply_complaints(topology: Topology) -> Iterator[tuple[str, str]]:
         yield "topology.channels", f"{too_much}; use fewer or smaller channels"
 
 
-def _balances(scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _balances(scenario: Scenario) -> Complaints:
     """The opener of a channel pays its first commitment's fee out of what it keeps."""
     topology = scenario.topology
     terms: dict[str, ChannelsSpec | BetweenSpec] = {
@@ -180,7 +186,7 @@ def _balances(scenario: Scenario) -> Iterator[tuple[str, str]]:
             yield f"{path}.balance", f"{short}; lower balance or raise capacity_sat"
 
 
-def _peer_settings(path: str, spec: PeersSpec) -> Iterator[tuple[str, str]]:
+def _peer_settings(path: str, spec: PeersSpec) -> Complaints:
     if spec.latency_s and (spec.implementation != OURS or spec.frontends):
         yield f"{path}.latency_s", f"only for peers that run {OURS} without frontends; leave it out"
     for field, settings, kind in (
@@ -192,7 +198,7 @@ def _peer_settings(path: str, spec: PeersSpec) -> Iterator[tuple[str, str]]:
         yield from _settings(f"{path}.{field}", settings, kind)
 
 
-def _wallet(scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _wallet(scenario: Scenario) -> Complaints:
     if (kind := scenario.topology.cluster.wallet_kind) is not None:
         yield from _one_of("topology.cluster.wallet_kind", kind, WALLET_KINDS)
     wallet = scenario.topology.cluster.wallet
@@ -205,7 +211,7 @@ def _wallet(scenario: Scenario) -> Iterator[tuple[str, str]]:
         yield "topology.cluster.wallet", f"holds {total_sat:,} sat; it needs {limits}"
 
 
-def _neighbour(path: str, spec: PeersSpec, scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _neighbour(path: str, spec: PeersSpec, scenario: Scenario) -> Complaints:
     """A group whose nodes are not ours."""
     if spec.implementation not in IMPLEMENTATIONS:
         yield f"{path}.implementation", f"one of {', '.join(IMPLEMENTATIONS)}"
@@ -213,17 +219,12 @@ def _neighbour(path: str, spec: PeersSpec, scenario: Scenario) -> Iterator[tuple
         yield f"{path}.channels", "{} for channels with the hub, or name the group in topology.channels"
     if spec.through != DIRECT:
         yield f"{path}.through", "other implementations cannot connect through Tor"
-    if scenario.modes != ("cluster",):
-        yield (
-            "modes",
-            f"[cluster] where there is {spec.implementation}: world mode runs only this implementation",
-        )
+    yield from cluster_only(scenario, f"there is {spec.implementation}", "runs only this implementation")
 
 
-def _bitcoind(scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _bitcoind(scenario: Scenario) -> Complaints:
     """What a real one can't be told."""
-    if scenario.modes != ("cluster",):
-        yield "modes", "[cluster] where topology.chain.bitcoind is set: world mode has no real bitcoind"
+    yield from cluster_only(scenario, "topology.chain.bitcoind is set", "has no real bitcoind")
     if scenario.topology.chain.min_feerate_per_kw is not None:
         yield "topology.chain.min_feerate_per_kw", "a real bitcoind fills its blocks by itself"
     for number, workload in enumerate(scenario.workloads):
@@ -231,7 +232,7 @@ def _bitcoind(scenario: Scenario) -> Iterator[tuple[str, str]]:
             yield f"workloads[{number}].run", "a real bitcoind estimates fees by itself; leave fee_spike out"
 
 
-def _between(spec: BetweenSpec, scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _between(spec: BetweenSpec, scenario: Scenario) -> Complaints:
     known = (wl.HUB, *scenario.topology.peers)
     if strangers := [name for name in spec.of if name not in known]:
         yield "of", f'"{strangers[0]}" is not a group; use one of {", ".join(known)}'
@@ -248,31 +249,32 @@ def _between(spec: BetweenSpec, scenario: Scenario) -> Iterator[tuple[str, str]]
         yield "of", f"at most {MAX_BETWEEN:,} channels"
 
 
-def _funding_sat(spec: PeersSpec) -> int:
-    assert spec.channels is not None
-    return spec.count * spec.channels.each * spec.channels.capacity_sat
-
-
 def _settings(
     path: str, settings: dict[str, Any], kind: type[Any], ours: AbstractSet[str] = frozenset()
-) -> Iterator[tuple[str, str]]:
+) -> Complaints:
     for key in sorted(ours & set(settings)):
         yield f"{path}.{key}", "is set by the run itself"
     try:
         msgspec.convert(settings, kind)
     except msgspec.ValidationError as error:
-        message, _, where = str(error).partition(" - at `")
-        yield f"{path}{where.rstrip('`').removeprefix('$')}", message
+        message, where = located(error, path)
+        yield where, message
 
 
-def _workload(workload: wl.Workload, scenario: Scenario) -> Iterator[tuple[str, str]]:
+def located(error: msgspec.ValidationError, within: str = "") -> tuple[str, str]:
+    """What is wrong, and the path of its field."""
+    message, _, where = str(error).partition(" - at `$")
+    return message, within + where.rstrip("`")
+
+
+def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
     if workload.start_s >= scenario.duration_s:
         yield "start_s", f"has to be before the end of the scenario at {scenario.duration_s:g} s"
     match workload:
         case wl.Payments():
             yield from _payments(workload, scenario)
         case wl.Script():
-            yield from _payers(workload.payers, scenario)
+            yield from _payers("payers", workload.payers, scenario)
             try:
                 load_script(Path(workload.file))
             except Refused as error:
@@ -280,8 +282,10 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Iterator[tuple[str, 
         case wl.Hodl():
             yield from _ends(workload, scenario)
             yield from _ours("payees", workload.payees, scenario, HOLDING)
-        case wl.ConnectionChurn() | wl.ReconnectStorm() | wl.SyncStorm():
-            yield from _group(workload.group, scenario, light=None if _any_peer(workload) else True)
+        case wl.ConnectionChurn() | wl.SyncStorm():
+            yield from _group(workload.group, scenario, light=True)
+        case wl.ReconnectStorm():  # connections of whole nodes can be cut as well
+            yield from _group(workload.group, scenario, light=None)
         case wl.GossipStorm():
             yield from _group(workload.group, scenario, light=True)
             if scenario.topology.graph is None:
@@ -321,7 +325,7 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Iterator[tuple[str, 
             assert_never(workload)
 
 
-def _host_fault(workload: wl.BitcoindFault | wl.DataLoss, scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _host_fault(workload: wl.BitcoindFault | wl.DataLoss, scenario: Scenario) -> Complaints:
     yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
     if isinstance(workload, wl.WalletFault):
         yield from _one_of("how", workload.how, WALLET_FAULTS)
@@ -343,21 +347,19 @@ def _host_fault(workload: wl.BitcoindFault | wl.DataLoss, scenario: Scenario) ->
             yield "run", "at most one data_loss in a scenario"
 
 
-def _of_peers(
-    workload: wl.InvalidHtlcs | wl.PeerOffline | wl.Withdraw, scenario: Scenario
-) -> Iterator[tuple[str, str]]:
+def _of_peers(workload: wl.InvalidHtlcs | wl.PeerOffline | wl.Withdraw, scenario: Scenario) -> Complaints:
     yield from _group(workload.group, scenario, light=False)
     yield from _simulated("group", (workload.group,), scenario)
     if isinstance(workload, wl.InvalidHtlcs):
         yield from _ways(workload.ways, wl.InvalidHtlcs(group="").ways)
 
 
-def _world_only(field: str, what: str, scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _world_only(field: str, what: str, scenario: Scenario) -> Complaints:
     if scenario.modes != ("world",):
         yield field, f"{what} exists in world mode only; write `modes: [world]`"
 
 
-def _one_of(field: str, value: str, known: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+def _one_of(field: str, value: str, known: tuple[str, ...]) -> Complaints:
     if value not in known:
         yield field, f'"{value}" is not one of {", ".join(known)}'
 
@@ -370,7 +372,7 @@ def _exposed(workload: wl.Kill | wl.Restart | wl.Pause, scenario: Scenario) -> t
     return (wl.ANY_FRONTEND, *backends, *frontends(scenario), *other_processes(topology), *peers)
 
 
-def _simulated(field: str, groups: tuple[str, ...], scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _simulated(field: str, groups: tuple[str, ...], scenario: Scenario) -> Complaints:
     """For what no API offers: somebody within the peer's process does it."""
     yield from _ours(field, groups, scenario)
     for name in groups:
@@ -381,7 +383,7 @@ def _simulated(field: str, groups: tuple[str, ...], scenario: Scenario) -> Itera
             )
 
 
-def _stages(workload: wl.Payments, scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _stages(workload: wl.Payments, scenario: Scenario) -> Complaints:
     if workload.users is not None:
         yield "users", "stages set a rate; leave users out"
     if workload.duration_s is not None or workload.ramp_s:
@@ -390,7 +392,7 @@ def _stages(workload: wl.Payments, scenario: Scenario) -> Iterator[tuple[str, st
         yield "stages", f"they end at {until_s:g} s, and the scenario at {scenario.duration_s:g} s"
 
 
-def _names(workload: wl.Workload, taken: set[str]) -> Iterator[tuple[str, str]]:
+def _names(workload: wl.Workload, taken: set[str]) -> Complaints:
     """What metrics begin with."""
     if not isinstance(workload, wl.Payments | wl.Script):
         return
@@ -404,7 +406,7 @@ def _names(workload: wl.Workload, taken: set[str]) -> Iterator[tuple[str, str]]:
 
 def _ours(
     field: str, groups: Iterable[str], scenario: Scenario, able: AbstractSet[str] = frozenset({OURS})
-) -> Iterator[tuple[str, str]]:
+) -> Complaints:
     """For what nodes of other implementations are not told to do, but for those that are `able`."""
     for name in groups:
         spec = scenario.topology.peers.get(name)
@@ -415,7 +417,7 @@ def _ours(
             )
 
 
-def _by_force(workload: wl.ByForce, scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _by_force(workload: wl.ByForce, scenario: Scenario) -> Complaints:
     yield from _group(workload.group, scenario, light=False)
     if not isinstance(workload, wl.ForceClose):
         yield from _simulated("group", (workload.group,), scenario)
@@ -447,17 +449,12 @@ def _by_force(workload: wl.ByForce, scenario: Scenario) -> Iterator[tuple[str, s
         )
 
 
-def _ways(ways: tuple[str, ...], known: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+def _ways(ways: tuple[str, ...], known: tuple[str, ...]) -> Complaints:
     if not ways or not set(ways) <= set(known):
         yield "ways", f"a list of {', '.join(known)}"
 
 
-def _any_peer(workload: wl.Workload) -> bool:
-    """Connections of whole nodes can be cut as well."""
-    return isinstance(workload, wl.ReconnectStorm)
-
-
-def _payments(workload: wl.Payments, scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _payments(workload: wl.Payments, scenario: Scenario) -> Complaints:
     yield from _ends(workload, scenario)
     if workload.stages:
         yield from _stages(workload, scenario)
@@ -483,10 +480,10 @@ def _payments(workload: wl.Payments, scenario: Scenario) -> Iterator[tuple[str, 
             yield "multipart", f"payers with two channels or more; topology.peers.{name}.channels.each is 1"
 
 
-def _ends(workload: wl.Payments | wl.Hodl, scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _ends(workload: wl.Payments | wl.Hodl, scenario: Scenario) -> Complaints:
     """Who pays whom: two different nodes must be among them."""
-    for field, names in (("payers", workload.payers), ("payees", workload.payees)):
-        yield from ((field, complaint) for _, complaint in _payers(names, scenario))
+    yield from _payers("payers", workload.payers, scenario)
+    yield from _payers("payees", workload.payees, scenario)
     if workload.amount_msat[0] > workload.amount_msat[1]:
         yield "amount_msat", "the smaller amount first"
     known = {*workload.payers, *workload.payees} & {wl.HUB, *scenario.topology.peers}
@@ -494,30 +491,27 @@ def _ends(workload: wl.Payments | wl.Hodl, scenario: Scenario) -> Iterator[tuple
         yield "payees", "somebody other than the payer"
 
 
-def _payers(names: tuple[str, ...], scenario: Scenario) -> Iterator[tuple[str, str]]:
+def _payers(field: str, names: tuple[str, ...], scenario: Scenario) -> Complaints:
     """Whoever can pay, and be paid."""
     if not names:
-        yield "payers", f"a list of groups with channels, or {wl.HUB}"
+        yield field, f"a list of groups with channels, or {wl.HUB}"
     for name in names:
         if name != wl.HUB:
-            yield from (("payers", complaint) for _, complaint in _group(name, scenario, light=False))
+            yield from ((field, complaint) for _, complaint in _group(name, scenario, light=False))
 
 
-def _group(name: str, scenario: Scenario, *, light: bool | None) -> Iterator[tuple[str, str]]:
+def _group(name: str, scenario: Scenario, *, light: bool | None) -> Complaints:
     peers: dict[str, PeersSpec] = scenario.topology.peers
     fitting = [each for each, spec in peers.items() if light is None or (spec.channels is None) == light]
     if name not in fitting:
         kind = {True: "without channels", False: "with channels", None: "of peers"}[light]
-        yield "group", f'"{name}" is not a group {kind}; there {_are(fitting)}'
+        there = f"are {', '.join(fitting)}" if fitting else "is none"
+        yield "group", f'"{name}" is not a group {kind}; there {there}'
 
 
-def _process(what: str, known: Iterable[str]) -> Iterator[tuple[str, str]]:
+def _process(what: str, known: Iterable[str]) -> Complaints:
     if what not in known:
         yield "what", f'"{what}" is not a process of this scenario; use one of {", ".join(known)}'
-
-
-def _are(names: list[str]) -> str:
-    return f"are {', '.join(names)}" if names else "is none"
 
 
 def frontends(scenario: Scenario) -> tuple[str, ...]:

@@ -1,9 +1,7 @@
 """Clusters in a scenario beyond one backend with its frontends: a standby, and peers that are clusters themselves."""
 
-from collections.abc import Iterator
-
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.model import DIRECT, OURS, ClusterSpec, PeersSpec, Scenario, Topology
+from lnsim.scenario.model import DIRECT, OURS, ClusterSpec, Complaints, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import node_names
 
 MAX_CLUSTERS = 16  # beside the node under test: each is several processes of a hundred megabytes
@@ -33,8 +31,7 @@ def other_processes(topology: Topology) -> list[str]:
     ]
 
 
-def cluster_complaints(scenario: Scenario) -> Iterator[tuple[str, str]]:
-    """Paths of fields, each with what it should be."""
+def cluster_complaints(scenario: Scenario) -> Complaints:
     if not scenario.topology.cluster.frontends:
         yield from _standalone(scenario)
     groups, has_standby = clustered(scenario.topology), scenario.topology.cluster.standby
@@ -59,14 +56,16 @@ def cluster_complaints(scenario: Scenario) -> Iterator[tuple[str, str]]:
                 yield "modes", f"{IN_THE_WORLD} can't be given a slow disk"
 
 
-def _standalone(scenario: Scenario) -> Iterator[tuple[str, str]]:
-    """With `frontends: 0` the node is one process, called backend."""
-    cluster, remedy = (
-        scenario.topology.cluster,
-        "needs frontends; set topology.cluster.frontends to 1 or more",
-    )
+def cluster_only(scenario: Scenario, where: str, why: str) -> Complaints:
     if scenario.modes != ("cluster",):
-        yield "modes", "[cluster] where topology.cluster.frontends is 0: world mode has no standalone hub"
+        yield "modes", f"[cluster] where {where}: world mode {why}"
+
+
+def _standalone(scenario: Scenario) -> Complaints:
+    """With `frontends: 0` the node is one process, called backend."""
+    cluster = scenario.topology.cluster
+    remedy = "needs frontends; set topology.cluster.frontends to 1 or more"
+    yield from cluster_only(scenario, "topology.cluster.frontends is 0", "has no standalone hub")
     for field in ("standby", "tor", "max_connections"):
         if getattr(cluster, field) != getattr(ClusterSpec(), field):
             yield f"topology.cluster.{field}", remedy

@@ -1,13 +1,13 @@
 """Electrum is a leaf of the network: what it gets where a scenario is silent, and what a scenario can't ask of it."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from itertools import chain
 from typing import Any
 
 from msgspec.structs import replace
 
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.model import BetweenSpec, ChannelsSpec, Scenario, Topology
+from lnsim.scenario.model import BetweenSpec, ChannelsSpec, Complaints, Scenario, Topology
 from lnsim.scenario.network import node_names, pairs_of
 from node.errors import Refused
 
@@ -20,7 +20,6 @@ RESERVE_SHARE = 100  # this part of a capacity stays on either side
 
 Terms = ChannelsSpec | BetweenSpec
 Written = Mapping[str, Any]  # a part of the file as it stands there, without defaults
-Complaints = Iterator[tuple[str, str]]
 
 
 def leaves(topology: Topology) -> frozenset[str]:

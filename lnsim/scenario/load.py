@@ -10,7 +10,7 @@ from typing import Any, cast, get_args, get_origin, get_type_hints
 import msgspec
 import yaml
 
-from lnsim.scenario.check import check
+from lnsim.scenario.check import check, located
 from lnsim.scenario.foreign import check_leaves
 from lnsim.scenario.model import PeersSpec, Scenario
 from lnsim.scenario.network import whole
@@ -160,12 +160,6 @@ def _explain(error: msgspec.ValidationError, raw: Any) -> str:
     if "Invalid value" in message and path.endswith(".run"):
         message += f"; known workloads: {', '.join(sorted(WORKLOADS))}"
     return f"{path.removeprefix('.') or 'top level'}: {message}"
-
-
-def located(error: msgspec.ValidationError, within: str = "") -> tuple[str, str]:
-    """What is wrong, and the path of its field."""
-    message, _, where = str(error).partition(" - at `$")
-    return message, within + where.rstrip("`")
 
 
 def _fields(raw: Any, keys: Sequence[str | int]) -> list[str]:

@@ -1,5 +1,6 @@
 """A scenario as values: what is built, what happens to it and when, and what must be true of the run."""
 
+from collections.abc import Iterator
 from typing import Annotated, Any
 
 from msgspec import Meta, Struct
@@ -21,6 +22,7 @@ MORTAL = frozenset({"lnd"})  # may be killed in a run: it was seen to go on wher
 HOLDING = frozenset({OURS, "ldk"})  # may be told to keep a payment for a while
 DIRECT, ONION = "direct", "onion"  # how peers get to the node
 
+Complaints = Iterator[tuple[str, str]]  # paths of fields, each with what it should be
 Count = Annotated[int, Meta(ge=0)]
 Positive = Annotated[int, Meta(gt=0)]
 Seconds = Annotated[float, Meta(ge=0)]

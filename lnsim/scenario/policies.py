@@ -6,13 +6,11 @@ from itertools import chain
 
 from msgspec import Struct, convert
 
-from lnsim.scenario.model import OURS, BetweenSpec, FeeRule, Topology
+from lnsim.scenario.model import OURS, BetweenSpec, Complaints, FeeRule, Topology
 from lnsim.scenario.network import edges, node_names, pairs_of
 from lnsim.scenario.workloads import HUB
 from node.errors import Refused
 from node.payment import terms
-
-Complaints = Iterator[tuple[str, str]]
 
 
 class End(Struct, frozen=True):
@@ -87,7 +85,6 @@ def _ours(topology: Topology) -> set[str]:
 
 
 def policy_complaints(topology: Topology) -> Complaints:
-    """Paths of fields, each with what it should be."""
     yield from _names(topology)
     declared, ours = list(_declared(topology)), _ours(topology)
     nodes = {end.node for end in declared}
