@@ -90,7 +90,6 @@ class Cashier:
         self._context = context
         self._recorder = context.stage.recorder
         self._name = name
-        self._names = {node_id: each for each, node_id in context.ledger.node_ids.items()}
         self._timeout_s = timeout_s
         scenario = context.stage.scenario
         self._scopes = (ALL, f"{name}.") if name else (ALL,)
@@ -174,7 +173,9 @@ class Cashier:
                 (details,) = await node.call("paymentdetails", payment_hash=result["payment_hash"])
                 settled = (each for each in details["attempts"] if each["status"] == "settled")
                 paths = [[hop["node_id"] for hop in each["hops"]] for each in settled]
-        return "|".join(">".join([payer, *(self._names.get(hop, hop) for hop in path)]) for path in paths)
+        return "|".join(
+            ">".join([payer, *(self._context.ledger.names.get(hop, hop) for hop in path)]) for path in paths
+        )
 
     def _log(self, due_s: float, payment: Payment, outcome: Outcome, route: str = "") -> None:
         if (log := self._context.payment_log) is None:
@@ -233,13 +234,9 @@ class Cashier:
         return min(high, most) if low <= most and largest else 0
 
     def _book(self, payment: Payment, amount_msat: int, result: dict[str, Any], service_s: float) -> Outcome:
-        ledger, payment_hash = self._context.ledger, result["payment_hash"]
-        if result["status"] != "settled":
-            ledger.failed(payment.payer, payment.payee, payment_hash)
-            return Outcome("failed", amount_msat, reason=str(result.get("reason") or "no reason given"))
-        fee_msat = int(result["fee_msat"] or 0)
-        ledger.settled(payment.payer, payment.payee, amount_msat, fee_msat, payment_hash)
-        return Outcome("settled", amount_msat, fee_msat, service_s=service_s)
+        if self._context.ledger.book(payment.payer, payment.payee, amount_msat, result):
+            return Outcome("settled", amount_msat, int(result["fee_msat"] or 0), service_s=service_s)
+        return Outcome("failed", amount_msat, reason=str(result.get("reason") or "no reason given"))
 
 
 async def _timed(call: Awaitable[dict[str, Any]]) -> tuple[dict[str, Any], float]:

@@ -78,9 +78,7 @@ def capacity(
     file = find(file)
     scenario = load(file, set_ or ())
     rate_of(scenario)
-    where = Where.of(
-        world=world, target=target, chain=chain, chain_cookie=chain_cookie, ray="", listen="", web=False
-    )
+    where = Where.of(world, target, chain, chain_cookie)
     if report is not None:
         writable(report, "--report")
     chosen = chosen_seed(seed, scenario.seed)

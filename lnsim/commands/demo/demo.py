@@ -140,6 +140,8 @@ class Demo(Run):
             before, after = (replace(each, wallets_msat={}, fees_sat=0) for each in (before, after))
         await super()._check(ledger, before, after, given_up, *more)
         await self.stage.sample()
+        if self._tor is not None:
+            await self._tor.look()
         self._lost = {
             "htlcs_lost": sum(htlcs_left(after).values()),
             "channels_closed": len({channel_id for _, channel_id in lost_channels(before, after, ledger)}),

@@ -93,9 +93,7 @@ def run(
     outputs = [Output.parse(each) for each in out or ()]
     if report is not None:
         writable(report, "--report")
-    where = Where.of(
-        world=world, target=target, chain=chain, chain_cookie=chain_cookie, ray=ray, listen=listen, web=web
-    )
+    where = Where.of(world, target, chain, chain_cookie, ray=ray, listen=listen, web=web)
     chosen = chosen_seed(seed, scenario.seed)
     show = Quiet() if json else Screen() if sys.stdout.isatty() else Lines()
     with payment_log(payments) as log:

@@ -33,14 +33,14 @@ class Where(Struct, frozen=True, kw_only=True):
 
     @staticmethod
     def of(
-        *,
         world: bool,
         target: str,
         chain: str,
         chain_cookie: Path | None,
-        ray: str,
-        listen: str,
-        web: bool,
+        *,
+        ray: str = "",
+        listen: str = "",
+        web: bool = False,
     ) -> "Where":
         """Raises Refused for what makes no sense, or not together."""
         if world and ray:
@@ -126,9 +126,7 @@ async def _in_processes(scenario: Scenario, seed: int, where: Where, origin: Ori
     showing = asyncio.create_task(show.run(run))
     try:
         return await run.run()
-    except (
-        asyncio.CancelledError
-    ):  # Ctrl-C: everything is stopped, and what was measured is told all the same
+    except asyncio.CancelledError:  # Ctrl-C: everything is stopped, and what was measured is told
         return run.broken_off(STOPPED)
     finally:
         showing.cancel()

@@ -86,9 +86,7 @@ def sweep(
         *(word for each in overrides for word in ("--set", each)),
     ]
     try:
-        where = Where.of(
-            world=world, target=target, chain=chain, chain_cookie=chain_cookie, ray="", listen="", web=False
-        )
+        where = Where.of(world, target, chain, chain_cookie)
         planned = plan(find(file), vary[0], overrides)
         first = planned.variants[0].scenario
         _check_mode(planned, where)

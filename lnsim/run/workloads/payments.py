@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from lnsim.run.cashier import Cashier, Payment
-from lnsim.run.context import Context
+from lnsim.run.context import Context, Entry
 from lnsim.run.timing import Slope, ramped, sloping
 from lnsim.scenario.foreign import SAT, leaves, rounded_msat
 from lnsim.scenario.scopes import timed
@@ -74,16 +74,15 @@ class Plan:
         return 0 if name == HUB else self._balance[name]
 
 
-class Workload:
+class Workload(Entry[Payments]):
     """Runs one `payments` entry of a scenario."""
 
+    chance = "who pays whom"
+
     def __init__(self, context: Context, spec: Payments, number: int) -> None:
-        self._context = context
-        self._recorder = context.stage.recorder
-        self._spec = spec
+        super().__init__(context, spec, number)
         payers, payees = context.names(spec.payers), context.names(spec.payees)
-        draw = context.draw(number, "who pays whom")
-        self._plan = Plan(spec, payers, payees, draw, leaves(context.stage.scenario.topology))
+        self._plan = Plan(spec, payers, payees, self._draw, leaves(context.stage.scenario.topology))
         self._when = context.draw(number, "when") if spec.arrivals == "poisson" else None
         self._offered = 0
         stages = {f"{stage.name}.": window for stage, window in timed(spec) if stage.name}

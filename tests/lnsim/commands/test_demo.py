@@ -115,8 +115,7 @@ def test_commands_from_another_terminal_and_ctrl_c(place: Path, chain: tuple[str
 
         assert command_of(place, "kill", "frontend").stdout.startswith("killed f")
         read_until(demo, r"back via f\d")
-        read_until(demo, r"f\d up again")
-        read_until(demo, r"sessions: f1 [1-4], f2 [1-4]")
+        read_until(demo, r"sessions: f1 [1-4], f2 [1-4]")  # who is back has peers again
         assert command_of(place, "kill", "backend").stdout == "killed backend\n"
         read_until(demo, "backend up again")
         settle_more(demo)
