@@ -339,6 +339,7 @@ class BuiltinWallet:
             await self._journal.stored()
             return await self._client.send_raw_transaction(tx, is_child=is_child)
         except RpcError:
+            await self.sync.fresh()  # the error may answer a repeated request, whose first try went through
             if self.tracker.known[txid].height or self.tracker.is_in_mempool(txid):
                 return txid
             self.tracker.set_sent(txid, is_sent=False)

@@ -117,8 +117,10 @@ class Sync:
             tip = self._scanner.state.tip
             try:
                 present = await self._in_mempool(lists=lists)
-            finally:
+            except Refused:
                 await self._scanner.follow()
+                raise
+            await self._scanner.follow()
             if self._scanner.state.tip == tip:
                 self._tracker.set_mempool(present)
                 self.on_way -= present

@@ -9,7 +9,7 @@ from chain_rig import Rig
 from ledgers import sat
 from wallets import ON_BOTH_WALLETS, ONLY_BITCOIND, ONLY_BUILTIN, Watcher, answer, scanned
 
-from node.backend.chain.bitcoind.chain_client import ChainUnavailable
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable, RpcError
 from node.backend.chain.wallet import scanner
 from node.backend.chain.wallet.choice import kind_of, stored_kind
 from node.backend.store.tables import WALLET_TRANSACTIONS
@@ -189,6 +189,20 @@ async def test_a_rejected_withdrawal_is_never_sent_and_an_unanswered_one_is(rig)
     with pytest.raises(Refused, match="may have been sent"):
         await withdraw(rig, 300_000)
     await rig.bench.until(lambda: len(mempool(rig)) == 1)
+
+
+@EMBEDDED
+async def test_a_withdrawal_that_went_out_is_not_reported_as_failed(rig):
+    rig.ledger.give(1_000_000)
+    client = rig.bench.backend.client
+    send = client.send_raw_transaction
+
+    async def fails_afterwards(tx, **options):
+        await send(tx, **options)
+        raise RpcError(-1, "the answer to a second try")
+
+    client.send_raw_transaction = fails_afterwards
+    assert [await withdraw(rig, 300_000)] == mempool(rig)
 
 
 @EMBEDDED
