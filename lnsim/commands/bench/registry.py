@@ -18,6 +18,7 @@ from lnsim.commands.bench import (
     route,
     scale,
     store,
+    wallet,
 )
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.commands.bench.relay import relays
@@ -131,6 +132,16 @@ BENCHMARKS = {
                 Goal(("50000", "start_s"), at_most=30.0),
                 Goal(("50000", "rss_mb"), at_most=2_000.0),
                 Goal(("50000", "blocked_ms"), at_most=50.0),
+            ),
+        ),
+        Benchmark(
+            "wallet",
+            "a full block and coin selection with 10,000 UTXOs",
+            wallet.run,
+            (
+                Goal(("block_cpu_ms",), at_most=50.0),
+                Goal(("blocked_ms",), at_most=20.0),
+                Goal(("selection_ms",), at_most=100.0),
             ),
         ),
         Benchmark("crowd", "20,000 idle peers at four frontends", crowd.run, (Goal(("late",), at_most=0.0),)),

@@ -30,6 +30,7 @@ KEYS = {
     "link": {"messages_per_s"},
     "idle_peer": {"kib"},
     "route": {"p50_ms", "p99_ms"},
+    "wallet": {"block_cpu_ms", "blocked_ms", "selection_ms"},
     "closes": {"urgent_s", "blocked_ms", "turn_cpu_ms"},
 }
 FORWARD_KEYS = {"settled_per_s", "p50_ms", "p99_ms", "backend_cpu_ms", "fsyncs"}
