@@ -17,6 +17,7 @@ PURE = tuple(
     f"node/{package}/"
     for package in (
         "crypto",
+        "wallet",
         "wire",
         "bitcoin",
         "peer",
