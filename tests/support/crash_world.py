@@ -9,6 +9,8 @@ import shutil
 
 import msgspec
 from crash_frontend import Connection, Frontend
+from ledgers import sat
+from wallets import GAP_LIMIT, rpc, scanned, setting
 
 from lnsim.chain.embedded import EmbeddedNode
 from node.backend.backend import Backend
@@ -27,7 +29,7 @@ SLOWEST_TURNS = 4  # that a message or a sync takes
 NAMES = "ABC"
 PAIRS = ("AB", "BC")
 PAY_TASK, OPEN_TASK = "pay", "opening"  # of users: wait for what may not come
-FOREVER = frozenset(("journal", "chain", "sweep", PAY_TASK, OPEN_TASK))
+FOREVER = frozenset(("journal", "chain", "sweep", "builtin wallet", PAY_TASK, OPEN_TASK))
 
 
 class Crash(Exception):  # noqa: N818 - the end of a process is no error
@@ -146,6 +148,7 @@ class Node:
             reconnect=False,
             bitcoind=BitcoindConfig(poll_interval_s=NEVER_S),
             channels=ChannelConfig(minimum_depth=1),
+            **setting(self.world.wallet_kind),
         )
         self.hints = self.world.chain.hints()
         client = self.world.chain.client("")
@@ -237,12 +240,24 @@ class Node:
 
 
 class World:
-    def __init__(self, directory, chain=None, *, seed=0, holding=False, drops=0.0, opened=on_sqlite):
+    def __init__(
+        self,
+        directory,
+        chain=None,
+        *,
+        seed=0,
+        holding=False,
+        drops=0.0,
+        opened=on_sqlite,
+        wallet_kind="bitcoind",
+    ):
         """`holding`: frontends keep sessions over a death; `drops` is how often what was written then is lost.
 
         `opened`: the database of a node with this data_dir.
         """
         self.opened = opened
+        self.wallet_kind = wallet_kind
+        self.endowments = 0  # transactions
         self.directory = directory
         self.holding, self.drops = holding, drops
         self.random = random.Random(seed)
@@ -261,6 +276,22 @@ class World:
             await node.start()
         self.join()
         await self.quiet()
+
+    async def endow(self):
+        """One UTXO for each built-in wallet; bitcoind's is the miner's."""
+        if self.wallet_kind == "builtin":
+            paid = {await node.backend.wallet.new_address(): 0.05 for node in self.nodes.values()}
+            rpc(self.chain, "sendmany", "", paid)
+            self.chain.mine(1)
+            self.endowments += 1
+            await self.quiet()
+
+    async def check_wallets(self):
+        """Each built-in wallet can spend all that `scantxoutset` finds for it."""
+        for node in self.nodes.values() if self.wallet_kind == "builtin" else ():
+            descriptors = [each.text for each in await node.backend.wallet.descriptors()]
+            found = sorted(sat(each["amount"]) for each in scanned(self.chain, descriptors, GAP_LIMIT))
+            assert sorted(each.output.sat for each in await node.backend.wallet.wallet_coins()) == found
 
     def join(self):
         """Connect whoever is not."""
@@ -344,7 +375,7 @@ class World:
                     confirmed.add(channel.channel_id)
                 else:
                     assert not channel.is_usable
-        spent = sum(len(block_txs) - 1 for block_txs in self._blocks())
+        spent = sum(len(block_txs) - 1 for block_txs in self._blocks()) - self.endowments
         assert len(confirmed) == spent, "coins went where nobody looks"
         assert {c for c, channel in self["B"].channels.items() if channel.is_usable} == confirmed
         return len(confirmed)

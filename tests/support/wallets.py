@@ -85,9 +85,10 @@ async def answer(bench, work):
 
 async def endow(bench, amounts_sat=(20_000_000,) * 6):
     addresses = [await answer(bench, bench.backend.wallet.new_address()) for _ in amounts_sat]
+    amounts = {to: each / 1e8 for to, each in zip(addresses, amounts_sat, strict=True)}
     rpc(
-        bench.chain, "sendmany", "", {to: each / 1e8 for to, each in zip(addresses, amounts_sat, strict=True)}
-    )
+        bench.chain, "sendmany", "", amounts, 1, "", [], True, None, "unset", 10
+    )  # sat/vB, whatever the estimates
     await _block(bench)
 
 

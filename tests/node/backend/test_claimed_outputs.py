@@ -1,10 +1,10 @@
 """After a close by force everybody gets what is theirs, from a chain whose consensus engine judges every witness."""
 
 import pytest
-from backend_bench import Bench
 from core_node import ON_BOTH_CHAINS
 from force_closes import close, left, mine, paid, rest, send
 from forwards import PREIMAGE, forward
+from wallets import ON_BOTH_WALLETS, ON_BUILTIN
 
 from node.bitcoin.transaction import parse, txid
 from node.channel import effects as fx
@@ -15,19 +15,17 @@ from node.channel.onchain.claims import claims
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, SETTLED_BLOCKS
 from node.wire.features import ChannelType
 
-pytestmark = ON_BOTH_CHAINS
+pytestmark = [ON_BOTH_CHAINS, ON_BUILTIN]
 
 DELAY = 144
 
 
 @pytest.fixture(params=["anchors", "static_remotekey"])
-async def bench(request, chain, tmp_path):
-    made = await Bench(tmp_path / "node", chain).start()
+async def bench(request, chain, start_bench):
+    made = await start_bench(chain)
     made.type = ChannelType(anchors=request.param == "anchors")
     await made.between_two(made.type)
-    yield made
-    assert not made.runtime.failures
-    await made.drop()
+    return made
 
 
 # bolt5.ours.balance, bolt5.ours.delay
@@ -220,10 +218,11 @@ async def test_a_commitment_that_pays_too_little_is_pushed_by_its_anchor(bench, 
 
 
 @pytest.mark.parametrize("bench", ["anchors"], indirect=True)
+@ON_BOTH_WALLETS
 async def test_coins_of_the_wallet_are_lent_to_claims_and_come_back(bench) -> None:
     """A bid that was replaced, and one that a block holds, keep no coin from anybody."""
     bob = bench.peers[1]
-    record, wallet = bench.record(bob), bench.chain.client("")
+    record, wallet = bench.record(bob), bench.backend.wallet
     forward(bench, PREIMAGE)
     await bench.settle()
     await close(bench, bob)

@@ -11,6 +11,7 @@ from core_double import CoreDouble
 from core_node import ON_BOTH_CHAINS
 from force_closes import close, mine, rest, seen, send, spending
 from road import AMOUNT_MSAT, Road
+from wallets import ON_BOTH_WALLETS, ON_BUILTIN, ONLY_BITCOIND
 
 from node.backend.chain.bitcoind.chain_client import RpcError
 from node.backend.chain.sweep.anchor_cpfp import CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT
@@ -28,19 +29,17 @@ from node.channel.onchain.spends import SETTLED_BLOCKS
 from node.crypto.hashes import sha256
 from node.runtime.config.model import BitcoindConfig
 
-pytestmark = ON_BOTH_CHAINS
+pytestmark = [ON_BOTH_CHAINS, ON_BUILTIN]
 
 SECRET = sha256(b"what Bob knows")
 AHEAD, DELTA = 40, 80
 
 
 @pytest.fixture
-async def road(chain, tmp_path):
+async def road(chain, start_bench):
     bitcoind = BitcoindConfig(poll_interval_s=0.01)
-    made = await Bench(tmp_path / "node", CoreDouble(chain), bitcoind=bitcoind).start()
-    yield await Road(made).build()
-    assert not made.runtime.failures, "no task of the backend died"
-    await made.drop()
+    made = await start_bench(CoreDouble(chain), bitcoind=bitcoind)
+    return await Road(made).build()
 
 
 async def block(road, *txs: bytes) -> None:
@@ -126,6 +125,7 @@ async def test_the_peers_commitment_was_first_and_is_the_one_that_is_pushed(road
     assert road.channel(road.bob).spent.kind == "remote"
 
 
+@ONLY_BITCOIND
 async def test_a_commitment_is_mined_while_its_child_is_made(road, dear):
     """The child is refused, and no coin stays locked for it."""
     core = road.bench.chain
@@ -143,6 +143,7 @@ async def test_a_commitment_is_mined_while_its_child_is_made(road, dear):
     assert await core.client("").locked() == frozenset()
 
 
+@ONLY_BITCOIND
 async def test_an_empty_wallet_holds_up_what_it_pays_for_and_nothing_else(road):
     """Our balance with Alice pays its own way; the HTLC waits for coins, and takes the first that come."""
     bench, core = road.bench, road.bench.chain
@@ -217,6 +218,7 @@ async def test_a_peer_that_fills_the_family_of_its_commitment_does_not_shut_us_o
     assert len(children - {txid(first)}) == 1, "ours, beside Bob's"
 
 
+@ON_BOTH_WALLETS
 async def test_an_htlc_that_is_on_the_chain_on_both_sides_is_taken_on_both(road):
     """Both peers closed. Bob shows the preimage, and it opens Alice's HTLC in her commitment."""
     bench = road.bench
@@ -236,6 +238,7 @@ async def test_an_htlc_that_is_on_the_chain_on_both_sides_is_taken_on_both(road)
     )
 
 
+@ON_BOTH_WALLETS
 async def test_bitcoind_is_away_in_the_middle_of_a_close(road):
     """For twenty blocks; the HTLC had expired meanwhile, and is the first thing that is taken."""
     bench, core = road.bench, road.bench.chain
@@ -422,6 +425,7 @@ async def test_a_preimage_for_a_closed_channel_is_used_before_the_next_block(roa
 
 
 @pytest.mark.parametrize("has_htlc", [True, False])
+@ON_BOTH_WALLETS
 async def test_a_commitment_that_the_mempool_would_not_have_comes_in_with_its_child(road, dear, has_htlc):
     """Mempools are full, and ask for more than was agreed on."""
     mempool = road.bench.chain.chain.mempool

@@ -17,6 +17,7 @@ from crash_points import (
     open_channel,
 )
 from crash_world import OPEN_TASK, Fuse, World, copy
+from wallets import ON_BUILTIN
 
 from node.errors import Refused
 
@@ -77,10 +78,11 @@ async def test_killed_again_while_it_recovers(template, tmp_path, position):
     assert await at_every_commit(story, tmp_path, "B", position) > 10
 
 
-async def open_both(directory, victim, fuse):
+async def open_both(directory, victim, fuse, wallet_kind):
     """Two channels are opened; whether the victim died of it."""
-    world = World(directory, seed=victim)
+    world = World(directory, seed=victim, wallet_kind=wallet_kind)
     await world.start()
+    await world.endow()
     world[victim].fuse = fuse
     for opener, accepter in ("AB", "BC"):
         world[opener].runtime.spawn(try_to_open(world, opener, accepter), OPEN_TASK)
@@ -92,6 +94,7 @@ async def open_both(directory, victim, fuse):
     world.chain.mine(BLOCKS)
     await world.quiet()
     opened = await world.check_fundings()
+    await world.check_wallets()
     assert world.faults == []
     assert died or opened == 2
     await world.stop()
@@ -105,9 +108,10 @@ async def try_to_open(world, opener, accepter):
 
 
 @pytest.mark.parametrize("position", POSITIONS)
+@ON_BUILTIN
 @pytest.mark.parametrize("victim", ["B", "A", "C"])
-async def test_killed_while_channels_open(tmp_path, victim, position):
+async def test_killed_while_channels_open(tmp_path, victim, position, wallet_kind):
     async def story(directory, fuse):
-        return await open_both(directory, victim, fuse)
+        return await open_both(directory, victim, fuse, wallet_kind)
 
     assert await at_every_commit(story, tmp_path, victim, position) >= 3

@@ -9,6 +9,7 @@ from force_closes import seen, spending
 from in_process_cli import channels_sat, exported, total, wallet_sat
 from ledgers import sat
 from road import FEE_MSAT
+from wallets import ON_BOTH_WALLETS, ON_BUILTIN, ONLY_BITCOIND
 
 from node.channel import events as ev
 from node.channel.model import Phase
@@ -20,6 +21,8 @@ from node.wire.features import ChannelType
 EMBEDDED = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 DELAY_BLOCKS = 144
 DAY_S = 86_400
+
+pytestmark = ON_BUILTIN
 
 
 async def reconciled(rig, **options) -> list[dict]:
@@ -64,6 +67,7 @@ async def sweep_all(rig):
     assert not [claim for close in (await rig.ask("closes"))["closes"] for claim in close["claims"]]
 
 
+@ON_BOTH_WALLETS
 async def test_a_day_reconciles_from_the_csv_alone(rig):
     alice, bob, carol = rig.alice, rig.bob, await rig.peer("carol")
     rig.ledger.give(7_000_000, 3_000_000)
@@ -134,6 +138,7 @@ async def test_a_day_reconciles_from_the_csv_alone(rig):
     )
 
 
+@ON_BOTH_WALLETS
 async def test_replaced_transactions_and_reorgs_count_once(rig):
     rig.ledger.give(5_000_000)
     await rig.bench.open_from(rig.alice)
@@ -248,6 +253,7 @@ async def test_a_period_begins_with_the_balance_that_the_one_before_ended_with(r
 
 
 @EMBEDDED
+@ONLY_BITCOIND
 async def test_without_the_wallet_there_is_no_partial_export(rig):
     rig.ledger.failing["listsinceblock"] = -18
     with pytest.raises(Refused, match="injected"):

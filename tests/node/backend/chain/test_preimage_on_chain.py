@@ -6,9 +6,9 @@ Alice pays Bob through us. His channel ends by force, on his commitment or on ou
 import asyncio
 
 import pytest
-from backend_bench import Bench
 from core_node import ON_BOTH_CHAINS
 from crash_story import onion
+from wallets import ON_BUILTIN
 
 from node.bitcoin.commitment import holder_htlc_sighash, signed_htlc
 from node.bitcoin.transaction import Input, Output, Transaction, script_signature, sighash, with_witness
@@ -22,7 +22,7 @@ from node.crypto.hashes import sha256
 from node.wire.bolt4 import HopPayload
 from node.wire.features import ChannelType
 
-pytestmark = ON_BOTH_CHAINS
+pytestmark = [ON_BOTH_CHAINS, ON_BUILTIN]
 
 PREIMAGE, AMOUNT_MSAT, FEE_MSAT = sha256(b"a preimage"), 20_000_000, 200_000
 CLAIM_FEE_SAT = 1_000
@@ -30,11 +30,8 @@ STATIC = ChannelType(anchors=False)  # its HTLC transactions pay their own fee
 
 
 @pytest.fixture
-async def bench(chain, tmp_path):
-    made = await Bench(tmp_path / "node", chain).start()
-    yield made
-    assert not made.runtime.failures, "no task of the backend died"
-    await made.drop()
+async def bench(chain, start_bench):
+    return await start_bench(chain)
 
 
 async def forwarded(bench):

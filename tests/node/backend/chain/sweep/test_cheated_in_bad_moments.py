@@ -1,17 +1,18 @@
 """A peer publishes a revoked commitment while the database, or we, are away: its HTLCs are ours all the same."""
 
 import pytest
-from backend_bench import Bench, FastStore
+from backend_bench import FastStore
 from core_node import ON_BOTH_CHAINS
 from force_closes import left, mine, rest, send
 from forwards import PREIMAGE, forward
+from wallets import ON_BUILTIN
 
 from node.backend.store.store import StoreAway
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.wire.features import ChannelType
 
-pytestmark = ON_BOTH_CHAINS
+pytestmark = [ON_BOTH_CHAINS, ON_BUILTIN]
 
 
 class DistantStore(FastStore):
@@ -24,10 +25,10 @@ class DistantStore(FastStore):
 
 
 @pytest.fixture
-async def cheated(chain, tmp_path):
+async def cheated(chain, tmp_path, start_bench):
     """Alice's HTLC was in the commitment that she publishes; a block is about to hold it."""
     (tmp_path / "node").mkdir()
-    made = await Bench(tmp_path / "node", chain).start(DistantStore(tmp_path / "node" / "db.sqlite"))
+    made = await start_bench(chain, DistantStore(tmp_path / "node" / "db.sqlite"))
     await made.between_two(ChannelType(anchors=True))
     alice, bob = made.peers
     forward(made, PREIMAGE)
@@ -36,9 +37,7 @@ async def cheated(chain, tmp_path):
     bob.do(bob.half, ev.Fulfill(bob.receives[-1][0], PREIMAGE))
     await made.settle()
     await send(made, revoked)
-    yield made
-    assert not made.runtime.failures
-    await made.drop()
+    return made
 
 
 async def test_the_database_is_away_for_a_moment(cheated) -> None:

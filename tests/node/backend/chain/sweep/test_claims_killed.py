@@ -3,15 +3,15 @@
 import asyncio
 
 import pytest
-from backend_bench import Bench
 from force_closes import close, left, mine
 from forwards import PREIMAGE, forward
+from wallets import ON_BOTH_WALLETS, ON_BUILTIN
 
 from node.channel import effects as fx
 from node.channel.onchain.spends import SETTLED_BLOCKS
 from node.wire.features import ChannelType
 
-pytestmark = pytest.mark.exploration
+pytestmark = [pytest.mark.exploration, ON_BUILTIN]
 
 POINTS = range(1, 18, 4)  # it asks a score
 
@@ -49,9 +49,10 @@ class MortalChain:
 
 
 @pytest.mark.parametrize("questions", POINTS)
-async def test_killed_while_it_claims_it_goes_on_after_a_restart(chain, tmp_path, questions) -> None:
+@ON_BOTH_WALLETS
+async def test_killed_while_it_claims_it_goes_on_after_a_restart(chain, start_bench, questions) -> None:
     mortal = MortalChain(chain)
-    bench = await Bench(tmp_path / "node", mortal).start()
+    bench = await start_bench(mortal)
     await bench.between_two(ChannelType(anchors=True))
     alice, bob = bench.peers
     forward(bench, PREIMAGE)
@@ -76,6 +77,4 @@ async def test_killed_while_it_claims_it_goes_on_after_a_restart(chain, tmp_path
     assert alice.told(fx.HtlcFailed)
     await mine(bench, 144)
     assert left(record) == []
-    assert await chain.client("").locked() == frozenset()
-    assert not bench.runtime.failures
-    await bench.drop()
+    assert await bench.backend.wallet.locked() == frozenset()

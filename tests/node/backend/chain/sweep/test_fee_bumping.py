@@ -4,13 +4,17 @@ import asyncio
 
 import pytest
 from fee_bump_steps import EMBEDDED, mempool, texts_of_alarms, two_channels, until_we_close
+from wallets import ON_BOTH_WALLETS, ON_BUILTIN
 
 from node.bitcoin.transaction import Input, Output, Transaction
 from node.channel import events as ev
 from node.channel.onchain.claim_witness import signed
 from node.crypto.hashes import sha256
 
+pytestmark = ON_BUILTIN
 
+
+@ON_BOTH_WALLETS
 async def test_one_utxo_pays_for_thirty_htlcs_in_one_block(rig):
     await two_channels(rig, 100_000_000)
     await until_we_close(rig, await rig.owed_by_alice(30, 100_000))
@@ -93,6 +97,7 @@ async def test_a_short_wallet_is_shared_among_batches(rig):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
+@ON_BOTH_WALLETS
 async def test_a_bump_that_cannot_replace_the_child_leaves_the_wallet_usable(rig, restarts):
     """The child pays its whole budget already when fees rise."""
     await two_channels(rig, 5_000_000, 4_000_000)
@@ -106,11 +111,12 @@ async def test_a_bump_that_cannot_replace_the_child_leaves_the_wallet_usable(rig
     await rig.blocks(1, empty=True)
     rig.ledger.sat_per_vbyte = 2
     await rig.blocks(1)
-    assert rig.ledger.rpc("listlockunspent", wallet="node") == []
+    assert not await rig.bench.backend.wallet.locked()
     await rig.bench.open_to(rig.bob)
 
 
 @pytest.mark.parametrize("is_down", [False, True])
+@ON_BOTH_WALLETS
 async def test_the_utxo_of_a_child_that_lost_to_the_peers_commitment_comes_back(rig, is_down):
     rig.ledger.give(50_000_000)
     await rig.bench.open_from(rig.alice)
@@ -252,13 +258,14 @@ async def test_an_unconfirmed_utxo_that_cannot_be_spent_blocks_no_bid(rig):
     ledger = rig.ledger
     ledger.sat_per_vbyte = 100
     ledger.mine()
-    bare = ledger.rpc("createrawtransaction", [], {ledger.rpc("getnewaddress", wallet="node"): 0.0006})
+    bare = ledger.rpc("createrawtransaction", [], {ledger.address(): 0.0006})
     funded = ledger.rpc("fundrawtransaction", bare, {"fee_rate": 200, "minconf": 1}, False)["hex"]
     ledger.rpc("sendrawtransaction", ledger.rpc("signrawtransactionwithwallet", "03" + funded[2:])["hex"])
     await rig.seen()
     assert [claim["state"] for claim in await rig.claims("htlc_success")] == ["waits for a block"]
 
 
+@ON_BOTH_WALLETS
 async def test_a_child_is_bumped_though_another_spends_its_change(rig):
     await two_channels(rig, 5_000_000)
     rig.ledger.sat_per_vbyte = 20

@@ -5,22 +5,21 @@ from backend_bench import Bench
 from core_node import ON_BOTH_CHAINS
 from force_closes import left, mine, paid, rest, send
 from forwards import PREIMAGE, forward
+from wallets import ON_BUILTIN
 
 from node.bitcoin.transaction import txid
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.wire.features import ChannelType
 
-pytestmark = ON_BOTH_CHAINS
+pytestmark = [ON_BOTH_CHAINS, ON_BUILTIN]
 
 
 @pytest.fixture
-async def bench(chain, tmp_path):
-    made = await Bench(tmp_path / "node", chain).start()
+async def bench(chain, start_bench):
+    made = await start_bench(chain)
     await made.between_two(ChannelType(anchors=True))
-    yield made
-    assert not made.runtime.failures
-    await made.drop()
+    return made
 
 
 async def both_close(bench: Bench) -> set[bytes]:
