@@ -21,9 +21,10 @@ DEPLOY = Path(__file__).parents[2] / "deploy"
 ALERTS = DEPLOY / "prometheus" / "alerts.yml"
 HUB = "hub"
 NAME = re.compile(r"\b(?:lnnode|process)_[a-z0-9_]+")
-# There only with a PostgreSQL database, or once something of the kind has happened.
+# There only with a PostgreSQL database or several bitcoinds, or once something of the kind has happened.
 SOMETIMES = {
     "lnnode_lease_left_seconds",
+    "lnnode_bitcoind_standing",
     "lnnode_frontend_sessions_ended_total",
     "lnnode_frontend_handshakes_failed_total",
     "lnnode_frontend_gossip_total",
