@@ -88,6 +88,7 @@ BANS = [
         "move what is shared to tests/support, or a fixture to conftest.py",
         ("tests",),
     ),
+    Ban(r"\bimportorskip\b", "an import, or missing() of tests/support: CI must not skip it", ("tests",)),
     Ban(r"\bmark\.xfail\b", "fix it, or test what it does do", ("tests",)),
     Ban(r"\bmark\.skip\b(?!\(reason=)", "mark.skip(reason=...), or better a test that runs", ("tests",)),
     Ban(r"\bpytest\.skip\(\s*\)", "give the reason", ("tests",)),

@@ -33,7 +33,7 @@ def small_disk(tmp_path_factory):
     mount = ["mount", "-t", "tmpfs", "-o", f"size={SIZE_MB}m", "tmpfs", place]
     made = subprocess.run(mount, check=False, capture_output=True, text=True)
     if made.returncode:
-        pytest.skip(f"a small disk: {made.stderr.strip()}")
+        missing(f"a small disk: {made.stderr.strip()}")
     yield directory
     subprocess.run(["umount", place], check=True)
 

@@ -84,7 +84,6 @@ def test_benchmark_in_this_process(plan, name):
 
 
 def test_the_store_on_both_databases(plan, postgres):
-    pytest.importorskip("psycopg")
     url = postgres.database()
     figures = BENCHMARKS["store"].run(replace(plan, database=url))
     rates = {"commits_per_s", "updates_per_s"}
@@ -97,7 +96,6 @@ def test_the_store_on_both_databases(plan, postgres):
 
 
 def test_a_nodes_own_database_is_not_written_to(plan, postgres):
-    pytest.importorskip("psycopg")
     url = postgres.database()
     BENCHMARKS["store"].run(replace(plan, database=url))
     postgres.execute("INSERT INTO meta VALUES ('node_id', '')", url)

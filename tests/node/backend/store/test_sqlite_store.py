@@ -148,7 +148,7 @@ def small_disk(tmp_path):
     mount = ["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", directory]
     made = subprocess.run(mount, check=False, capture_output=True, text=True)
     if made.returncode:
-        pytest.skip(f"a small disk: {made.stderr.strip()}")
+        missing(f"a small disk: {made.stderr.strip()}")
     yield directory
     subprocess.run(["umount", directory], check=True)
 
