@@ -229,8 +229,15 @@ def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
     other = Backend(runtime, live.config, live.client, live.store, live.version, accept_older=True)
     other.chain = cast(ChannelsOnChain, _NoChain())
     for part in (
-        *(other.books, other.allowance, other.channels, other.htlcs, other.receiving, other.sending),
-        *(other.keeper, other.dialler, other.announcer),
+        other.books,
+        other.allowance,
+        other.channels,
+        other.htlcs,
+        other.receiving,
+        other.sending,
+        other.keeper,
+        other.dialler,
+        other.announcer,
     ):
         part.load(live.store)
     here, there = _known(live), _known(other)
