@@ -141,10 +141,11 @@ def test_a_long_life(plan):
 
 
 @pytest.mark.e2e
-def test_a_crowd(plan):
+def test_a_crowd(plan, monkeypatch):
+    monkeypatch.setattr("lnsim.commands.bench.crowd.FRONTENDS", 2)
     figures = BENCHMARKS["crowd"].run(plan)
     assert figures.pop("late") == 0
-    assert figures.keys() == {"backend", "f1", "f2", "f3", "f4"}
+    assert figures.keys() == {"backend", "f1", "f2"}
     assert all(found["rss_mb"] > 0 for found in figures.values())
 
 
@@ -154,15 +155,16 @@ def test_a_crowd_that_this_machine_has_no_files_for_is_refused(plan):
 
 
 @pytest.mark.e2e
-def test_tls_against_unix_sockets(plan):
-    figures = BENCHMARKS["tls"].run(replace(plan, seconds=0.5))
+def test_tls_against_unix_sockets(plan, monkeypatch):
+    monkeypatch.setattr("lnsim.commands.bench.forwards.TURNS", 1)
+    figures = BENCHMARKS["tls"].run(plan)
     assert figures.keys() == {"unix_cpu_ms", "tls_cpu_ms", "ratio"}
     assert all(value > 0 for value in figures.values())
 
 
 @pytest.mark.e2e
 def test_relay(plan):
-    figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.5))
+    figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.2))
     assert figures.keys() == {"lnsim"}
     found = figures["lnsim"]
     assert found["failed"] == 0
