@@ -153,8 +153,14 @@ class Driver(ABC):
             self._http = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(CALL_S))
         return self._http
 
-    def adapt(self, child: Child) -> None:  # noqa: B027 - most need nothing
-        """Its process, before that starts: for an environment, or stdin and stdout."""
+    @property
+    def environment(self) -> Mapping[str, str]:
+        """What its process needs there, beside ours."""
+        return {}
+
+    def adapt(self, child: Child) -> None:
+        """Its process, before that starts."""
+        child.environment = self.environment
 
     @abstractmethod
     async def command(self) -> Sequence[str]:

@@ -1,7 +1,7 @@
 """Eclair, driven over its HTTP API; its coins are in a wallet of the chain's."""
 
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import aiohttp
@@ -9,7 +9,6 @@ import aiohttp
 from lnsim.peers.foreign.driver import ChainWallet, Json, KnownEdge, Payment, PaymentFailed, PeerChannel, Sent
 from lnsim.process.api_client import CallFailed, Unreachable
 from lnsim.process.ports import LOOPBACK
-from lnsim.process.process import Child
 from lnsim.process.waiting import wait_until
 
 PASSWORD = "lnsim"  # noqa: S105 - of an API on loopback, for as long as the run takes
@@ -26,8 +25,9 @@ class Eclair(ChainWallet):
     confirmations = 8
     start_s = 240.0  # a Java machine on a busy one
 
-    def adapt(self, child: Child) -> None:
-        child.environment = {"JAVA_OPTS": "-Xmx512m"}
+    @property
+    def environment(self) -> Mapping[str, str]:
+        return {"JAVA_OPTS": "-Xmx512m"}
 
     async def command(self) -> Sequence[str]:
         if not (self.directory / "eclair.conf").exists():

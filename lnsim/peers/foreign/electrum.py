@@ -5,7 +5,7 @@ import contextlib
 import json
 import secrets
 import struct
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -32,7 +32,6 @@ from lnsim.peers.swarm.crowd import FEATURES, SECRET_SIZE
 from lnsim.peers.swarm.sync import EVER
 from lnsim.process.api_client import CallFailed, ChainRpc, Unreachable
 from lnsim.process.ports import LOOPBACK
-from lnsim.process.process import Child
 from lnsim.process.waiting import wait_until
 from node.errors import ErrorCode
 from node.peer.handshake import Initiator
@@ -181,8 +180,9 @@ class Electrum(Driver):
         self._feed: asyncio.Task[None] | None = None
         self._opening = asyncio.Lock()  # two opens at once would take the same coin
 
-    def adapt(self, child: Child) -> None:
-        child.environment = {"HOME": str(self.directory)}
+    @property
+    def environment(self) -> Mapping[str, str]:
+        return {"HOME": str(self.directory)}
 
     async def command(self) -> Sequence[str]:
         settings = {

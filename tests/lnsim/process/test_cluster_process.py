@@ -135,7 +135,7 @@ async def test_stop_during_the_pause_before_a_restart(tmp_path: Path) -> None:
 PARENT = """
 import asyncio, sys
 from pathlib import Path
-from lnsim.cluster.process import Child
+from lnsim.process.process import Child
 async def main():
     child = Child("x", [sys.executable, "-c", %r], Path(sys.argv[1]))
     await child.start()

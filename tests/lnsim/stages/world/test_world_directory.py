@@ -10,8 +10,8 @@ from lnsim.stages.world.world import World
 KILLED = """
 import asyncio, os, signal
 from pathlib import Path
-from lnsim.world import world
-from lnsim.world.loop import run
+from lnsim.stages.world import world
+from lnsim.stages.world.loop import run
 
 async def live():
     (world.World(1).directory / "database").write_bytes(bytes(1_000))
