@@ -45,6 +45,7 @@ JSON_ARGUMENTS: dict[str, tuple[int, ...]] = {
     "listunspent": (0, 1, 2, 3, 4),
     "loadwallet": (1,),
     "lockunspent": (0, 1, 2),
+    "scantxoutset": (1,),
     "sendmany": (1, 2, 4, 5, 6),
     "sendtoaddress": (4, 5, 6, 8, 10),
     "setfeeestimate": (0,),

@@ -201,3 +201,6 @@ def onion_of(stage: Stage) -> Onion:
     onion = stage.onion
     assert onion is not None, "a fault of tor was let through without a tor"
     return onion
+
+
+RUDE = "rude"  # the group that rude connections come from, where the topology has none

@@ -12,7 +12,7 @@ from lnsim.process.api_client import Node, Unreachable
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import OURS, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import node_names
-from lnsim.scenario.stage import Group
+from lnsim.scenario.stage import RUDE, Group
 from lnsim.scenario.workloads import Rude
 from node.backend.api.commands import READS
 
@@ -97,7 +97,6 @@ def merge(answers: Sequence[Any]) -> Any:
     return first
 
 
-RUDE = "rude"  # the group that rude connections come from, where the topology has none
 LIGHT_PEERS_EACH = 1_500  # of a worker: what one process pings and reads beside a node under load
 NODES_EACH = 12
 FEWEST_NODES_EACH = 2  # fewer would cost more memory, for whole interpreters, than they gain

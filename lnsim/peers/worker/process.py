@@ -13,11 +13,11 @@ import psutil
 from multiprocess.connection import Connection
 
 from lnsim.peers.worker.light_runtime import LightRuntime, ManyHosts, light_store
-from lnsim.peers.worker.pool import RUDE
 from lnsim.peers.worker.worker import WORKER, Worker
 from lnsim.process.api_client import CallFailed
 from lnsim.process.json_lines import crash, serve
 from lnsim.process.loop import run
+from lnsim.scenario.stage import RUDE
 from node.runtime import logs
 from node.runtime.config.model import LogConfig
 from node.runtime.files import raise_file_limit

@@ -5,11 +5,11 @@ from typing import Any, assert_never
 
 import msgspec
 
-from lnsim.peers.worker.pool import RUDE
 from lnsim.process.api_client import CallFailed
 from lnsim.run.context import Entry
 from lnsim.run.timing import repeat
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.stage import RUDE
 
 MIN_SYNC_S = 30.0  # that a sync may take, however late in the run it begins
 

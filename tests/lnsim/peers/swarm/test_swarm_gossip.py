@@ -8,6 +8,7 @@ from lnsim.peers.swarm import sync as syncing
 from lnsim.peers.swarm.stamp import stamp, stamped_s
 from lnsim.peers.swarm.storm import Mixture, Storm, Updates
 from lnsim.peers.swarm.sync import EVER, Ids, Sync
+from lnsim.process.waiting import wait_until
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP, generate, shape
 from node.errors import Refused
 from node.gossip import raw as gossip
@@ -204,13 +205,17 @@ async def test_what_one_swarm_sends_another_hears(site, deltas):
     assert verdicts[Verdict.INVALID_SIGNATURE] == sent["invalid"] == site.figures.counts["swarm.warnings"]
     assert verdicts.keys() <= {Verdict.ACCEPTED, Verdict.DUPLICATE, Verdict.STALE, Verdict.INVALID_SIGNATURE}
 
+    def timestamps():
+        return {channel.update_1[106:110] for channel in site.handler.graph.channels.values()}
+
+    async def all_are_newer():
+        return min(timestamps()) > newest
+
     # the next storm is later by at least a second of the updates' own time
-    before = {raw[106:110] for channel in site.handler.graph.channels.values() for raw in (channel.update_1,)}
+    newest = max(timestamps())
     await senders.storm(per_s=400, duration_s=0.05, graph=SMALL, seed=SEED, duplicate=0, invalid=0)
     await site.figures.reach("storm.fresh", sent["fresh"] + 20)
-    await site.figures.reach("gossip.propagation", 4 * 24)
-    after = {raw[106:110] for channel in site.handler.graph.channels.values() for raw in (channel.update_1,)}
-    assert min(after) > max(before)
+    await wait_until(all_are_newer, PATIENCE_S, "the second storm in the graph")
 
 
 async def test_a_storm_without_peers_is_held(site, deltas):

@@ -92,7 +92,7 @@ async def hinted(worker: Worker, name: str) -> str:
 @pytest.fixture
 async def network(tmp_path):
     chain = EmbeddedNode(lambda: 1_700_000_000)
-    worker = Worker(lambda _: SystemRuntime(fail), lambda _: (chain.client(), chain.hints()))
+    worker = Worker(lambda _: SystemRuntime(fail), lambda _: (chain.client(""), chain.hints()))
     nodes = {}
     for name in ("hub", *PEERS):
         config = {"listen": "127.0.0.1:0", "backend": {"data_dir": str(tmp_path / name), "alias": name}}
