@@ -109,7 +109,8 @@ class Addresses:
 
     def _watch(self, branch: Branch) -> None:
         scripts = self._scripts[branch]
-        ahead = MAX_GAP if self.is_wide and not branch.is_change else GAP_LIMIT
+        # change too: a scan that leaves out early blocks does not see what led up to a high index
+        ahead = MAX_GAP if self.is_wide and branch != Branch("bech32m", True) else GAP_LIMIT
         for number in range(len(scripts), self._issued[branch] + ahead):
             path = KeyPath(*branch, number)
             scripts.append(self.keys.script(path))

@@ -203,10 +203,7 @@ class WalletCalls(Calls):
 
         Others may still have it, so it can confirm until one of its inputs is spent.
         """
-        name = given.hexed(txid, "txid")[::-1]
-        if name in self._node.chain.publisher.waiting:
-            raise Refused(f"txid: {txid} funds, closes or sweeps a channel, and cannot be abandoned")
-        await self._node.wallet.abandon(name)
+        await self._node.chain.manual.abandon(given.hexed(txid, "txid")[::-1])
         return {}
 
     async def splitreserve(self, *, feerate_per_kw: int | None = None) -> View:

@@ -353,17 +353,26 @@ class BuiltinWallet:
             self.sync.wake()
 
     async def abandon(self, txid: bytes) -> None:
-        await self.sync.fresh(is_strict=True)
+        async with self.sync.rebroadcasting:
+            await self.sync.fresh(is_strict=True)
+            self._abandon(txid)
+        await self._journal.stored()
+
+    def _abandon(self, txid: bytes) -> None:
         known, name = self._known(txid), txid[::-1].hex()
         if known.height or self.tracker.is_in_mempool(txid) or txid in self.sync.sending:
             raise Refused(f"txid: {name} is in a block or in the mempool, and cannot be abandoned")
+        spent = (each.outpoint for parent in self.tracker.ancestors(txid) for each in parent.tx.inputs)
+        if txid in self.tracker.unconfirmed.conflicted or not self.tracker.unverified.isdisjoint(spent):
+            raise Refused(
+                f"txid: {name} or a replacement has confirmed; `transactions` shows which, once no rescan is left"
+            )
         family = self.tracker.descendants(txid)
         if any(map(self.tracker.is_held, family)):
             raise Refused(f"txid: a channel's funding transaction needs {name}")
         for each in family:
             self.tracker.set_sent(each, is_sent=False)
         self.scanner.save()
-        await self._journal.stored()
 
     async def locked(self) -> frozenset[Outpoint]:
         return frozenset(self._locked)

@@ -75,6 +75,28 @@ class ManualSpends:
                 )
             return await self._wallet.send(tx), fee_sat
 
+    async def abandon(self, name: bytes) -> None:
+        """With its other RBF versions, each of which would be rebroadcast and pay the payee. Raises Refused."""
+        async with self._fundings.exclusive():
+            for each in (*await self._other_versions(name), name):
+                await self._wallet.abandon(each)
+
+    async def _other_versions(self, name: bytes) -> list[bytes]:
+        shown, wanted = name[::-1].hex(), await self._wallet.unconfirmed_txids()
+        if name in self._publisher.waiting:
+            raise Refused(f"txid: {shown} funds, closes or sweeps a channel, and cannot be abandoned")
+        if name not in wanted:
+            return []
+        raws = await self._wallet.raw_wallet_transactions(wanted)
+        spends = {other: {each.outpoint for each in parse(raw).inputs} for other, raw in raws.items()}
+        inputs = spends.pop(name, set())
+        spenders = await self._client.mempool_spenders(sorted(inputs))
+        if name in spenders:
+            raise Refused(f"txid: {shown} is in the mempool, and cannot be abandoned")
+        for other in filter(None, spenders):
+            raise Refused(f"txid: {other[::-1].hex()} has replaced it, and is in the mempool")
+        return [other for other in spends if spends[other] & inputs and other not in self._publisher.waiting]
+
     async def split_reserve(self, feerate_per_kw: int) -> tuple[bytes, int]:
         """Txid and fee of a payment to ourselves that makes the UTXOs which the anchor reserve lacks. Raises as `rbf`."""
         with _nothing_sent():

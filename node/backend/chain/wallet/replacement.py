@@ -128,7 +128,26 @@ class Replacement:
                     f"txid: its output {named(outpoint)} is spent or leased, and a replacement would cancel that; "
                     "use `cpfp`"
                 )
+        if not is_in_mempool:
+            await self._check_no_payment_follows(old.txid)
         return is_in_mempool
+
+    async def _check_no_payment_follows(self, name: bytes) -> None:
+        """One that was evicted with its parent. A CPFP child pays nobody, and may go. Raises Refused."""
+        family = {name}
+        waiting = await self._wallet.raw_wallet_transactions(await self._wallet.unconfirmed_txids())
+        txs = [parse_transaction(raw) for raw in waiting.values()]
+        while children := [
+            tx for tx in txs if tx.txid not in family and any(each.txid in family for each in tx.inputs)
+        ]:
+            family.update(tx.txid for tx in children)
+            details = await self._wallet.wallet_details([tx.raw for tx in children], self._network)
+            for tx, each in zip(children, details, strict=True):
+                if len(each.our_outputs) < len(tx.outputs):
+                    raise Refused(
+                        f"txid: a replacement would cancel {tx.txid[::-1].hex()}, which spends its change; "
+                        "`abandon` that first, and pay it again afterwards"
+                    )
 
     def _is_needed(self, outpoint: Outpoint) -> bool:
         return self._fundings.is_reserved(outpoint) or bool(self._publisher.spenders_of(outpoint))

@@ -35,11 +35,13 @@ class Sync:
         self._tracker = tracker
         self._scanner = scanner
         self.sending = set[bytes]()  # txids that a caller is broadcasting
+        self.rebroadcasting = asyncio.Lock()  # held while a rebroadcast waits for its answer
         self.on_way = set[bytes]()  # wanted since the last block, and not yet seen in the mempool
         self._expected: dict[bytes, tuple[Outpoint, int]] = {}  # by txid: an input, and the height then
         self._listed = set[bytes]()  # of the mempool, looked at already
         self._tried: dict[bytes, bytes] = {}  # by txid: the tip at which its rebroadcast was rejected
-        self._searched = -1  # rescans before the last search for spends of all our coins
+        # at the last search for spends of all our coins: the rescans before it, and whether bitcoind was trusted
+        self._searched = -1, False
         self._wake = asyncio.Event()
         self._waiters: list[asyncio.Future[Refused | None]] = []
         self._lists = False
@@ -53,9 +55,17 @@ class Sync:
 
     def transaction(self, tx: ChainTransaction) -> None:
         """One that may be in the mempool."""
-        if tx.txid not in self._tracker.known and self._tracker.add(tx, int(self._runtime.now())):
+        if self._add(tx):
             self._tracker.prune()
             self._scanner.save()
+
+    def _add(self, tx: ChainTransaction) -> bool:
+        """Whether it is new and concerns us. A fallback could make up a spend that hides the anchor reserve."""
+        if tx.txid in self._tracker.known:
+            return False
+        if not self._client.is_trusted and tx.txid not in self._expected and self._tracker.our_inputs(tx):
+            return False
+        return self._tracker.add(tx, int(self._runtime.now()))
 
     def expect(self, tx: ChainTransaction) -> None:
         """One that another part of the node is about to broadcast; only its txid has to be final."""
@@ -130,8 +140,8 @@ class Sync:
 
     async def _in_mempool(self, *, lists: bool) -> set[bytes]:
         """Those of our transactions that it holds; new ones are added. Raises Refused."""
-        tracker, rescans = self._tracker, self._scanner.rescans
-        if rescans != self._searched:
+        tracker, search = self._tracker, (self._scanner.rescans, self._client.is_trusted)
+        if search != self._searched:
             self._listed = set()
         if lists:
             with suppress(Refused):
@@ -142,7 +152,7 @@ class Sync:
         }
         asked = [outpoint for outpoint, _ in self._expected.values()]
         asked += [each for known in tracker.open() if not known.is_coinbase for each in self._links(known.tx)]
-        if rescans != self._searched:  # a fee bump of an earlier run, or another wallet with our keys
+        if search != self._searched:  # a fee bump of an earlier run, or another wallet with our keys
             asked += tracker.confirmed_outpoints
         present = set[bytes]()
         while asked:
@@ -152,7 +162,7 @@ class Sync:
             new = await self._fetch([txid for txid in spenders if txid not in tracker.known])
             present.update(spenders)
             asked = [each for tx in new for each in self._links(tx)[1:]]
-        self._searched = rescans
+        self._searched = search
         return present
 
     def _links(self, tx: ChainTransaction) -> list[Outpoint]:
@@ -175,7 +185,7 @@ class Sync:
                     tx = parse_transaction(raw)
                 except MalformedMessage as error:
                     raise ChainUnavailable(f"bitcoind served a {error}") from error
-                if tx.txid not in self._tracker.known and self._tracker.add(tx, int(self._runtime.now())):
+                if self._add(tx):
                     added.append(tx)
         return added
 
@@ -192,9 +202,10 @@ class Sync:
     async def _send_again(self, txs: list[ChainTransaction], tip: bytes) -> None:
         try:
             for tx in txs:
-                known = self._tracker.known.get(tx.txid)
-                if known is not None and known.is_sent and tx.txid not in self.sending:
-                    await self._send(tx, tip)
+                async with self.rebroadcasting:
+                    known = self._tracker.known.get(tx.txid)
+                    if known is not None and known.is_sent and tx.txid not in self.sending:
+                        await self._send(tx, tip)
         finally:
             self._is_rebroadcasting = False
 

@@ -12,6 +12,7 @@ from several_bitcoinds import CoreNetwork, EmbeddedNetwork
 
 from lnsim.peers.foreign.driver import find
 from node.bitcoin.block import parse_transaction, serialize_transaction
+from node.bitcoin.transaction import Input, Output
 from node.channel import events as ev
 from node.channel.model import Phase
 from node.crypto.hashes import sha256
@@ -161,6 +162,19 @@ async def test_a_fallback_that_understates_a_utxo_does_not_turn_the_rest_into_a_
     await rig.seen()
     (after,) = [entry.fee_sat for entry in second.chain.mempool]
     assert before < after < MAX_FEES_SAT
+
+
+async def test_a_spend_that_a_fallback_makes_up_does_not_hide_the_anchor_reserve(rig):
+    await fail_over(rig)
+    coins, second = await rig.ask("coins"), rig.ledger.second
+    inputs = [Input(bytes.fromhex(each["txid"])[::-1], each["output"]) for each in coins]
+    forged = serialize_transaction(2, inputs, [Output(1_000, b"\x51")], 0)
+    name = parse_transaction(forged).txid[::-1].hex()
+    second.lies["getrawmempool"] = lambda found, *_: [*found, name]
+    second.lies["getrawtransaction"] = lambda found, txid, *_: forged.hex() if txid == name else found
+    second.lies["gettxspendingprevout"] = lambda found, _: [each | {"spendingtxid": name} for each in found]
+    assert await rig.ask("coins") == coins
+    assert len(coins) == 2
 
 
 async def test_a_fallbacks_word_does_not_hide_a_close_from_while_the_node_was_down(rig):

@@ -220,6 +220,108 @@ async def test_an_abandoned_withdrawal_frees_its_inputs(rig):
 
 
 @ON_BOTH_WALLETS
+@pytest.mark.parametrize("named", [0, 1], ids=["original", "replacement"])
+async def test_abandoning_a_withdrawal_abandons_every_version_of_it(rig, named):
+    rig.ledger.give(1_000_000)
+    first = await withdraw(rig, 300_000)
+    second, _ = await rbf(rig, first, 1_000)
+    with pytest.raises(Refused, match=f"{second} has replaced it"):
+        await rig.ask("abandon", txid=first)
+    rig.ledger.failing["sendrawtransaction"] = -26
+    rig.ledger.evict(second)
+    await rig.ask("abandon", txid=(first, second)[named])
+    rig.ledger.failing.clear()
+    await rig.restart()
+    assert (await balance(rig), mempool(rig)) == ((1_000_000, 0), [])
+
+
+@EMBEDDED
+async def test_a_withdrawal_whose_replacement_has_confirmed_is_not_reported_abandoned(rig):
+    rig.ledger.give(1_000_000)
+    first = await withdraw(rig, 300_000)
+    await rbf(rig, first, 1_000)
+    await rig.blocks()
+    with pytest.raises(Refused, match="has confirmed"):
+        await rig.ask("abandon", txid=first)
+
+
+@EMBEDDED
+async def test_a_withdrawal_in_a_block_that_is_not_scanned_yet_cannot_be_abandoned(rig, monkeypatch):
+    monkeypatch.setattr(scanner, "MAX_FOLLOWED", 2)
+    monkeypatch.setattr(scanner, "QUICK_S", 0)
+    rig.ledger.give(1_000_000)
+    txid, scan, goes_on = await withdraw(rig, 300_000), scanner.Scanner._scan, asyncio.Event()
+
+    async def slow(*args):
+        await goes_on.wait()
+        await scan(*args)
+
+    monkeypatch.setattr(scanner.Scanner, "_scan", slow)
+    await rig.bench.drop()
+    rig.ledger.mine(3)
+    await rig.bench.start()
+    try:
+        with pytest.raises(Refused, match="has confirmed"):
+            await rig.ask("abandon", txid=txid)
+    finally:
+        goes_on.set()
+        await rig.bench.until(lambda: rig.bench.backend.wallet.progress.rescan_next is None)
+
+
+@EMBEDDED
+async def test_a_withdrawal_is_not_abandoned_while_its_rebroadcast_is_on_its_way(rig):
+    rig.ledger.give(1_000_000)
+    txid, client = await withdraw(rig, 300_000), rig.bench.backend.client
+    send, asked, goes_on = client.send_raw_transaction, [], asyncio.Event()
+
+    async def slow(tx, **options):
+        asked.append(tx)
+        await goes_on.wait()
+        return await send(tx, **options)
+
+    client.send_raw_transaction = slow
+    rig.ledger.evict(txid)
+    await balance(rig)
+    await rig.bench.until(lambda: asked)
+    abandoning = asyncio.ensure_future(rig.bench.backend.commands.abandon(txid=txid))
+    for _ in range(3):
+        await balance(rig)
+    goes_on.set()
+    with pytest.raises(Refused, match="in the mempool"):
+        await answer(rig.bench, abandoning)
+
+
+@ON_BOTH_WALLETS
+async def test_rbf_of_an_evicted_withdrawal_does_not_cancel_a_payment_from_its_change(rig):
+    rig.ledger.give(1_000_000)
+    first, later = await withdraw(rig, 300_000), await withdraw(rig, 200_000)
+    rig.ledger.failing["sendrawtransaction"] = -26
+    rig.ledger.evict(first)
+    with pytest.raises(Refused, match=f"would cancel {later}"):
+        await rbf(rig, first, 5_000)
+    await rig.ask("abandon", txid=later)
+    rig.ledger.failing.clear()
+    second, _ = await rbf(rig, first, 5_000)
+    assert mempool(rig) == [second]
+
+
+@EMBEDDED
+async def test_a_recovery_that_skips_old_blocks_finds_the_change_in_later_ones(rig):
+    keys = rig.ledger.builtin.keys
+    for number in (9, 19, 29):  # as far apart as the node's own change can be
+        birthday_height = rig.height + 1
+        rig.ledger.rpc("sendtoaddress", keys.address(KeyPath("bech32", True, number)), number / 1_000)
+        await rig.blocks()
+    await rig.lose_disk()
+    rig.bench.changes["wallet"] = WalletConfig(kind="builtin", birthday_height=birthday_height)
+    await rig.bench.start()
+    try:
+        assert await balance(rig) == (2_900_000, 0)
+    finally:
+        await rig.ask("rescan", from_height=0)
+
+
+@ON_BOTH_WALLETS
 async def test_rbf_pays_the_payee_once(rig):
     rig.ledger.give(1_000_000, 500_000)
     payee = rig.ledger.rpc("getnewaddress")
