@@ -137,7 +137,9 @@ class Backend:
         self._is_silent = False  # because the lease ran out
         self.waits_for = ""  # before it has started
         self._build(identity.channel_seed(seed), identity.backup_secret(seed))
-        self.wallets: Wallets = Wallets(runtime, self.journal, config, client, store, seed)
+        self.wallets: Wallets = Wallets(
+            runtime, self.journal, config, client, store, seed, is_new_seed=not had_seed
+        )
         self.migration: Migration = Migration(
             self.journal, self.channels, self.client, self.wallets, lambda: self.chain, config.network
         )

@@ -110,6 +110,10 @@ class Publisher:
         """What the claims that are out spend."""
         return frozenset().union(*(each.spends for each in self._waiting.values() if each.why == CLAIM))
 
+    def transaction(self, name: bytes) -> bytes:
+        """One of `waiting`."""
+        return self._waiting[name].tx
+
     def claim(self, name: bytes) -> bytes | None:
         """A claim that is out, perhaps since an earlier life."""
         waiting = self._waiting.get(name)

@@ -129,7 +129,7 @@ def _configure(
         bitcoind.create_wallet(rpc)
     if wanted is None:
         wanted, birthday_height = seed.create(0 if rpc.wallet else chain.height), chain.height
-    if not rpc.wallet and birthday_height is not None:
+    if birthday_height is not None:  # with bitcoind's wallet too: a later move scans from it
         settings["wallet"] = {"birthday_height": birthday_height}
     seed.write(service, config.directory, wanted)
     usable = [bitcoind.usable_by(each, service.host, service.user) for each in (rpc, *others)]

@@ -13,6 +13,7 @@ from node.backend.chain.wallet import stored
 from node.backend.chain.wallet.builtin import BuiltinWallet
 from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.stored import State
+from node.backend.chain.watch import trail
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, Parameters
@@ -29,6 +30,8 @@ Kind = Literal["builtin", "bitcoind"]
 KEY = "wallet_kind"
 MOVED = b"moved"  # built-in, and bitcoind's before
 NEW_SEED_KEY = "new_seed"  # the id of a node whose seed a backend has made: it has no coins from before
+# On bitcoind's wallet: a height above which the node may have had the built-in one, unknown to this database.
+FORGOTTEN_KEY = "wallet_forgotten"
 # No seed of ours has coins below: the built-in wallet is younger than these blocks.
 EARLIEST_HEIGHTS = {"mainnet": 900_000, "testnet": 4_000_000, "testnet4": 80_000, "signet": 0, "regtest": 0}
 
@@ -71,6 +74,8 @@ class Wallets:
         client: ChainClient,
         store: Store,
         seed: bytes,
+        *,
+        is_new_seed: bool,
     ) -> None:
         """Raises Misconfigured where the configuration names another wallet than the database."""
         self._runtime = runtime
@@ -87,6 +92,8 @@ class Wallets:
         self.was_moved = store.meta(KEY) == MOVED
         if config.wallet.kind not in ("", self.kind):
             self._contradicted()
+        self._is_new_seed = is_new_seed
+        self._forgotten_height: int | None = None
 
     def _contradicted(self) -> None:
         if self.was_moved:  # a node that does not start defends no channel
@@ -118,13 +125,15 @@ class Wallets:
         if self.kind == "builtin":
             state = self._first_state(tip, is_new_seed=store.meta(NEW_SEED_KEY) == node_id)
             rows.append((stored.KEY, msgpack.encode(state)))
+        elif not self._is_new_seed:
+            rows.append((FORGOTTEN_KEY, msgpack.encode(0)))
         store.commit([(META.delete, [(NEW_SEED_KEY,)]), (META.put, rows)])
         log.info("wallet_created", kind=self.kind)
 
     def _first_state(self, tip: BlockId, *, is_new_seed: bool) -> State:
         if is_new_seed:
             return State(birthday_height=tip.height, tip=tip)
-        earliest = EARLIEST_HEIGHTS[self._config.network]
+        earliest = max(EARLIEST_HEIGHTS[self._config.network], min(self._forgotten_height or 0, tip.height))
         height = self._config.wallet.birthday_height
         if height is None:
             height = earliest if earliest <= tip.height else 0
@@ -144,6 +153,11 @@ class Wallets:
     def load(self, store: Store, tip: BlockId, *, is_older: bool) -> None:
         """`is_older`: the database is a copy, and does not know the addresses handed out since."""
         if (state := stored.stored_state(store)) is None:
+            if (row := store.meta(FORGOTTEN_KEY)) is not None:
+                self._forgotten_height = msgpack.decode(row, type=int)
+            elif is_older:
+                self._forgotten_height = max(0, (trail.load(store).height or 0) - trail.MAX_TRAIL)
+                store.commit([(META.put, [(FORGOTTEN_KEY, msgpack.encode(self._forgotten_height))])])
             return
         if is_older:
             state = replace(state, is_wide=True, is_restoring=True)
@@ -176,7 +190,8 @@ class Wallets:
         if self.builtin is None:
             tip = await self._client.best_block()
             if self.builtin is None:
-                state = self._first_state(tip, is_new_seed=self._config.wallet.birthday_height is None)
+                is_unused = self._config.wallet.birthday_height is None and self._forgotten_height is None
+                state = self._first_state(tip, is_new_seed=is_unused)
                 stored.write_state(self._journal, state)
                 opened = self._open(state, [])
                 self.start()

@@ -17,6 +17,7 @@ from msgspec import Struct, msgpack
 
 from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint, RpcError
 from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.publisher import CLAIM, FUNDING
 from node.backend.chain.wallet.builtin import BuiltinWallet
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.channels.channels import Channels
@@ -25,6 +26,7 @@ from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.bitcoin.addresses import address_of
 from node.bitcoin.transaction import Output, parse, txid
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Already, Refused
 from node.runtime import logs
 from node.wallet import transfer
@@ -118,6 +120,12 @@ class Migration:
                 await self._old.wallet_status()
                 if reasons := [*filter(None, [self.failure]), *self.needed_by]:
                     raise Refused(f"bitcoind's wallet is still needed: {'; '.join(reasons)}")
+                left = {coin.outpoint: coin.output.sat for coin in await self._old.wallet_coins()}
+                if transfer.sweep(left, MIN_FEERATE_PER_KW) is not None:
+                    raise Refused(
+                        f"{sum(left.values())} sat are left in bitcoind's wallet; `unfreeze` them, or repeat "
+                        "`migrate-wallet` with a lower feerate; to leave them there, unload that wallet"
+                    )
             self._store(None)
             await self._journal.stored()
         log.info("wallet_migration_finished")
@@ -237,6 +245,11 @@ class Migration:
                 on_way += [name] if await self._keep_alive(raw) else []
             elif await self._client.mempool_entry(name) is not None:
                 others.append(f"its transaction {name[::-1].hex()} is unconfirmed")
+            elif name not in self._chain.publisher.waiting and await self._spends_old(raw):
+                others.append(
+                    f"its transaction {name[::-1].hex()} is not in the mempool, and holds UTXOs until it confirms "
+                    "or you run `bitcoin-cli abandontransaction`"
+                )
         left_sat = sum(coin.output.sat for coin in await self._old.wallet_coins())
         if locked := await self._old.locked():
             others.append(f"{len(locked)} of its UTXOs are locked")
@@ -253,6 +266,10 @@ class Migration:
         (to_new,) = await new.wallet_details([raw], self._network)
         (from_old,) = await self._old.wallet_details([raw], self._network)
         return bool(to_new.our_outputs) and len(from_old.our_inputs) == len(parse(raw).inputs)
+
+    async def _spends_old(self, raw: bytes) -> bool:
+        (details,) = await self._old.wallet_details([raw], self._network)
+        return bool(details.our_inputs)
 
     async def _keep_alive(self, raw: bytes) -> bool:
         """Whether the mempool has it. One that it will not have gives its coins back, for a transfer at today's feerate."""
@@ -280,7 +297,7 @@ class Migration:
                 yield f"the cooperative close of {name} pays it", ch.closing.local_script
             elif ch.local.upfront_shutdown_script:
                 yield f"{name} has it as its upfront shutdown script", ch.local.upfront_shutdown_script
-        publisher = self._chain.publisher
-        for claim in filter(None, map(publisher.claim, publisher.waiting)):
-            for output in parse(claim).outputs:
-                yield f"the sweep {txid(claim)[::-1].hex()} pays it", output.script
+        publisher, kinds = self._chain.publisher, {CLAIM: "sweep", FUNDING: "funding transaction"}
+        for each, why in publisher.waiting.items():
+            for output in parse(publisher.transaction(each)).outputs if why in kinds else ():
+                yield f"the {kinds[why]} {each[::-1].hex()} pays it", output.script

@@ -1,6 +1,7 @@
 """From bitcoind's wallet to the built-in one, with a channel open, on both chains."""
 
 import asyncio
+import shutil
 from itertools import count
 
 import pytest
@@ -9,7 +10,7 @@ from chain_rig import Rig
 from crash_story import DoomedStore
 from in_process_cli import exported, lnnode, total, wallet_sat
 from ledgers import EmbeddedLedger
-from wallets import Watcher
+from wallets import Watcher, answer
 
 from node.backend.api.wanted import Options
 from node.channel import events as ev
@@ -173,6 +174,59 @@ async def test_a_feerate_that_would_eat_the_reserve_holds_it_up(rig):
     await rig.ask("migratewallet", feerate_per_kw=300)
     await move(rig)
     await assert_moved(rig, 30_000)
+
+
+@pytest.mark.parametrize("what", ["withdrawal", "funding"])
+async def test_it_is_not_finished_while_a_transaction_outside_the_mempool_holds_coins(rig, what):
+    rig.ledger.give(500_000)
+    await rig.seen()
+    if what == "withdrawal":
+        txid = (await rig.ask("withdraw", address=rig.ledger.rpc("getnewaddress"), amount_sat=9_000))["txid"]
+        rig.ledger.evict(txid)
+    else:
+        rig.ledger.failing["sendrawtransaction"] = -26
+        opened = await rig.ask("open", node_id=rig.bob.node_id.hex(), funding_sat=90_000, announce=False)
+        txid = opened["funding_txid"]
+        rig.ledger.restart("-walletbroadcast=0")  # which forgets the locks
+        await answer(rig.bench, rig.bench.backend.chain.use_builtin_wallet())
+    await rig.ask("migratewallet")
+    with pytest.raises(Refused, match=txid):
+        await rig.ask("finishmigration")
+
+
+@EMBEDDED
+@pytest.mark.parametrize("why", ["frozen", "high feerate"])
+async def test_it_is_not_finished_while_coins_worth_moving_are_left(rig, why):
+    rig.ledger.give(70_000)
+    await rig.seen()
+    if why == "frozen":
+        (coin,) = await rig.ask("coins")
+        await rig.ask("lease", coin=f"{coin['txid']}:{coin['output']}", holder="me")
+    await rig.ask("migratewallet", feerate_per_kw=300 if why == "frozen" else 50_000)
+    with pytest.raises(Refused, match="70000 sat"):
+        await rig.ask("finishmigration")
+
+
+@EMBEDDED
+@pytest.mark.parametrize("database", ["lost", "older copy"])
+async def test_a_move_that_the_database_has_forgotten_is_repeated_and_finds_the_coins(
+    rig, tmp_path, database
+):
+    rig.ledger.give(500_000)
+    await rig.seen()
+    await rig.bench.drop()
+    shutil.copy(rig.bench.directory / "db.sqlite", tmp_path / "copy")
+    await rig.bench.start()
+    await rig.ask("migratewallet")
+    await rig.blocks(2)
+    await rig.lose_disk()
+    if database == "older copy":
+        shutil.copy(tmp_path / "copy", rig.bench.directory / "db.sqlite")
+    await rig.bench.start(accept_older=database == "older copy")
+    await rig.restart()
+    assert (await rig.ask("walletstatus"))["kind"] == "bitcoind"
+    await rig.ask("migratewallet")
+    await assert_moved(rig, 500_000)
 
 
 @pytest.mark.parametrize("ledger", ["core"], indirect=True)
