@@ -30,7 +30,10 @@ OPEN_FIELDS = f"""{ORDER_FIELDS} node_pubkey_string sat_per_vbyte sat_per_byte t
     spend_unconfirmed fund_max outpoints"""
 NO_ALIAS = "unable to lookup peer alias: alias for node not found"
 NO_ZERO_CONF = "the node has no zero-conf channels"
-OPEN_REFUSALS = {"funding_shim": "the node's wallet funds channels", "zero_conf": NO_ZERO_CONF}
+OPEN_REFUSALS = {
+    "funding_shim": "use `lnnode psbt` to fund a channel from an external wallet",
+    "zero_conf": NO_ZERO_CONF,
+}
 
 
 @serve("lnrpc.Lightning.ChannelBalance")

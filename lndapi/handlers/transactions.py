@@ -58,6 +58,15 @@ async def get_transaction(node: Node, request: kit.GetTransactionRequest) -> ln.
     return found
 
 
+@serve("walletrpc.WalletKit.RemoveTransaction", reads="txid")
+async def remove_transaction(node: Node, request: kit.GetTransactionRequest) -> kit.RemoveTransactionResponse:
+    """Only a withdrawal that has left the mempool."""
+    if not request.txid:
+        raise wrong("must provide a transaction hash")
+    await node.ask("abandon", txid=request.txid)
+    return kit.RemoveTransactionResponse(status="Successfully removed transaction")
+
+
 async def _transaction(node: Node, txid: str) -> ln.Transaction | None:
     found = [each for each in await _listed(node) if each["txid"] == txid]
     return next(iter(await _detailed(node, found, await channel_labels(node))), None) if found else None

@@ -48,6 +48,8 @@ async def shows(page, script, wanted, within_s=20.0):
 async def test_the_cluster_and_its_payments(cluster, page):
     await shows(page, "document.getElementById('alias').textContent", "hub")
     await shows(page, "document.querySelectorAll('#channels tr').length", 3)
+    free_sat = (await cluster.api.call("wallet"))["free_sat"]
+    await shows(page, "document.querySelector('#wallet div:last-child dd')?.textContent", f"{free_sat:,}")
     payer, payee = cluster.peers
     paid = await payer.call("keysend", node_id=payee.node_id, amount_msat=123_000_000, timeout_s=20)
     assert paid["status"] == "settled"

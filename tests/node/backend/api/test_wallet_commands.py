@@ -8,6 +8,10 @@ import pytest
 from in_process_cli import Terminal, lnnode
 from wallets import ON_BOTH_WALLETS, ONLY_BITCOIND, ONLY_BUILTIN, scanned
 
+from lndapi.handlers.transactions import remove_transaction
+from lndapi.news import News
+from lndapi.node import Node
+from lndapi.protos.walletkit_pb2 import GetTransactionRequest
 from node.errors import Invalid, Missing, Refused
 from node.operations import coins, wallet, wallet_upkeep
 from node.operations.doctor.wallet import under_way
@@ -76,13 +80,17 @@ async def test_a_frozen_utxo_is_not_spent(rig, run):
 
 
 @ONLY_BUILTIN
-async def test_an_abandoned_withdrawal_frees_its_utxo(rig, run):
+@pytest.mark.parametrize("through", ["lnnode", "lnd-api"])
+async def test_an_abandoned_withdrawal_frees_its_utxo(rig, run, through):
     sent = await withdrawal(rig, run)
     with pytest.raises(Refused, match="cannot be abandoned"):
         await run(coins.abandon, sent, yes=True)
     rig.ledger.failing["sendrawtransaction"] = -26
     rig.ledger.evict(sent)
-    await run(coins.abandon, sent, yes=True)
+    if through == "lnnode":
+        await run(coins.abandon, sent, yes=True)
+    else:
+        await remove_transaction(Node(rig.ask, News(rig.ask)), GetTransactionRequest(txid=sent))
     assert re.search("confirmed +700,000 sat", await run(wallet.wallet))
 
 
