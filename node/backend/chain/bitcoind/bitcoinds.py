@@ -28,6 +28,7 @@ from node.backend.chain.bitcoind.client import Bitcoind
 from node.backend.chain.bitcoind.monitor import Monitor
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import ANSWER_S, BULK_ANSWER_S, Question, Server, Source
+from node.backend.chain.watch.block_follower import MAX_REORG
 from node.crypto.hashes import hash256
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
@@ -63,7 +64,11 @@ class _FirstWallet(BitcoindWallet):
         self._broadcaster = broadcaster
 
     async def send(self, tx: bytes, *, is_child: bool = False) -> bytes:
-        return await self._broadcaster.transaction(tx, is_child=is_child)
+        """The others get only what the wallet knows: else its inputs look unspent, and a retry pays twice."""
+        name = await super().send(tx, is_child=is_child)
+        with suppress(Refused):
+            await self._broadcaster.transaction(tx, is_child=is_child)
+        return name
 
 
 class Bitcoinds:
@@ -80,6 +85,7 @@ class Bitcoinds:
         self._hints = asyncio.Queue[bytes | None](MAX_HINTS)
         self._calls: dict[asyncio.Future[Any], IsWanted] = {}
         self._ancestors: proofs.Ancestors | None = None
+        self._resumed_height: int | None = None
         self._last_used = 0
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -87,6 +93,7 @@ class Bitcoinds:
         """Returns once each has answered or counts as away. `followed`: the stored trail."""
         monitor, spawn = self._monitor, self._runtime.spawn
         monitor.resume(followed)
+        self._resumed_height = followed[0].height if followed else None
         for source in monitor.sources:
             self._tasks += [spawn(monitor.poll(source), "bitcoind"), spawn(self._listen(source), "zmq")]
         with suppress(TimeoutError):  # one may have many blocks to prove
@@ -166,13 +173,16 @@ class Bitcoinds:
         return replace(state, pruned_below=None if None in pruned else state.pruned_below)
 
     async def block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
-        return await self._block_hashes(heights, is_proved=False)
+        """Proved wherever the node may be catching up. Older ones serve gossip, and would cost all headers since."""
+        lowest_height = self._monitor.headers.lowest_height
+        proved_height = min(lowest_height, self._resumed_height or lowest_height) - MAX_REORG
+        return await self._block_hashes(heights, max(1, proved_height))
 
     async def proved_block_hashes(self, heights: Sequence[int]) -> list[bytes | None]:
-        return await self._block_hashes(heights, is_proved=True)
+        return await self._block_hashes(heights, 0)
 
-    async def _block_hashes(self, heights: Sequence[int], *, is_proved: bool) -> list[bytes | None]:
-        """Recent ones are always proved."""
+    async def _block_hashes(self, heights: Sequence[int], proved_height: int) -> list[bytes | None]:
+        """Those from `proved_height` up are proved."""
         monitor = self._monitor
         if max(heights, default=0) >= monitor.headers.lowest_height:
             await self._from_one(monitor.survey)
@@ -185,7 +195,7 @@ class Bitcoinds:
         old = [height for height in heights if 0 <= height <= best.height and height not in found]
 
         async def ask(source: Source) -> list[bytes | None]:
-            if source.is_trusted or not is_proved:
+            if source.is_trusted or max(old) < proved_height:
                 return await source.ask(lambda client: client.block_hashes(old))
             *_, oldest = monitor.headers.branch(best)
             if self._ancestors is None or self._ancestors.header != oldest:

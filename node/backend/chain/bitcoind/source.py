@@ -15,7 +15,7 @@ from node.errors import MalformedMessage, Refused
 ANSWER_S = 3.0  # then it counts as away. The call goes on, in case no other bitcoind can take it
 BULK_ANSWER_S = 10.0  # for a block, or a batch of lookups on disk
 # What parsing raises for a reply of the wrong shape.
-MALFORMED = (LookupError, TypeError, ValueError, AttributeError, ArithmeticError)
+MALFORMED = (LookupError, TypeError, ValueError, AttributeError, ArithmeticError, RecursionError)
 
 T = TypeVar("T")
 Question = Callable[[Bitcoind], Awaitable[T]]

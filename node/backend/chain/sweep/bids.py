@@ -130,7 +130,9 @@ class Bids:
             self._offered.setdefault(outpoint, (known.feerate_per_kw, 0))
         if spender is not None and spender in stored:
             entry = await self.entry(spender)
-            self.adopt(outpoint, Bid(spender, 0 if entry is None else entry.feerate_per_kw))
+            # an overstated feerate would end all bumping, also once the first bitcoind is back
+            feerate_per_kw = entry.feerate_per_kw if entry and self._client.is_trusted else 0
+            self.adopt(outpoint, Bid(spender, feerate_per_kw))
 
     async def _recognize(self, claim: Claim, spender: bytes) -> None:
         """A reorg returns sweeps to the mempool that we had forgotten, and a restored database never knew them."""

@@ -466,3 +466,46 @@ async def test_a_fuller_mempool_gets_parent_and_child_as_a_package(pair, as_pack
         await pair.client.send_raw_transaction(child, is_child=True)
     await pair.until(lambda: len(pair.second.chain.mempool.entries) == 2, 1)
     assert len(pair.first.chain.mempool.entries) == 2
+
+
+@virtual
+async def test_a_node_that_catches_up_reads_no_block_that_a_fallback_makes_up(pair, monkeypatch):
+    monkeypatch.setattr(monitor, "FIRST_HEADERS", 2)
+    pair.second.chain.mine(ANYONES, 1, [spend(pair.coins[0])])
+    forged = pair.second.chain.tip.hash
+    pair.first.node.mine(5)
+    pair.second.follow(pair.first.chain)
+    await pair.start([pair.follower.tip])
+    pair.first.is_dead = True
+    await asyncio.sleep(2)
+    assert pair.in_use == ["second"]
+    pair.second.lies["getblockhash"] = lambda found, at: forged[::-1].hex() if at == BLOCKS + 1 else found
+    with pytest.raises(ChainUnavailable):
+        await anext(pair.follower.advance())
+    assert (pair.follower.tip.height, pair.standings) == (BLOCKS, ["away", "faulty"])
+
+
+@pytest.mark.parametrize("fault", ["rejects", "lags and rejects"])
+@virtual
+async def test_no_fallback_gets_what_bitcoinds_wallet_does_not_know(pair, fault):
+    """Its inputs would look unspent and `transactions` would not list it, so that a retry pays twice."""
+    if fault == "lags and rejects":
+        pair.second.node.mine()
+        await pair.reach(pair.second)
+    pair.first.chain.mempool.min_sat_per_kvb = 100_000
+    with pytest.raises(RpcError):
+        await pair.client.bitcoind_wallet.send(spend(pair.coins[0]))
+    await pair.passing(2)
+    assert not pair.second.chain.mempool.entries
+    name = await pair.client.bitcoind_wallet.send(spend(pair.coins[0], fee_sat=50_000))
+    await pair.until(lambda: name in pair.second.chain.mempool, 1)
+
+
+@virtual
+async def test_a_reply_that_is_nested_too_deeply_is_a_fault_of_its_sender(pair):
+    async def post(*_):
+        return 200, b'{"id":0,"result":' + b"[" * 100_000
+
+    pair.second.post = post
+    await pair.passing(2)
+    assert pair.standings == ["synced", "faulty"]

@@ -150,6 +150,24 @@ async def test_false_answers_about_an_output_do_not_hold_back_its_claim(rig, lie
     assert await rig.claims("htlc_delayed")
 
 
+async def test_a_fallback_that_overstates_our_claims_fee_does_not_stop_its_rbf(rig):
+    await rig.owed_by_alice(1, HTLC_SAT)
+    await force_close(rig, rig.alice)
+    await rig.blocks(1)
+    second = rig.ledger.second
+    (before,) = [entry.fee_sat for entry in second.chain.mempool]
+    await rig.bench.drop()
+    rig.ledger.fail_first()
+    fees = dict.fromkeys(("base", "ancestor", "descendant"), 1)
+    second.lies["getmempoolentry"] = lambda found, _: found and found | {"fees": fees}
+    await rig.bench.start()
+    await rig.seen()
+    await rig.ask("bump", channel_id=rig.id_of(rig.alice), feerate_per_kw=5_000)
+    await rig.seen()
+    (after,) = [entry.fee_sat for entry in second.chain.mempool]
+    assert before < after < MAX_FEES_SAT
+
+
 async def test_a_fallback_that_understates_a_utxo_does_not_turn_the_rest_into_a_fee(rig):
     await rig.owed_by_alice(1, HTLC_SAT)
     await force_close(rig, rig.alice)
