@@ -7,11 +7,13 @@ from contextlib import suppress
 import wallycore
 
 from node.bitcoin.scripts import is_witness_program
-from node.bitcoin.transaction import Input, Output, parse
+from node.bitcoin.transaction import SIGHASH_ALL, Input, Output, compact_signature, parse
 from node.errors import Invalid, MalformedMessage
 
 MAGIC = b"psbt\xff"
 TX_VERSION = 2
+SCHNORR_WITH_SIGHASH_SIZE = 65  # without the byte, it signs all (BIP 341)
+TAPSCRIPT_LEAF = 0xC0
 
 
 def template(outputs: Sequence[Output]) -> str:
@@ -59,6 +61,17 @@ def is_segwit(spend: Input) -> bool:
         bool(script_sig) and script_sig[0] == len(script_sig) - 1 and is_witness_program(script_sig[1:])
     )
     return bool(spend.witness) and (not script_sig or is_nested)
+
+
+def signs_all(spend: Input) -> bool:
+    """Whether its signatures are SIGHASH_ALL. Any other stays valid in a transaction with another txid."""
+    *items, last = spend.witness
+    if not items:  # Taproot's key path
+        items = [last]
+    elif len(last) % 32 == 1 and last[0] & 0xFE == TAPSCRIPT_LEAF:  # a control block, after its script
+        items.pop()
+    signatures = (each for each in items if len(each) == SCHNORR_WITH_SIGHASH_SIZE or compact_signature(each))
+    return all(each[-1] == SIGHASH_ALL for each in signatures)
 
 
 def _decoded(text: str) -> bytes:

@@ -104,6 +104,7 @@ class Funded(Struct, frozen=True):
 
     tx: bytes
     output_index: int
+    since_height: int = 0  # where an external wallet may have broadcast it already; 0: nobody has
 
 
 class FundingConfirmed(Struct, frozen=True):

@@ -218,9 +218,8 @@ def funded(ch: Channel, event: Funded, keys: ChannelKeys) -> tuple[Channel, Effe
     if ch.phase is not Phase.FUNDING_TX:
         raise Refused("no funding is awaited")
     txid = _checked_funding(ch, event)
-    ch = _with_first_balances(
-        replace(ch, funding=Funding(txid, event.output_index, event.tx, first_height=ch.height))
-    )
+    funding = Funding(txid, event.output_index, event.tx, first_height=event.since_height or ch.height)
+    ch = _with_first_balances(replace(ch, funding=funding))
     after, signature = _sign_first(ch, keys)  # bolt2.funding_created.our_signature
     channel_id = channel_id_of(txid, event.output_index)
     after = replace(after, channel_id=channel_id, phase=Phase.FUNDING_SIGNED)

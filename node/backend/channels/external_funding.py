@@ -9,7 +9,7 @@ from typing import Any
 
 from node.backend.channels.batch import Batch, Wants
 from node.backend.channels.channels import Channels
-from node.bitcoin.psbt import is_segwit
+from node.bitcoin.psbt import is_segwit, signs_all
 from node.bitcoin.transaction import Output, parse, txid
 from node.channel import events as ev
 from node.channel.model import Phase
@@ -35,6 +35,7 @@ class ExternalFunding:
         self._until_s = runtime.monotonic() + peer_timeout_s
         self._accepted = asyncio.Event()  # by every peer, or it has ended
         self._ended = asyncio.Event()
+        self._accepted_height = 0  # no earlier block can pay its addresses
         self._outcome: dict[str, Any] | Refused | None = None
         self.id = runtime.entropy(ID_SIZE).hex()
         self.batch = Batch(channels, count, self._accept, is_timed=False)
@@ -84,6 +85,7 @@ class ExternalFunding:
 
     def _accept(self, wants: Wants) -> None:
         self.wants, self._until_s = wants, self._runtime.monotonic() + self._wallet_timeout_s
+        self._accepted_height = min(record.channel.height for record, _ in wants)
         self._accepted.set()
 
     def indexes(self, tx: bytes) -> list[int]:
@@ -116,7 +118,7 @@ class ExternalFunding:
         indexes = self.indexes(tx)
         self.tx, self._until_s = tx, self._runtime.monotonic() + self._peer_timeout_s
         for (record, _), index in zip(self.wants, indexes, strict=True):
-            self._channels.apply(record, ev.Funded(tx, index))
+            self._channels.apply(record, ev.Funded(tx, index, self._accepted_height))
 
     def sweep(self) -> None:
         if not self.is_over and not self.left_s:
@@ -147,6 +149,26 @@ class ExternalFundings:
         funding = ExternalFunding(self._runtime, self._channels, count, timeout_s, self._peer_timeout_s)
         self._known[funding.id] = funding
         return funding
+
+    def __contains__(self, open_id: str) -> bool:
+        return open_id in self._known
+
+    def check_safe(self, funding: ExternalFunding, tx: bytes) -> None:
+        """Raises Invalid where broadcasting it could leave funds in an output for which no peer has signed."""
+        parsed = parse(tx)
+        for index, spend in enumerate(parsed.inputs):
+            if not signs_all(spend):
+                raise Invalid(
+                    f"psbt: input {index} is not signed with SIGHASH_ALL, so the txid could change and strand the "
+                    "channel's funds; sign it again with the wallet's default sighash"
+                )
+        paid = {each.script for each in parsed.outputs}
+        for other in self._known.values():
+            if other is not funding and any(each.script in paid for each in other.outputs):
+                raise Invalid(
+                    f"psbt: also pays the open {other.id}, whose peer would not have signed; leave that output "
+                    "out, or open all the channels with one `openpsbt`"
+                )
 
     def named(self, open_id: str) -> ExternalFunding:
         """Raises Missing."""

@@ -32,6 +32,18 @@ async def begin(bench, count=1, **more):
     return await ask(bench, "openpsbt", channels=channels, **more)
 
 
+async def begin_apart(bench):
+    return [await ask(bench, "openpsbt", channels=[Wanted(peer.node_id.hex(), SAT)]) for peer in bench.peers]
+
+
+def coin(ledger, kind, btc):
+    address = ledger.rpc("getnewaddress", "", kind)
+    ledger.rpc("sendtoaddress", address, btc)
+    (found,) = ledger.rpc("listunspent", 0, 0, [address])
+    ledger.rpc("lockunspent", False, [place := {"txid": found["txid"], "vout": found["vout"]}])
+    return place
+
+
 def unsigned(ledger, opened, *, off_by_sat=0, inputs=()):
     outputs = [{each["address"]: (each["sat"] + off_by_sat) / 1e8} for each in opened["outputs"]]
     return ledger.rpc("walletcreatefundedpsbt", list(inputs), outputs)["psbt"]
@@ -89,14 +101,7 @@ async def test_two_channels_after_mistakes_that_cost_nothing(bench, ledger):
 
 @ON_CORE
 async def test_nested_segwit_and_taproot_inputs_fund_a_channel_and_legacy_ones_do_not(bench, ledger):
-    def coin(kind):
-        address = ledger.rpc("getnewaddress", "", kind)
-        ledger.rpc("sendtoaddress", address, 0.005)
-        (found,) = ledger.rpc("listunspent", 0, 0, [address])
-        ledger.rpc("lockunspent", False, [place := {"txid": found["txid"], "vout": found["vout"]}])
-        return place
-
-    legacy, nested, taproot = map(coin, ("legacy", "p2sh-segwit", "bech32m"))
+    legacy, nested, taproot = (coin(ledger, each, 0.005) for each in ("legacy", "p2sh-segwit", "bech32m"))
     opened = await begin(bench)
     with pytest.raises(Invalid, match="input 1 is unsigned or not segwit"):
         await fund(bench, opened, signed(ledger, opened, inputs=[nested, legacy]))
@@ -178,3 +183,57 @@ async def test_the_anchor_reserve_and_a_limit_on_waiting_opens(rig):
     await rig.seen()
     with pytest.raises(Refused, match="finish or cancel one"):
         await begin(rig.bench)
+
+
+@ON_EMBEDDED
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_transaction_that_also_pays_another_open_is_refused(bench, ledger, is_cancelled):
+    one, other = await begin_apart(bench)
+    if is_cancelled:
+        await ask(bench, "cancelpsbt", open_id=other["open_id"])
+    both = signed(ledger, {"outputs": one["outputs"] + other["outputs"]})
+    with pytest.raises(Invalid, match=f"also pays the open {other['open_id']}"):
+        await fund(bench, one, both)
+    assert not ledger.rpc("getrawmempool")
+    assert (await fund(bench, one, signed(ledger, one)))["funding_txid"] in ledger.rpc("getrawmempool")
+
+
+@ON_EMBEDDED
+async def test_a_transaction_for_two_opens_that_was_broadcast_too_early_gets_both_channels(bench, ledger):
+    one, other = await begin_apart(bench)
+    both = signed(ledger, {"outputs": one["outputs"] + other["outputs"]})
+    ledger.rpc("sendrawtransaction", raw(ledger, both))
+    assert len({(await fund(bench, each, both))["channel_id"] for each in (one, other)}) == 2
+    for peer in bench.peers:
+        await bench._confirm(peer)
+
+
+@ON_EMBEDDED
+async def test_the_transaction_of_an_earlier_open_does_not_pass_for_a_later_ones(bench, ledger):
+    one, other = await begin_apart(bench)
+    await fund(bench, one, psbt := signed(ledger, one))
+    with pytest.raises(Invalid, match="pays nothing"):
+        await fund(bench, other, psbt)
+
+
+@ON_EMBEDDED
+async def test_a_transaction_that_confirmed_too_early_is_found_in_its_block(rig, bench, ledger):
+    opened = await begin(bench)
+    psbt = signed(ledger, opened)
+    ledger.rpc("sendrawtransaction", raw(ledger, psbt))
+    height = rig.height + 1
+    await rig.mine(3)
+    await fund(bench, opened, psbt)
+    await rig.blocks(1)
+    assert bench.record(bench.peers[0]).channel.funding.height == height
+
+
+@ON_CORE
+@pytest.mark.parametrize("kind", ["bech32", "bech32m"])
+async def test_a_signature_that_lets_others_change_the_txid_is_refused(bench, ledger, kind):
+    opened = await begin(bench)
+    psbt = unsigned(ledger, opened, inputs=[coin(ledger, kind, 0.01)])
+    for sighash in ("ALL|ANYONECANPAY", "NONE", "SINGLE"):
+        with pytest.raises(Invalid, match="input 0 is not signed with SIGHASH_ALL"):
+            await fund(bench, opened, ledger.rpc("walletprocesspsbt", psbt, True, sighash)["hex"])
+    assert await fund(bench, opened, ledger.rpc("walletprocesspsbt", psbt, True, "ALL")["psbt"])

@@ -42,13 +42,13 @@ class PsbtCalls(ChannelCalls):
         node broadcasts it once every peer has signed and that is stored. Repeating the call is safe. Never replace the
         transaction (RBF); speed it up by CPFP.
         """
-        tx = signed_transaction(psbt)
-        if opened := self._funded_by(txid(tx)):
+        tx, external = signed_transaction(psbt), self._node.openings.external
+        if open_id not in external and (opened := self._funded_by(txid(tx))):
             await self._node.journal.stored()
             return await self._published(opened)
-        funding = self._node.openings.external.named(open_id)
+        funding = external.named(open_id)
         if funding.awaits_wallet:
-            await self._check_inputs(tx, funding.indexes(tx)[0])
+            await self._check_unsent(funding, tx)
         funding.fund(tx)
         return await funding.outcome()
 
@@ -100,11 +100,12 @@ class PsbtCalls(ChannelCalls):
                 "force closes; send funds to `lnnode address` first"
             )
 
-    async def _check_inputs(self, tx: bytes, output_index: int) -> None:
+    async def _check_unsent(self, funding: ExternalFunding, tx: bytes) -> None:
         """A transaction that cannot confirm would leave a channel that never opens. Raises Refused."""
         client, fundings = self._node.client, self._node.chain.fundings
-        if await client.txout(txid(tx), output_index) is not None:
+        if await client.txout(txid(tx), funding.indexes(tx)[0]) is not None:
             return  # broadcast too early: only the peers' signatures can save the funds now
+        self._node.openings.external.check_safe(funding, tx)
         for spend in parse(tx).inputs:
             if fundings.is_reserved(spend.outpoint):
                 raise Refused(f"psbt: {named(spend.outpoint)} is needed by another transaction of this node")
