@@ -5,7 +5,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import is_hypothesis_test, settings
 
 pytest.register_assert_rewrite(*(path.stem for path in Path(__file__).with_name("support").glob("*.py")))
 
@@ -51,9 +51,7 @@ def pytest_ignore_collect(collection_path, config):
 
 def pytest_collection_modifyitems(config, items):
     if config.getoption("quick"):
-        slow = [
-            item for item in items if "postgres" in item.fixturenames or item.get_closest_marker("hypothesis")
-        ]
+        slow = [item for item in items if "postgres" in item.fixturenames or is_hypothesis_test(item.obj)]
         config.hook.pytest_deselected(items=slow)
         items[:] = [item for item in items if item not in slow]
     places = {name: place for place, name in enumerate(LONG)}
