@@ -1,4 +1,4 @@
-"""The tie between a received HTLC and the one offered downstream for it.
+"""The circuit between a received HTLC and the one offered downstream for it.
 
 The record is stored in the transaction that adds the downstream HTLC. Its only way to money is the preimage:
 learned, it is kept and settles upstream, whatever else happens before, after or again.

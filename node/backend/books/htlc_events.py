@@ -34,20 +34,20 @@ class HtlcEvent(Struct, frozen=True, kw_only=True):
     is_on_chain: bool = False
 
 
-def of_forward(change: Change, tie: Forward, channel_id: ChannelId | None = None) -> HtlcEvent:
+def of_forward(change: Change, circuit: Forward, channel_id: ChannelId | None = None) -> HtlcEvent:
     """`channel_id`: where it was to go, if it has no downstream HTLC."""
-    downstream, is_refused = tie.downstream, change == "refused"
+    downstream, is_refused = circuit.downstream, change == "refused"
     return HtlcEvent(
         change=change,
         role="forward",
-        incoming=tie.upstream,
+        incoming=circuit.upstream,
         out_channel=channel_id if downstream is None else downstream.channel_id,
         out_htlc_id=None if downstream is None else downstream.htlc_id,
-        in_msat=tie.amount_in_msat,
-        in_expiry=tie.cltv_expiry_in,
-        out_msat=tie.amount_out_msat,
-        out_expiry=tie.cltv_expiry_out,
-        preimage=tie.preimage,
+        in_msat=circuit.amount_in_msat,
+        in_expiry=circuit.cltv_expiry_in,
+        out_msat=circuit.amount_out_msat,
+        out_expiry=circuit.cltv_expiry_out,
+        preimage=circuit.preimage,
         failure=TemporaryChannelFailure.name if is_refused else "",
         detail="not_added" if is_refused else "",
         is_settled=change == "settled",

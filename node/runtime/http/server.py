@@ -104,7 +104,7 @@ class HttpServer:
             ssl_certfile=certificate,
             ssl_keyfile=key,
             backlog=BACKLOG,
-            http=partial(Caller, max_callers=max_callers),  # type: ignore[arg-type]  # it is only called
+            http=partial(Caller, max_callers=max_callers),
             proxy_headers=False,  # or any client on loopback could claim an address by X-Forwarded-For
         )
         self._renewed = _Renewed(certificate, key) if certificate and key else None
