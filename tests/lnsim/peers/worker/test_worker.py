@@ -22,7 +22,7 @@ def fail(task, error):
 @pytest.fixture
 async def worker():
     chain = EmbeddedNode(lambda: 1_700_000_000)
-    made = Worker(lambda _: SystemRuntime(fail), lambda _: (chain.client(), None))
+    made = Worker(lambda _: SystemRuntime(fail), lambda _: (chain.client(""), None))
     yield made
     await made.stop()
 
