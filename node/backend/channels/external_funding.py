@@ -4,7 +4,7 @@ Nothing is stored before the peers' signatures, as with any open: a restart forg
 """
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from typing import Any
 
 from node.backend.channels.batch import Batch, Wants
@@ -45,6 +45,10 @@ class ExternalFunding:
     @property
     def is_over(self) -> bool:
         return self._ended.is_set()
+
+    @property
+    def is_opened(self) -> bool:
+        return isinstance(self._outcome, dict)
 
     @property
     def awaits_wallet(self) -> bool:
@@ -162,13 +166,25 @@ class ExternalFundings:
                     f"psbt: input {index} is not signed with SIGHASH_ALL, so the txid could change and strand the "
                     "channel's funds; sign it again with the wallet's default sighash"
                 )
-        paid = {each.script for each in parsed.outputs}
-        for other in self._known.values():
-            if other is not funding and any(each.script in paid for each in other.outputs):
+        for other in self._paid_by(parsed.outputs):
+            if other is not funding:
                 raise Invalid(
                     f"psbt: also pays the open {other.id}, whose peer would not have signed; leave that output "
                     "out, or open all the channels with one `openpsbt`"
                 )
+
+    def check_not_paid(self, outputs: Sequence[Output]) -> None:
+        """Before a withdrawal or a broadcast. Raises Refused."""
+        for funding in self._paid_by(outputs):
+            if not funding.is_opened:
+                raise Refused(
+                    f"the transaction pays the open {funding.id}, whose peer has not signed, so the funds would "
+                    "be lost; only `fundpsbt` may broadcast it"
+                )
+
+    def _paid_by(self, outputs: Sequence[Output]) -> list[ExternalFunding]:
+        paid = {each.script for each in outputs}
+        return [each for each in self._known.values() if any(o.script in paid for o in each.outputs)]
 
     def named(self, open_id: str) -> ExternalFunding:
         """Raises Missing."""

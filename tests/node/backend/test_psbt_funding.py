@@ -237,3 +237,20 @@ async def test_a_signature_that_lets_others_change_the_txid_is_refused(bench, le
         with pytest.raises(Invalid, match="input 0 is not signed with SIGHASH_ALL"):
             await fund(bench, opened, ledger.rpc("walletprocesspsbt", psbt, True, sighash)["hex"])
     assert await fund(bench, opened, ledger.rpc("walletprocesspsbt", psbt, True, "ALL")["psbt"])
+
+
+@ON_EMBEDDED
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_the_node_does_not_pay_a_channel_that_no_peer_has_signed_for(bench, ledger, is_cancelled):
+    opened = await begin(bench)
+    tx = raw(ledger, signed(ledger, opened))
+    if is_cancelled:
+        await ask(bench, "cancelpsbt", open_id=opened["open_id"])
+    with pytest.raises(Refused, match=f"pays the open {opened['open_id']}"):
+        await ask(bench, "broadcast", tx=tx)
+    with pytest.raises(Refused, match=f"pays the open {opened['open_id']}"):
+        await ask(bench, "withdraw", address=opened["outputs"][0]["address"], amount_sat=20_000)
+    assert not ledger.rpc("getrawmempool")
+    if not is_cancelled:
+        name = (await fund(bench, opened, tx))["funding_txid"]
+        assert await ask(bench, "broadcast", tx=tx) == {"txid": name}

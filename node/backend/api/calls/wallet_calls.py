@@ -144,6 +144,7 @@ class WalletCalls(Calls):
                     "anchor reserve or funds channels that are being opened"
                 )
             first, *others = await self._outputs({address: sent_sat} | more)
+            self._node.openings.external.check_not_paid([first, *others])
             sending = chain.fundings.withdraw(
                 first,
                 purse.feerate_per_kw or chain.feerate_per_kw,
@@ -222,9 +223,10 @@ class WalletCalls(Calls):
         label, chain = checked_label(label), self._node.chain
         try:
             raw = bytes.fromhex(tx)
-            parse(raw)
+            outputs = parse(raw).outputs
         except (ValueError, MalformedMessage) as error:
             raise Invalid("tx: is not a transaction in hex") from error
+        self._node.openings.external.check_not_paid(outputs)
         async with chain.reserve.spending:
             return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
 
