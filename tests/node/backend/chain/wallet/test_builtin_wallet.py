@@ -250,22 +250,16 @@ async def test_a_withdrawal_in_a_block_that_is_not_scanned_yet_cannot_be_abandon
     monkeypatch.setattr(scanner, "MAX_FOLLOWED", 2)
     monkeypatch.setattr(scanner, "QUICK_S", 0)
     rig.ledger.give(1_000_000)
-    txid, scan, goes_on = await withdraw(rig, 300_000), scanner.Scanner._scan, asyncio.Event()
-
-    async def slow(*args):
-        await goes_on.wait()
-        await scan(*args)
-
-    monkeypatch.setattr(scanner.Scanner, "_scan", slow)
+    txid = await withdraw(rig, 300_000)
     await rig.bench.drop()
     rig.ledger.mine(3)
+    rig.ledger.failing["getblock"] = -1
     await rig.bench.start()
-    try:
-        with pytest.raises(Refused, match="has confirmed"):
-            await rig.ask("abandon", txid=txid)
-    finally:
-        goes_on.set()
-        await rig.bench.until(lambda: rig.bench.backend.wallet.progress.rescan_next is None)
+    with pytest.raises(Refused, match="has confirmed"):
+        await rig.ask("abandon", txid=txid)
+    rig.ledger.failing.clear()
+    await rig.bench.until(lambda: rig.bench.backend.wallet.progress.rescan_next is None)
+    assert (await rig.ask("transactions"))[0]["confirmations"] == 3
 
 
 @EMBEDDED
@@ -315,10 +309,10 @@ async def test_a_recovery_that_skips_old_blocks_finds_the_change_in_later_ones(r
     await rig.lose_disk()
     rig.bench.changes["wallet"] = WalletConfig(kind="builtin", birthday_height=birthday_height)
     await rig.bench.start()
-    try:
-        assert await balance(rig) == (2_900_000, 0)
-    finally:
-        await rig.ask("rescan", from_height=0)
+    await rig.bench.until(lambda: rig.bench.backend.wallet.progress.rescan_next is None)
+    assert await balance(rig) == (2_900_000, 0)
+    await rig.ask("rescan", from_height=0)
+    await rig.bench.until(lambda: rig.bench.backend.wallet.progress.rescan_next is None)
 
 
 @ON_BOTH_WALLETS

@@ -226,6 +226,7 @@ async def test_a_move_that_the_database_has_forgotten_is_repeated_and_finds_the_
     await rig.restart()
     assert (await rig.ask("walletstatus"))["kind"] == "bitcoind"
     await rig.ask("migratewallet")
+    await rig.bench.until(lambda: rig.bench.backend.wallet.progress.rescan_next is None)
     await assert_moved(rig, 500_000)
 
 
