@@ -50,11 +50,12 @@ def under_way(status: dict[str, Any]) -> Iterator[Finding]:
             "the balance may be incomplete until it ends; blockfilterindex=1 in bitcoin.conf speeds it up",
         )
     if (held := status["reserve_utxos"]) is not None and held < status["wanted_reserve_utxos"]:
-        yield warn(
-            f"wallet: the anchor reserve is {held} confirmed UTXOs, and {status['wanted_reserve_utxos']} let several "
-            "force closes be bumped at once",
-            "run `lnnode split-reserve`, or send funds to `lnnode address`",
-        )
+        # one is enough to go on with: a fee bump splits its change when another needs a UTXO
+        text = f"wallet: the anchor reserve has {held} of {status['wanted_reserve_utxos']} confirmed UTXOs"
+        if held:
+            yield good(f"{text}; `lnnode split-reserve` lets several force closes be bumped at once")
+        else:
+            yield warn(text, "send funds to `lnnode address`, or wait for them to confirm")
     if migration := status["migration"]:
         yield warn(
             f"wallet: migration: {migration_text(migration)}",

@@ -14,6 +14,7 @@ from lndapi.node import Node
 from lndapi.protos.walletkit_pb2 import GetTransactionRequest
 from node.errors import Invalid, Missing, Refused
 from node.operations import coins, wallet, wallet_upkeep
+from node.operations.doctor.finding import Level
 from node.operations.doctor.wallet import under_way
 
 pytestmark = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
@@ -101,7 +102,7 @@ async def test_the_doctor_names_a_reserve_of_too_few_utxos_until_it_is_split(rig
         await rig.bench.open_from(peer)
     await rig.bench.backend.chain.reserve.look()
     (finding,) = under_way(await rig.ask("walletstatus"))
-    assert "split-reserve" in finding.mend
+    assert (finding.level, "split-reserve" in finding.text) == (Level.GOOD, True)
     await lnnode(rig.ask, coins.split_reserve, yes=True)
     await rig.blocks()
     await rig.bench.backend.chain.reserve.look()
