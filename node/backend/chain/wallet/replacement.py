@@ -105,7 +105,9 @@ class Replacement:
             utxo = confirmed
         elif entry := await self._client.mempool_entry(outpoint[0]):
             output = parse(await self._wallet.wallet_transaction(outpoint[0])).outputs[outpoint[1]]
-            utxo = Utxo(outpoint, output.sat, output.script, entry.ancestor_weight, entry.ancestor_fee_sat)
+            # ancestors that a fallback makes up would be paid for without a limit
+            ancestors = (entry.ancestor_weight, entry.ancestor_fee_sat) if self._client.is_trusted else (0, 0)
+            utxo = Utxo(outpoint, output.sat, output.script, *ancestors)
         else:
             raise Refused("txid: the transaction has confirmed, or an input is gone; see `transactions`")
         if not is_usable(utxo.script):

@@ -477,7 +477,7 @@ async def test_a_node_that_catches_up_reads_no_block_that_a_fallback_makes_up(pa
     pair.second.follow(pair.first.chain)
     await pair.start([pair.follower.tip])
     pair.first.is_dead = True
-    await asyncio.sleep(2)
+    await pair.client.state()
     assert pair.in_use == ["second"]
     pair.second.lies["getblockhash"] = lambda found, at: forged[::-1].hex() if at == BLOCKS + 1 else found
     with pytest.raises(ChainUnavailable):

@@ -205,3 +205,16 @@ async def test_a_fallbacks_word_does_not_hide_a_close_from_while_the_node_was_do
     second.lies["gettxout"] = lambda found, *_: found or unspent
     await rig.bench.start()
     await rig.bench.until(lambda: rig.channel(rig.bob).spent)
+
+
+async def test_a_fallback_that_overstates_ancestors_does_not_raise_the_fee_of_an_rbf(rig):
+    async def withdraw(**more):
+        sent = await rig.ask("withdraw", address=rig.ledger.rpc("getnewaddress"), amount_sat=50_000, **more)
+        return sent["txid"]
+
+    await fail_over(rig)
+    parent = await withdraw()
+    change = max((c for c in await rig.ask("coins") if c["txid"] == parent), key=lambda c: c["sat"])
+    child = await withdraw(coins=[f"{parent}:{change['output']}"])
+    rig.ledger.second.lies["getmempoolentry"] = lambda found, _: found and found | {"ancestorsize": 10_000}
+    assert (await rig.ask("rbf", txid=child, feerate_per_kw=5_000))["fee_sat"] < MAX_FEES_SAT
