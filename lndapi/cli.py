@@ -20,7 +20,7 @@ from node.errors import Refused
 from node.inputs.console import REFUSED, reporting
 from node.inputs.settings import documented_defaults
 from node.runtime import logs
-from node.runtime.config.model import load
+from node.runtime.config.loading import load
 from node.runtime.files import raise_file_limit
 from node.runtime.http.server import HttpServer
 

@@ -26,14 +26,8 @@ from node.inputs.settings import documented_defaults
 from node.operations.commands import register
 from node.runtime import collector, logs
 from node.runtime.config.default_files import config_of
-from node.runtime.config.model import (
-    KINDS,
-    BackendConfig,
-    FrontendConfig,
-    StandaloneConfig,
-    load,
-    load_backend,
-)
+from node.runtime.config.loading import KINDS, load, load_backend
+from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 from node.runtime.extras import install_line
 from node.runtime.files import raise_file_limit, room_for, share_with_group
 from node.runtime.release import release

@@ -203,7 +203,7 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "node.runtime.api_client": "node.runtime.http.api_client",
     "node.runtime.backup_config": "node.runtime.config.backup",
     "node.runtime.certificates": "node.runtime.tls.certificates",
-    "node.runtime.config": "node.runtime.config.model",
+    "node.runtime.config": ("node.runtime.config.model", "node.runtime.config.loading"),
     "node.runtime.documented": "node.inputs.settings",
     "node.runtime.environment": "node.runtime.config.environment",
     "node.runtime.http_body": "node.runtime.http.body",

@@ -33,7 +33,9 @@ async def estimate_route_fee(node: Node, request: router_pb2.RouteFeeRequest) ->
     if len(request.dest) != 33:
         raise wrong("invalid length destination key")
     route = await best_route(
-        *(node, request.dest.hex(), max(0, request.amt_sat) * SAT),
+        node,
+        request.dest.hex(),
+        max(0, request.amt_sat) * SAT,
         max_fee_msat=MAX_FEE_SAT * SAT,
         final_expiry_delta=terms.DEFAULT_FINAL_BLOCKS,
         constraints={},

@@ -53,7 +53,9 @@ async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRo
         "route_hints": terms.route_hints(request.route_hints),
     }
     found = await best_route(
-        *(node, payee, amount_msat),
+        node,
+        payee,
+        amount_msat,
         max_fee_msat=terms.fee_cap(_limit_msat(request.fee_limit, amount_msat)),
         final_expiry_delta=blocks,
         constraints=constraints,

@@ -43,7 +43,7 @@ class BuiltinFunds:
             nonlocal found_sat, shown_sat
             await self._look_ahead()
             found_sat, shown = await self._scanned_sat(), await self._node("wallet")
-            shown_sat = shown["confirmed_sat"] + shown["unconfirmed_sat"] + shown["immature_sat"]
+            shown_sat = int(shown["confirmed_sat"] + shown["unconfirmed_sat"] + shown["immature_sat"])
             return found_sat == shown_sat
 
         try:

@@ -179,8 +179,52 @@ class Backend:
         self.allowance = Allowance(runtime.now, journal, allowed.per_payment_sat, allowed.per_day_sat)
         self.once = Once(runtime, journal, self.store)
         channels = self.channels = Channels(
-            *(journal, channel_seed, self._secret, policy), lambda: self.delivery, lambda: self.htlcs
+            journal, channel_seed, self._secret, policy, lambda: self.delivery, lambda: self.htlcs
         )
+        self._build_graph()
+        self._build_sessions()
+        self.htlcs, self.receiving, self.sending = self._payments()
+        self.intercepting = Intercepting(runtime, journal, self.htlcs, self.receiving)
+        self.openings = Openings(
+            runtime,
+            journal,
+            channels,
+            offered,
+            config.channels,
+            self.chain_hash,
+            config.channels.minimum_depth or identity.MINIMUM_DEPTH[config.network],
+            lambda: self.chain,
+        )
+        self.dialler = Dialler(
+            runtime, journal, self.switchboard, channels, self.handshakes, self.graph, self._reconnects
+        )
+        self._past = Past(journal)
+        self.arrears = Arrears(runtime, channels)
+        self.recovery = Recovery(
+            runtime,
+            journal,
+            self.store,
+            channels,
+            self.dialler,
+            lambda: self.chain,
+            config,
+            backup_secret,
+            self.node_id,
+            self.chain_hash,
+        )
+        self.delivery = ChannelNews(
+            channels,
+            self.books.events,
+            self.switchboard,
+            self.openings,
+            self.announcer,
+            self._past,
+            chain=lambda: self.chain,
+        )
+        self.commands = Commands(self)
+
+    def _build_graph(self) -> None:
+        runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
         self.graph = Graph(self.chain_hash)
         self.graph_ages = GraphAges()
         self.pathfinding = Pathfinding(self.graph, channels, self.node_id, runtime.now)
@@ -191,14 +235,22 @@ class Backend:
             runtime, journal, self.graph, outputs, self.node_id, self.pathfinding, outputs
         )
         self.announcer = Announcer(
-            runtime, journal, channels, self.keeper, config, self._secret, self.node_id, offered
+            runtime, journal, channels, self.keeper, config, self._secret, self.node_id, features.FEATURES
         )
+
+    def _build_sessions(self) -> None:
+        runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
         self.handshakes = Handshakes(
             runtime, self._secret, config.handshakes_per_s, elsewhere=config.handshakes == "frontend"
         )
         self.checkpoints = Checkpoints(journal, channels)
         self.switchboard = Switchboard(
-            *(runtime, journal, self.books.events, channels, self.checkpoints, offered),
+            runtime,
+            journal,
+            self.books.events,
+            channels,
+            self.checkpoints,
+            features.FEATURES,
             max_strangers=config.channels.max_peers_without_channels,
             dialling=self.dialling,
             opener=lambda: self.openings,
@@ -207,43 +259,39 @@ class Backend:
         )
         self.shared_limits = SharedLimits(config.limits, self.switchboard.links)
         self.gossip = IncomingGossip(runtime, self.keeper, self.announcer, self.shared_limits)
-        self.htlcs, self.receiving, self.sending = self._payments()
-        self.intercepting = Intercepting(runtime, journal, self.htlcs, self.receiving)
-        self.openings = Openings(
-            *(runtime, journal, channels, offered, config.channels, self.chain_hash),
-            config.channels.minimum_depth or identity.MINIMUM_DEPTH[config.network],
-            lambda: self.chain,
-        )
-        self.dialler = Dialler(
-            runtime, journal, self.switchboard, channels, self.handshakes, self.graph, self._reconnects
-        )
-        self._past = Past(journal)
-        self.arrears = Arrears(runtime, channels)
-        self.recovery = Recovery(
-            *(runtime, journal, self.store, channels, self.dialler, lambda: self.chain, config),
-            *(backup_secret, self.node_id, self.chain_hash),
-        )
-        self.delivery = ChannelNews(
-            *(channels, self.books.events, self.switchboard, self.openings, self.announcer, self._past),
-            chain=lambda: self.chain,
-        )
-        self.commands = Commands(self)
 
     def _payments(self) -> tuple[Htlcs, Receiving, Sending]:
         runtime, journal, channels, announcer = self.runtime, self.journal, self.channels, self.announcer
         htlcs = Htlcs(
-            *(channels, journal, self.books, self._secret, announcer.lookup, self.switchboard.is_expected),
+            channels,
+            journal,
+            self.books,
+            self._secret,
+            announcer.lookup,
+            self.switchboard.is_expected,
             chain=lambda: self.chain,
             payee=lambda: receiving,
             payer=lambda: sending,
         )
         receiving = Receiving(
-            *(runtime, journal, self.books, htlcs, announcer),
-            *(self._secret, self.node_id, self.invoice_network),
+            runtime,
+            journal,
+            self.books,
+            htlcs,
+            announcer,
+            self._secret,
+            self.node_id,
+            self.invoice_network,
         )
         sending = Sending(
-            *(runtime, journal, self.books, channels, htlcs, self.pathfinding),
-            *(announcer.channel_of, announcer.short_channel_id),
+            runtime,
+            journal,
+            self.books,
+            channels,
+            htlcs,
+            self.pathfinding,
+            announcer.channel_of,
+            announcer.short_channel_id,
         )
         return htlcs, receiving, sending
 

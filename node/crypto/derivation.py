@@ -100,8 +100,10 @@ def derive_secret(base_secret: bytes, per_commitment_point: bytes) -> bytes:
 
 def derive_revocation_public_key(revocation_basepoint: bytes, per_commitment_point: bytes) -> bytes:
     return add_products(
-        *(revocation_basepoint, sha256(revocation_basepoint + per_commitment_point)),
-        *(per_commitment_point, sha256(per_commitment_point + revocation_basepoint)),
+        revocation_basepoint,
+        sha256(revocation_basepoint + per_commitment_point),
+        per_commitment_point,
+        sha256(per_commitment_point + revocation_basepoint),
     )
 
 

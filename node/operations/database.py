@@ -8,7 +8,8 @@ import typer
 
 from node.errors import Refused
 from node.runtime.config.default_files import find_node_configs
-from node.runtime.config.model import BackendConfig, load_backend
+from node.runtime.config.loading import load_backend
+from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import SystemRuntime
 
 SQLITE = "sqlite"

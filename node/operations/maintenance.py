@@ -18,7 +18,7 @@ from node.operations.daily import (
     print_table,
     shown_sat,
 )
-from node.runtime.config.model import load_backend
+from node.runtime.config.loading import load_backend
 
 COPY_TIMEOUT_S = 3_600.0  # a large database on a slow disk
 

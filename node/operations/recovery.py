@@ -20,7 +20,7 @@ from node.operations.database import become_owner
 from node.operations.launch import commands as launch
 from node.operations.wallet_upkeep import POLL_S, follow_rescan, for_core
 from node.runtime.config.default_files import find_node_configs
-from node.runtime.config.model import load_backend
+from node.runtime.config.loading import load_backend
 
 PEER_STORAGE_S = 10.0  # a peer brings it right after init
 NOT_FOR_RECOVERY = ("seed", "builtin_wallet")  # options of `init`

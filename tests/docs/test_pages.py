@@ -20,7 +20,7 @@ import tor.config
 from node.backend.api.commands import CALLS, Commands
 from node.backend.store.store import SCHEMA_VERSION
 from node.channel import deadlines
-from node.runtime.config import model as config
+from node.runtime.config import loading
 
 DOCS = ROOT / "docs"
 PAGES = {path: path.read_text() for path in markdown_files()}
@@ -139,7 +139,7 @@ def test_the_configurations_of_a_guide_are_valid(page, tmp_path):
         if path.stem == "tor":
             tor.config.load(path)
         else:
-            config.load(config.KINDS[path.stem], path, {})
+            loading.load(loading.KINDS[path.stem], path, {})
 
 
 def test_every_workload_and_scenario_field_is_explained():

@@ -8,7 +8,8 @@ from ports import free_port
 
 from node.backend.backend import Backend
 from node.frontend.frontend import Frontend
-from node.runtime.config.model import BackendConfig, FrontendConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.membership.joining import Ports, join, parse_token
 from node.runtime.runtime import SystemRuntime
 from node.standalone import lead, open_store

@@ -170,8 +170,12 @@ class LeanChannel:
             self._said.offered.append(htlc)
             self._say(
                 bolt2.UpdateAddHtlc(
-                    *(self._channel.channel_id, htlc.id, event.amount_msat, event.payment_hash),
-                    *(event.cltv_expiry, event.onion),
+                    self._channel.channel_id,
+                    htlc.id,
+                    event.amount_msat,
+                    event.payment_hash,
+                    event.cltv_expiry,
+                    event.onion,
                 )
             )
 
@@ -306,7 +310,7 @@ class LeanChannel:
             commitment, side = self._check(self._signed), self._ours
             balances = side.local_msat, side.remote_msat
             local_commit = LocalCommit(
-                *(self._number, commitment.txid, self._feerate, *balances, self._signed.signature, b"")
+                self._number, commitment.txid, self._feerate, *balances, self._signed.signature, b""
             )
         return replace(
             channel,

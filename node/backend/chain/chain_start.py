@@ -60,7 +60,10 @@ def outlook_of(runtime: Runtime, config: BackendConfig, found: Found, watcher: C
     """At the start: the last block is as old as it says, except where blocks come on demand."""
     age_s = 0.0 if config.network == "regtest" else runtime.now() - found.state.time_s
     return Outlook(
-        *(runtime, lambda: watcher.failure, max_gap_s(config), age_s),
+        runtime,
+        lambda: watcher.failure,
+        max_gap_s(config),
+        age_s,
         sees_mempool=found.sees_mempool,
         is_blocks_only=found.is_blocks_only,
         lag=lambda: watcher.lag,

@@ -216,8 +216,11 @@ class Announcer:
         """The peer told us the terms of our unannounced channel; they go into our invoices."""
         channel_id = record.channel.channel_id
         terms = PeerTerms(
-            *(message.fee_base_msat, message.fee_proportional_millionths, message.cltv_expiry_delta),
-            *(message.htlc_minimum_msat, message.htlc_maximum_msat),
+            message.fee_base_msat,
+            message.fee_proportional_millionths,
+            message.cltv_expiry_delta,
+            message.htlc_minimum_msat,
+            message.htlc_maximum_msat,
             disabled=bool(message.channel_flags & gossip.DISABLE),
             updated_s=message.timestamp,
         )

@@ -59,7 +59,11 @@ class SharedLimits:
         self._connections_per_s = float(config.connections_per_s)
         self._gossip_bytes_per_s = float(config.gossip_bytes_per_s)
         self._uniform = Shares(
-            *(0, 0, 0, 0.0, 0.0),
+            0,
+            0,
+            0,
+            0.0,
+            0.0,
             config.handshakes_per_address,
             config.connections_per_address,
             config.connections_per_s_per_address,

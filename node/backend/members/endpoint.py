@@ -140,8 +140,11 @@ class JoinEndpoint:
             return Joined(certificate.decode(), membership.roster(row))
         log.warning("seed_released", member=row.name, address=source, token=tokens.id_of(token))
         return Joined(
-            *(certificate.decode(), membership.roster(row), standby_settings(self._config, host)),
-            *(self._seed.hex(), standby_warnings(self._config)),
+            certificate.decode(),
+            membership.roster(row),
+            standby_settings(self._config, host),
+            self._seed.hex(),
+            standby_warnings(self._config),
         )
 
     def _check_place(self, token: TokenRow, name: str) -> None:

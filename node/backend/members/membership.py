@@ -175,7 +175,10 @@ class Membership:
         is_frontend = row.role == Role.FRONTEND.value
         tors = tuple(dict.fromkeys(each.source for each in self.registry.of_role(Role.TOR)))
         return Roster(
-            *(row.name, row.role, self._node_id.hex(), self._config.network),
+            row.name,
+            row.role,
+            self._node_id.hex(),
+            self._config.network,
             authority=self.issuer.authority.bundle.decode(),
             backends=tuple(
                 BackendEntry(each.name, addresses(each)["link"], addresses(each)["join"]) for each in backends

@@ -175,7 +175,11 @@ class Receiving:
         promise = receive.promise(made, sale.preimage, hold=sale.hold)
         state = receive.PaymentIn(payment_hash=made.payment_hash, promise=promise)
         row = Received(
-            *(made.payment_hash, state, self._runtime.now(), text, made.description or description),
+            made.payment_hash,
+            state,
+            self._runtime.now(),
+            text,
+            made.description or description,
             made=self._books.numbers.draw(),
         )
         self._open[made.payment_hash] = row

@@ -18,15 +18,8 @@ from node.operations.doctor import tor as doctor_tor
 from node.operations.doctor.finding import Finding, Level, bad, good, warn
 from node.operations.probe import is_alive
 from node.runtime.addresses import split_address
-from node.runtime.config.model import (
-    KINDS,
-    BackendConfig,
-    FrontendConfig,
-    StandaloneConfig,
-    TlsConfig,
-    kind_of_file,
-    load,
-)
+from node.runtime.config.loading import KINDS, kind_of_file, load
+from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, TlsConfig
 from node.runtime.config.section import Section
 from node.runtime.files import raise_file_limit
 from node.runtime.release import release

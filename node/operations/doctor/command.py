@@ -10,7 +10,8 @@ from node.errors import Refused
 from node.operations.doctor.finding import Finding, Level, bad
 from node.runtime.addresses import split_address
 from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, find_configs
-from node.runtime.config.model import KINDS, BackendConfig, StandaloneConfig
+from node.runtime.config.loading import KINDS
+from node.runtime.config.model import BackendConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime
 
 SIGNS = {Level.GOOD: "ok  ", Level.WARNING: "WARN", Level.BAD: "BAD "}

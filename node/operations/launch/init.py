@@ -21,7 +21,8 @@ from node.operations.launch.ports import ADMIN, JOIN, LINK, Allocation
 from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
 from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import normal_url
-from node.runtime.config.model import BackendConfig, BitcoindConfig, checked, load
+from node.runtime.config.loading import checked, load
+from node.runtime.config.model import BackendConfig, BitcoindConfig
 from node.runtime.http.api_client import NobodyAnswers, api_of, call
 from node.runtime.membership.join_protocol import parse_token
 

@@ -20,7 +20,8 @@ from node.operations.launch.ports import ADMIN, JOIN, LINK, PEER, PROXY, Allocat
 from node.operations.launch.service import Service, examined, not_ready, say, tell_how_to_start
 from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import with_first
-from node.runtime.config.model import BackendConfig, FrontendConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.membership import joining
 from node.runtime.membership.join_protocol import Ports, Token, parse_token
 

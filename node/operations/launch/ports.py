@@ -6,7 +6,8 @@ from contextlib import suppress
 from node.errors import Refused
 from node.operations.launch.host import Host, bind_error
 from node.runtime.addresses import split_address
-from node.runtime.config.model import BackendConfig, FrontendConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, FrontendConfig
 
 PEER, LINK, JOIN, PROXY, ADMIN = 9735, 9736, 9737, 9738, 9740
 MAX_TRIED = 100

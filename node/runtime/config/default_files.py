@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from node.errors import Refused
-from node.runtime.config.model import ENVIRONMENT_PREFIX, KINDS
+from node.runtime.config.loading import ENVIRONMENT_PREFIX, KINDS
 
 SYSTEM_DIRECTORY = Path("/etc/lnnode")
 USER_DIRECTORY = Path("~/.lnnode")

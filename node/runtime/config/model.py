@@ -1,41 +1,22 @@
-"""Configuration: one YAML file a process, checked strictly, every field with a default and a sentence about it.
+"""Configuration: one YAML file a process, checked strictly, every field with a default and a sentence about it."""
 
-Any field can be overridden from the environment: `LNNODE_` and its path in capitals, joined by double underscores
-(`LNNODE_BITCOIND__WALLET=hot`).
-"""
-
-import ipaddress
-import os
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
 
 from node.channel.deadlines import MIN_DELTA_BLOCKS
-from node.errors import Invalid, Refused
-from node.inputs.addresses import check_address, expand_home
-from node.inputs.settings import typed
-from node.inputs.yaml_files import read_yaml
 from node.payment.terms import MAX_FEE
-from node.runtime.addresses import is_loopback, split_address
 from node.runtime.config.allowance import AllowanceConfig
 from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
-from node.runtime.config.bitcoind import check_bitcoind, fold_list
-from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig, check_cluster
-from node.runtime.config.environment import override
+from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.config.section import Section, about
-from node.runtime.config.tor import TorConfig, check_announced, check_socks, check_tor
+from node.runtime.config.tor import TorConfig
 from node.runtime.config.wallet import WalletConfig
-from node.runtime.config.web import WebConfig, check_web
-
-ENVIRONMENT_PREFIX = "LNNODE_"
-EXAMPLE = "alias: mynode"
-ALIAS_BYTES = 32  # BOLT 7
-
+from node.runtime.config.web import WebConfig
 
 Reach = Literal["ipv4", "ipv6", "dns", "onion"]
 
@@ -127,14 +108,14 @@ class TlsConfig(Section, frozen=True):
         return bool(self.certificate)
 
 
-def _managed_tls(cluster: ClusterConfig) -> TlsConfig:
+def managed_tls(cluster: ClusterConfig) -> TlsConfig:
     member = str(cluster.path / MEMBER_FILE)
     return TlsConfig(certificate=member, key=member, authority=str(cluster.path / AUTHORITY_FILE))
 
 
 def _fill_tls(config: "BackendConfig | FrontendConfig") -> None:
     if config.cluster.is_managed and config.tls == TlsConfig():
-        msgspec.structs.force_setattr(config, "tls", _managed_tls(config.cluster))
+        msgspec.structs.force_setattr(config, "tls", managed_tls(config.cluster))
 
 
 Host = Annotated[str, Meta(max_length=300)]
@@ -318,218 +299,3 @@ class StandaloneConfig(Section, frozen=True):
 
     listen: Annotated[str, about("Address on which peers connect.")] = "127.0.0.1:9735"
     backend: BackendConfig = BackendConfig()
-
-
-KINDS: dict[str, type[Section]] = {
-    "backend": BackendConfig,
-    "frontend": FrontendConfig,
-    "standalone": StandaloneConfig,
-}
-
-C = TypeVar("C", bound=Section)
-
-# Fields of former releases that mean nothing any more: a node that has one must still start after an upgrade.
-RETIRED = ("accept_mainnet_without_onchain_claims",)
-
-
-def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.environ) -> C:
-    """The configuration in `path` (None: defaults), environment applied.
-
-    Raises Refused with one line that names the file, the field and the remedy.
-    """
-    raw = {} if path is None else read_yaml(path, EXAMPLE)
-    source = "the defaults" if path is None else str(path)
-    overrides = {k: v for k, v in environment.items() if k.startswith(ENVIRONMENT_PREFIX)}
-    for name, text in sorted(overrides.items()):
-        keys = [key.lower() for key in name.removeprefix(ENVIRONMENT_PREFIX).split("__")]
-        if keys[0] in kind.__struct_fields__:  # one environment may serve several processes
-            fold_list(raw)
-            override(raw, kind, keys, text, name)
-            source += f" with {name}"
-    return checked(kind, raw, source)
-
-
-def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
-    """The configuration that these settings make. Raises Refused with one line that begins with `source`."""
-    fold_list(raw)
-    for part in (raw, raw.get("backend")):  # standalone has a backend's configuration within
-        if isinstance(part, dict):
-            for name in RETIRED:
-                part.pop(name, None)
-    program = next((name for name, known in KINDS.items() if known is kind), None)
-    defaults = f"`lnnode check-config {program} --defaults`" if program else "its command with --defaults"
-    try:
-        config = typed(raw, kind, defaults)
-    except Invalid as error:
-        if kind is not StandaloneConfig and _kind_of(raw) == "standalone":
-            raise Refused(
-                f"{source}: is a standalone node's configuration; run it with `lnnode standalone`"
-            ) from error
-        raise Refused(f"{source}: {error}") from error
-    _check_database(config, source)
-    _check_addresses(config, f"{source}: ")
-    inner = config.backend if isinstance(config, StandaloneConfig) else config
-    if isinstance(config, StandaloneConfig) and split_address(config.backend.link_address)[0] != "unix":
-        raise Refused(
-            f"{source}: backend.link: {config.backend.link} is TCP, and a standalone node needs unix:PATH"
-        )
-    _check_alias(inner, source)
-    _check_link(inner, source)
-    _check_front(config, source)
-    _check_api(inner, source)
-    _check_bitcoind(inner, source)
-    _check_tor(inner, source, config.listen if isinstance(config, StandaloneConfig) else "")
-    return config
-
-
-def load_backend(path: Path | None, environment: Mapping[str, str] = os.environ) -> BackendConfig:
-    """The backend's configuration, from its own file or a standalone node's. Raises Refused."""
-    if path is not None and kind_of_file(path) == "standalone":
-        return load(StandaloneConfig, path, environment).backend
-    return load(BackendConfig, path, environment)
-
-
-def kind_of_file(path: Path) -> str:
-    """Which of KINDS a file is for, going by its fields. Raises Refused."""
-    return _kind_of(read_yaml(path, EXAMPLE))
-
-
-def _kind_of(raw: dict[str, Any]) -> str:
-    if isinstance(raw.get("backend"), dict):
-        return "standalone"
-    backends, frontends = set(BackendConfig.__struct_fields__), set(FrontendConfig.__struct_fields__)
-    return "frontend" if set(raw) & (frontends - backends) else "backend"
-
-
-def _check_addresses(config: Section, source: str) -> None:
-    """`source` ends with what precedes a field's name."""
-    for name in ("link", "api", "listen", "rpc_listen", "backends", "proxy_listen", "admin"):
-        for address in _addresses(config, name):
-            check_address(address, f"{source}{name.removesuffix('s')}")
-    if isinstance(config, StandaloneConfig):
-        _check_addresses(config.backend, f"{source}backend.")
-    if isinstance(config, BackendConfig):
-        expand_home(config.data_dir, f"{source}data_dir")
-        for address in (config.link_address, config.api_address):
-            check_address(address, f"{source}data_dir")
-
-
-def _check_alias(config: Section, source: str) -> None:
-    if (
-        isinstance(config, BackendConfig)
-        and (size := len(config.alias.encode(errors="replace"))) > ALIAS_BYTES
-    ):
-        raise Refused(
-            f"{source}: alias: has {size} bytes in UTF-8, and the limit is {ALIAS_BYTES}; shorten it"
-        )
-
-
-def _addresses(config: Section, name: str) -> tuple[str, ...]:
-    """Those that are set, of a field that has one or of one that has several."""
-    value = getattr(config, name, "")
-    return (value,) if value and isinstance(value, str) else tuple(value)
-
-
-def _check_database(config: Section, source: str) -> None:
-    """The URL is not shown: it may hold a password."""
-    if isinstance(config, StandaloneConfig) and config.backend.database:
-        raise Refused(
-            f"{source}: backend.database: a standalone node supports only SQLite; use `lnnode backend`"
-        )
-    if isinstance(config, FrontendConfig) and not config.backends:
-        raise Refused(f"{source}: backend: is empty; set unix:PATH or HOST:PORT")
-    database = getattr(config, "database", "")
-    if database and not database.startswith(("postgresql://", "postgres://")):
-        raise Refused(f"{source}: database: is not a PostgreSQL URL; use postgresql://USER@HOST/NAME")
-
-
-def _check_bitcoind(config: Section, source: str) -> None:
-    """What would otherwise be found out by a node that waits in vain."""
-    if not isinstance(config, BackendConfig):
-        return
-    check_web(config.web, config.network, source)
-    check_bitcoind(config.bitcoind, source)
-
-
-def _check_tor(config: Section, source: str, listen: str) -> None:
-    """`listen`: where a standalone node's own frontend does."""
-    if isinstance(config, BackendConfig):
-        check_announced(config.announce_addresses, source)
-        elsewhere = config.bitcoind.urls | {"database": config.database}
-        check_tor(config.tor, source, config.announce_addresses, elsewhere, listen)
-
-
-def _check_link(config: Section, source: str) -> None:
-    """Transport keys of peers go over the link: never in clear where others listen, or come in by themselves."""
-    if not isinstance(config, BackendConfig | FrontendConfig):
-        return
-    if isinstance(config, BackendConfig) and config.link_group_access and not config.link.startswith("unix:"):
-        raise Refused(
-            f"{source}: link_group_access: needs a socket outside data_dir; set link: unix:/run/lnnode/link.sock"
-        )
-    tls = config.tls
-    check_cluster(config.cluster, source, is_backend=isinstance(config, BackendConfig))
-    if config.cluster.is_managed and tls != _managed_tls(config.cluster):
-        raise Refused(f"{source}: tls: cannot be combined with cluster.directory; remove one of them")
-    if any((tls.certificate, tls.key, tls.authority)):
-        for part in ("certificate", "key", "authority"):
-            if not getattr(tls, part):
-                raise Refused(f"{source}: tls.{part}: is missing; `lnnode certs` makes all three files")
-        return
-    name = "link" if isinstance(config, BackendConfig) else "backend"
-    for address in _addresses(config, "link" if name == "link" else "backends"):
-        if split_address(address)[0] != "tcp" or (tls.clear_on_loopback and is_loopback(address)):
-            continue
-        remedy = "set tls.certificate, tls.key and tls.authority (`lnnode certs` makes them)"
-        if is_loopback(address):
-            remedy += ", use unix:PATH, or set tls.clear_on_loopback"
-        raise Refused(f"{source}: {name}: TLS is missing for {address}; {remedy}")
-
-
-def _check_front(config: Section, source: str) -> None:
-    """Whom a frontend believes in front of it."""
-    if not isinstance(config, FrontendConfig):
-        return
-    check_socks(config.socks, f"{source}: socks")
-    for field in ("proxy_from", "limits_exempt"):
-        for network in getattr(config, field):
-            try:
-                ipaddress.ip_network(network, strict=False)
-            except ValueError as error:
-                raise Refused(f"{source}: {field}: {error}; use an address or NETWORK/BITS") from error
-    if (config.proxy_listen or config.proxy_on_listen) and not (
-        config.proxy_from or config.cluster.is_managed
-    ):
-        raise Refused(f"{source}: proxy_from: is missing; list the addresses of the load balancers")
-    if (
-        config.handshakes == "frontend"
-        and config.node_key.provider in ("seed", "file")
-        and not config.node_key.path
-    ):
-        raise Refused(f"{source}: node_key.path: is missing; name the file")
-
-
-def _check_api(config: Section, source: str) -> None:
-    """Whoever reaches the API can spend; a socket file is its owner's alone, a port is everybody's."""
-    if not isinstance(config, BackendConfig):
-        return
-    if split_address(config.api_address)[0] == "tcp" and not config.api_password:
-        raise Refused(
-            f"{source}: api: {config.api} is TCP and has no password; set api_password, or use unix:PATH"
-        )
-    taken = {config.api_password: "api_password"}
-    others = {
-        "api_read_password": config.api_read_password,
-        "api_onion_password": config.api_onion_password,
-        "allowance.password": config.allowance.password,
-    }
-    for field, password in others.items():
-        if not password:
-            continue
-        if not config.api_password:
-            raise Refused(f"{source}: {field}: has no effect without api_password; set both")
-        if password in taken:
-            raise Refused(f"{source}: {field}: is the same as {taken[password]}; choose another password")
-        taken[password] = field
-    if config.api_tls and not config.tls.configured:
-        raise Refused(f"{source}: api_tls: needs tls.certificate and tls.key; `lnnode certs` makes them")

@@ -10,7 +10,8 @@ from node.inputs.yaml_files import read_yaml
 from node.rpc import blocking
 from node.rpc.errors import OutcomeUnknown, UnexpectedAnswer, Unreachable
 from node.rpc.protocol import ANSWER_S, Api, Endpoint
-from node.runtime.config.model import ENVIRONMENT_PREFIX, BackendConfig, load_backend
+from node.runtime.config.loading import ENVIRONMENT_PREFIX, load_backend
+from node.runtime.config.model import BackendConfig
 
 __all__ = ["Api", "NobodyAnswers", "api_in", "api_of", "call"]
 

@@ -173,7 +173,10 @@ def member_of(certificate: x509.Certificate) -> Member:
     if len(names) != 1 or len(roles) != 1 or roles[0] not in USAGES:
         raise Refused("the certificate names no member and no role; `lnnode certs issue` makes one that does")
     return Member(
-        *(names[0], Role(roles[0]), certificate.serial_number, certificate.issuer.rfc4514_string()),
+        names[0],
+        Role(roles[0]),
+        certificate.serial_number,
+        certificate.issuer.rfc4514_string(),
         issued_s=int((certificate.not_valid_before_utc + CLOCK_SKEW).timestamp()),
         expires_s=int(certificate.not_valid_after_utc.timestamp()),
     )

@@ -181,7 +181,8 @@ async def test_another_nodes_key_ends_the_process(site: Site, tmp_path) -> None:
 
 @pytest.mark.parametrize("field", ["proxy_from", "limits_exempt"])
 def test_a_network_that_is_none_is_named(field: str, tmp_path) -> None:
-    from node.runtime.config.model import FrontendConfig, load
+    from node.runtime.config.loading import load
+    from node.runtime.config.model import FrontendConfig
 
     path = tmp_path / "f.yaml"
     path.write_text(f"{field}: [10.0.0.0/40]")

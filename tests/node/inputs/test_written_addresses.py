@@ -6,7 +6,8 @@ import pytest
 
 from node.errors import Refused
 from node.inputs.addresses import parse_address
-from node.runtime.config.model import BackendConfig, StandaloneConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, StandaloneConfig
 
 
 @pytest.mark.parametrize(

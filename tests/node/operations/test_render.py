@@ -16,7 +16,8 @@ from node.cli import app
 from node.errors import Refused
 from node.operations import units
 from node.operations.templating import TEMPLATES
-from node.runtime.config.model import BackendConfig, FrontendConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, FrontendConfig
 
 
 def backend(name: str, host: str) -> dict:

@@ -54,7 +54,11 @@ class PaymentCalls(Calls):
         about = description if description_hash is None else given.hexed(description_hash, "description_hash")
         hints, network = given_routes.route_hints(route_hints or ()), self._node.invoice_network
         row = await self._node.receiving.invoice(
-            *(amount_msat, about, expiry_s, sale, min_final_cltv_expiry_delta),
+            amount_msat,
+            about,
+            expiry_s,
+            sale,
+            min_final_cltv_expiry_delta,
             description=description,
             route_hints=self._with_private_channels(hints, amount_msat) if private else hints,
             fallbacks=() if fallback_address is None else (fallback_of(fallback_address, network),),

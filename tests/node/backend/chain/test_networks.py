@@ -8,7 +8,8 @@ import pytest
 from node.backend.store import identity
 from node.operations.render.containers import RPC_PORTS
 from node.operations.render.membership import NETWORKS
-from node.runtime.config.model import BackendConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig
 
 
 @pytest.mark.parametrize("network", NETWORKS)

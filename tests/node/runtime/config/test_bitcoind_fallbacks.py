@@ -7,7 +7,8 @@ from node.errors import Refused
 from node.operations.render.nftables import bitcoind_ports
 from node.runtime.config.bitcoind import BitcoindConfig, FallbackConfig, with_first
 from node.runtime.config.cluster import ClusterConfig
-from node.runtime.config.model import BackendConfig, checked, load_backend
+from node.runtime.config.loading import checked, load_backend
+from node.runtime.config.model import BackendConfig
 
 FIRST = "url: 'http://10.0.0.1:8332', user: one, password: p1, wallet: hot"
 SECOND = "url: 'http://10.0.0.2:8332', user: two, password: '0123', zmq: 'tcp://10.0.0.2:28332'"

@@ -13,7 +13,8 @@ import yaml
 from node.errors import Refused
 from node.inputs.settings import documented_defaults
 from node.runtime.addresses import join_address, split_address
-from node.runtime.config.model import KINDS, BackendConfig, FrontendConfig, StandaloneConfig, load
+from node.runtime.config.loading import KINDS, load
+from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime
 
 

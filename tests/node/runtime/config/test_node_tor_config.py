@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 
 ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion"
 ONLY = "{only: true, socks: '127.0.0.1:9050'}"

@@ -12,7 +12,8 @@ from typer.testing import CliRunner
 
 from node import certs
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig, TlsConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, TlsConfig
 from node.runtime.http.api_client import Api, NobodyAnswers, api_of, call
 from node.runtime.http.server import HttpServer
 

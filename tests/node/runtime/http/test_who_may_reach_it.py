@@ -9,7 +9,8 @@ import uvloop
 
 from node.errors import Refused
 from node.runtime.addresses import split_address
-from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime
 

@@ -18,7 +18,8 @@ from typer.testing import CliRunner
 from node import certs
 from node.errors import Refused
 from node.runtime.addresses import split_address
-from node.runtime.config.model import BackendConfig, FrontendConfig, TlsConfig, load
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, FrontendConfig, TlsConfig
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime
 from node.runtime.tls import certificates as made
