@@ -16,7 +16,7 @@ PROGRAM = f"""
 import logging, os, sys
 from node.inputs import log_sink
 from node.runtime import logs
-from node.runtime.config import LogConfig
+from node.runtime.config.model import LogConfig
 logs.configure(LogConfig())
 for number in range({LINES}):
     logs.get("test").error("force_closed", number=number, text="x" * 1000)
