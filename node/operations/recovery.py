@@ -135,11 +135,13 @@ def recover(
     if backup and backup_file:
         raise Invalid("--backup: a backup is named already; give one at a time")
     backup = backup or backup_file
-    follow = partial(_follow, backup=backup, peers=peer or (), birthday=birthday)
     directory = setup.get("directory")
     here = [directory.expanduser() / "backend.yaml"] if directory else find_node_configs()
     found = config or next((each for each in here if each.exists()), None)
     has_words = from_words or words_file is not None
+    if has_words and birthday is None and found is not None:
+        birthday = _earlier_birthday(found)
+    follow = partial(_follow, backup=backup, peers=peer or (), birthday=birthday)
     if has_words and config is None and (found is None or load_backend(found).cluster.is_managed):
         _set_up(_checked(words_file, backup), birthday, follow, setup)
         return
@@ -151,6 +153,21 @@ def recover(
     _refuse_setup(setup, found)
     if not has_words or _put_back(found, *_checked(words_file, backup), birthday):
         follow(found)
+
+
+def _earlier_birthday(config: Path) -> int | None:
+    """Where to rescan from instead of a configured birthday, which may have been written for a newer seed."""
+    from node.backend.chain.wallet.choice import EARLIEST_HEIGHTS, kind_of  # noqa: PLC0415 - loads much
+
+    settings = load_backend(config)
+    configured, earliest = settings.wallet.birthday_height, EARLIEST_HEIGHTS[settings.network]
+    if configured is None or configured <= earliest or kind_of(settings, None) != "builtin":
+        return None
+    typer.echo(
+        f"wallet.birthday_height in {config} may be another seed's, so the rescan starts at block {earliest}; "
+        f"if {configured} is right for these words, give --birthday {configured}"
+    )
+    return earliest
 
 
 def _refuse_setup(setup: dict[str, Any], config: Path) -> None:
@@ -215,9 +232,11 @@ def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) 
         if sealed:
             become_owner(settings.directory)
             seed.place_backup(settings, sealed)
+        option = ""
         if birthday not in (None, settings.wallet.birthday_height):
+            option = f", and with --birthday {birthday}"
             typer.echo(f"Set `wallet: {{birthday_height: {birthday}}}` in {config}.")
-        typer.echo("Start the node, then repeat this command without the words.")
+        typer.echo(f"Start the node, then repeat this command without the words{option}.")
         return False
     return True
 

@@ -223,6 +223,18 @@ def test_recover_writes_nothing_before_words_and_backup_fit(host, tmp_path):
     assert place.files() == before
 
 
+def test_recover_does_not_trust_a_birthday_that_was_written_for_another_seed(host, tmp_path):
+    place, words = host(), tmp_path / "words"
+    words.write_text(" ".join(words_of(b"c" * 32)))
+    place.init("--no-start")
+    place.seed.unlink()
+    printed = lnnode("recover", place.config, "--words-file", words)
+    assert "repeat this command without the words, and with --birthday 0" in printed
+    printed = lnnode("recover", "--words-file", words, *place.init_flags)
+    with start(printed, "backend"):
+        assert "birthday at block 0" in lnnode("wallet", "--config", place.config)
+
+
 def test_recover_at_a_terminal_asks_again_for_a_mistyped_word(host):
     place, words = host(), words_of(bytes(32))
     with Terminal("recover", "--words", *place.init_flags, "--no-start") as terminal:
