@@ -132,6 +132,7 @@ MESSAGES = {
     "waiting": "Startup is waiting for bitcoind, or for the leader's lease to expire.",
     "waiting_for_the_node": "lnd-api is waiting for the backend.",
     "wallet": "bitcoind's wallet cannot sign.",
+    "wallet_assumed": "An existing seed with a new database got the built-in wallet; coins in bitcoind's wallet are not counted.",
     "wallet_created": "The new node's on-chain wallet was chosen and stored.",
     "wallet_kind_outdated": "The configuration names bitcoind's wallet, but the node has moved to the built-in one.",
     "wallet_loaded": "bitcoind's wallet was loaded.",
@@ -142,6 +143,7 @@ MESSAGES = {
     "wallet_switched": "The node uses the built-in wallet from now on.",
     "wallet_unusable": "bitcoind's wallet is locked, not loaded or cannot sign, so CPFP and HTLC transactions wait.",
     "wallet_usable": "bitcoind's wallet can sign again.",
+    "withdrawal_replaced": "A force close needed the inputs of an evicted withdrawal for fees. The payee is not paid; pay again once the fee bump has confirmed.",
     "wrong_macaroon": "A call of LND's API had an invalid macaroon.",
     "wrong_password": "An API call had a wrong password.",
 }

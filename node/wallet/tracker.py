@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.bitcoin.block import Block, ChainTransaction
+from node.bitcoin.scripts import is_anchor_or_htlc
 from node.bitcoin.transaction import Output
 from node.wallet.addresses import Addresses
 
@@ -237,6 +238,41 @@ class Tracker:
                 self._bid(other) > self._bid(txid) for other in self.rivals(known.tx) if other in sent
             )
         ]
+
+    def evicted(self) -> list[bytes]:
+        """Withdrawals and fundings that keep their inputs, and that the mempool lacks. Parents first."""
+        return [txid for txid in self.unconfirmed.active if txid not in self._mempool]
+
+    def funds_channel(self, txid: bytes) -> bool:
+        """Whether it is a funding, or one builds on it."""
+        return any(map(self.is_held, self.descendants(txid)))
+
+    def coins_held_by(self, withdrawals: Collection[bytes]) -> list[Coin]:
+        """Their confirmed inputs, but none that the mempool spends or that a funding needs."""
+        inputs = dict.fromkeys(each.outpoint for txid in withdrawals for each in self.known[txid].tx.inputs)
+        return [
+            self._utxos[outpoint]
+            for outpoint in inputs
+            if outpoint in self._utxos
+            and outpoint not in self.unverified
+            and not any(
+                each in self._mempool or self.funds_channel(each) for each in self._spenders[outpoint]
+            )
+        ]
+
+    def lost_to_fee_bumps(self) -> dict[bytes, bytes]:
+        """What we sent and a force close's fee bump has replaced, in the mempool or a block; with the bump's txid."""
+        return {
+            txid: rival
+            for txid in self._outside
+            if self.known[txid].is_sent and txid not in self._mempool
+            for rival in self.rivals(self.known[txid].tx)
+            if (rival in self._mempool or self.known[rival].height)
+            and any(
+                each.witness and is_anchor_or_htlc(each.witness[-1]) for each in self.known[rival].tx.inputs
+            )
+            and not self.funds_channel(txid)
+        }
 
     @property
     def confirmed_outpoints(self) -> Collection[Outpoint]:

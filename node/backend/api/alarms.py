@@ -6,7 +6,7 @@ from node.backend.api.bitcoinds import bitcoind_troubles
 from node.backend.api.members import troubles
 from node.backend.api.node import Node
 from node.backend.api.views import View
-from node.backend.api.wallet_alarms import wallet_troubles
+from node.backend.api.wallet_alarms import reserve_remedy, wallet_troubles
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
 from node.channel.model import ENDED, Phase
 
@@ -77,9 +77,10 @@ def _chain(node: Node) -> Iterator[View]:
         yield _alarm(UNSEEN, TELL_TRANSACTIONS)
     wanted_sat = reserve.wanted_sat()
     if reserve.wallet_sat is not None and reserve.wallet_sat < wanted_sat:
+        cause, remedy = reserve_remedy(node)
         yield _alarm(
-            f"the wallet has {reserve.wallet_sat:,} sat, below the anchor reserve of {wanted_sat:,} sat",
-            "send on-chain funds to `lnnode address`",
+            f"the wallet has {reserve.wallet_sat:,} sat, below the anchor reserve of {wanted_sat:,} sat{cause}",
+            remedy,
             urgent=False,
         )
 

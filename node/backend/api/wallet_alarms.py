@@ -4,6 +4,27 @@ from collections.abc import Iterator
 
 from node.backend.api.node import Node
 
+DEPOSIT = "send on-chain funds to `lnnode address`"
+
+
+def reserve_remedy(node: Node) -> tuple[str, str]:
+    """For a wallet below the anchor reserve: the evicted transaction that holds its UTXOs, if any, and what helps."""
+    if (builtin := node.wallets.builtin) is None:
+        return "", DEPOSIT
+    tracker = builtin.tracker
+    evicted = [each for each in tracker.evicted() if each not in builtin.sync.on_way]
+    for name in (each[::-1].hex() for each in evicted if not tracker.funds_channel(each)):
+        return (
+            f"; the withdrawal {name} is not in the mempool, and holds its UTXOs",
+            f"run `lnnode bump-tx {name} FEERATE` or `lnnode abandon {name}`, or {DEPOSIT}",
+        )
+    for name in (each[::-1].hex() for each in evicted if tracker.is_held(each)):
+        return (
+            f"; the funding {name} is not in the mempool, and no fee bump may spend its inputs",
+            f"{DEPOSIT}; once a rebroadcast is accepted, `lnnode bump-tx {name} FEERATE` speeds the funding up",
+        )
+    return "", DEPOSIT
+
 
 def wallet_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
     builtin, migration = node.wallets.builtin, node.migration

@@ -251,6 +251,7 @@ class Publisher:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(waiting.tx)
         except RpcError as error:
+            self._wallets.rejected(name)
             if waiting.blocks == 0 and waiting.why != MUTUAL_CLOSE:  # of two that both sign, one is enough
                 log.warning("not_published", txid=name[::-1].hex(), why=waiting.why, error=str(error))
             if error.code == MISSING_INPUTS:

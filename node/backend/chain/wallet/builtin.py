@@ -33,7 +33,7 @@ from node.wallet import funds, signing
 from node.wallet.addresses import GAP_LIMIT, Addresses
 from node.wallet.keys import PURPOSES, Branch, Keychain
 from node.wallet.selection import Order, Plan
-from node.wallet.tracker import Known, Tracker
+from node.wallet.tracker import Coin, Known, Tracker
 
 log = logs.get("wallet")
 
@@ -191,6 +191,11 @@ class BuiltinWallet:
             for coin in funds.mature(self.tracker, self._height)
             if coin.outpoint not in self._locked
         ]
+
+    async def last_resort_coins(self) -> list[Coin]:
+        """For a fee bump that no other UTXO can pay: the confirmed inputs of withdrawals that the mempool rejects."""
+        coins = self.tracker.coins_held_by(await self.sync.rejected())
+        return [each for each in coins if each.outpoint not in self._locked]
 
     async def wallet_history(self, outputs: int) -> list[WalletEntry]:
         await self.sync.fresh(lists=True)
@@ -367,10 +372,9 @@ class BuiltinWallet:
             raise Refused(
                 f"txid: {name} or a replacement has confirmed; `transactions` shows which, once no rescan is left"
             )
-        family = self.tracker.descendants(txid)
-        if any(map(self.tracker.is_held, family)):
+        if self.tracker.funds_channel(txid):
             raise Refused(f"txid: a channel's funding transaction needs {name}")
-        for each in family:
+        for each in self.tracker.descendants(txid):
             self.tracker.set_sent(each, is_sent=False)
         self.scanner.save()
 

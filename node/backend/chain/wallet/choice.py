@@ -34,6 +34,10 @@ NEW_SEED_KEY = "new_seed"  # the id of a node whose seed a backend has made: it 
 FORGOTTEN_KEY = "wallet_forgotten"
 # No seed of ours has coins below: the built-in wallet is younger than these blocks.
 EARLIEST_HEIGHTS = {"mainnet": 900_000, "testnet": 4_000_000, "testnet4": 80_000, "signet": 0, "regtest": 0}
+DEFAULT_WALLET_REMEDY = (
+    "if this node used bitcoind's default wallet, as 0.2.0 did, its coins are still there: send them to `lnnode address` "
+    "with bitcoin-cli, or recover again with `wallet.kind: bitcoind` (docs/operate/backup-recovery.md)"
+)
 
 log = logs.get("wallet")
 
@@ -125,6 +129,12 @@ class Wallets:
         if self.kind == "builtin":
             state = self._first_state(tip, is_new_seed=store.meta(NEW_SEED_KEY) == node_id)
             rows.append((stored.KEY, msgpack.encode(state)))
+            if (
+                state.is_restoring
+                and not self._config.wallet.kind
+                and self._config.wallet.birthday_height is None
+            ):
+                log.warning("wallet_assumed", remedy=DEFAULT_WALLET_REMEDY)
         elif not self._is_new_seed:
             rows.append((FORGOTTEN_KEY, msgpack.encode(0)))
         store.commit([(META.delete, [(NEW_SEED_KEY,)]), (META.put, rows)])
@@ -218,6 +228,10 @@ class Wallets:
     def published(self, tx: bytes, *, is_funding: bool) -> None:
         if self.builtin is not None:
             self.builtin.published(tx, is_funding=is_funding)
+
+    def rejected(self, txid: bytes) -> None:
+        if self.builtin is not None:
+            self.builtin.sync.on_way.discard(txid)
 
     def dropped(self, txid: bytes) -> None:
         if self.builtin is not None:

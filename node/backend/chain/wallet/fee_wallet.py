@@ -5,8 +5,10 @@ release, and it fails outright where the wallet could pay a little less.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint, RpcError, UnspentOutput
 from node.backend.chain.publisher import Publisher
@@ -37,6 +39,9 @@ class Lent(Struct, frozen=True):
     @property
     def sat(self) -> int:
         return sum(each.sat for each in (*self.kept, *self.free))
+
+
+Lend = Callable[[Collection[bytes] | None], Awaitable[Lent]]
 
 
 class FeeWallet:
@@ -84,28 +89,62 @@ class FeeWallet:
 
         `replaced`: our transaction in the mempool that spends `claimed`, and the wallet's UTXOs besides. An unconfirmed
         UTXO may be unspendable for many reasons (version 3, chain limits, BIP 125), so a rejection is tried again
-        without it. Raises Refused.
+        without it. Where the wallet lacks the fee and nothing went out, an evicted withdrawal gives up its inputs.
+        Raises Refused.
         """
         async with self._fundings.exclusive() as reserved:
             if not self._is_tidy:
                 await self.abandon_dead()
-            shunned: set[bytes] = set()
+            lend, lacked_sat = partial(self._lent, replaced, claimed, reserved), self.lacking_sat
             try:
-                for tries_left in reversed(range(MAX_TRIES)):
-                    lent = await self._lent(replaced, claimed, reserved, shunned if tries_left else None)
-                    self._signed.clear()
-                    try:
-                        return await build(lent)
-                    except RpcError:
-                        parents = {
-                            u.outpoint[0] for u in self._signed if u.ancestor_weight and u in lent.free
-                        }
-                        if not parents:
-                            raise
-                        shunned |= parents
+                try:
+                    await self._try(lend, build)
+                except RpcError:
+                    if not await self._last_resort(lend, build, reserved, lacked_sat):
+                        raise
+                else:
+                    if not self._signed:
+                        await self._last_resort(lend, build, reserved, lacked_sat)
             finally:
                 self._fundings.claiming(self._in_use())
-        return None
+
+    async def _try(self, lend: Lend, build: Callable[[Lent], Awaitable[None]]) -> None:
+        shunned: set[bytes] = set()
+        for tries_left in reversed(range(MAX_TRIES)):
+            lent = await lend(shunned if tries_left else None)
+            self._signed.clear()
+            try:
+                await build(lent)
+            except RpcError:
+                parents = {u.outpoint[0] for u in self._signed if u.ancestor_weight and u in lent.free}
+                if not parents:
+                    raise
+                shunned |= parents
+            else:
+                return
+
+    async def _last_resort(
+        self,
+        lend: Lend,
+        build: Callable[[Lent], Awaitable[None]],
+        reserved: frozenset[Outpoint],
+        lacked_sat: int,
+    ) -> bool:
+        """Whether `build` was tried again with more UTXOs. `lacked_sat`: `lacking_sat` before its first try."""
+        builtin = self._wallets.builtin
+        if self.lacking_sat == lacked_sat or builtin is None or builtin is not self._wallet:
+            return False
+        coins, taken = await builtin.last_resort_coins(), reserved | self._in_use()
+        more = [Utxo(each.outpoint, each.sat, each.script) for each in coins if each.outpoint not in taken]
+        if not more:
+            return False
+        lent, self.lacking_sat = await lend(None), lacked_sat
+        await build(
+            replace(
+                lent, free=tuple(each for each in dict.fromkeys((*lent.free, *more)) if each not in lent.kept)
+            )
+        )
+        return True
 
     async def _lent(
         self,

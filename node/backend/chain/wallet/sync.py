@@ -60,10 +60,10 @@ class Sync:
             self._scanner.save()
 
     def _add(self, tx: ChainTransaction) -> bool:
-        """Whether it is new and concerns us. A fallback could make up a spend that hides the anchor reserve."""
+        """Whether it is new and concerns us. A fallback could make up a deposit, or a spend of the anchor reserve."""
         if tx.txid in self._tracker.known:
             return False
-        if not self._client.is_trusted and tx.txid not in self._expected and self._tracker.our_inputs(tx):
+        if not self._client.is_trusted and tx.txid not in self._expected:
             return False
         return self._tracker.add(tx, int(self._runtime.now()))
 
@@ -134,9 +134,19 @@ class Sync:
             if self._scanner.state.tip == tip:
                 self._tracker.set_mempool(present)
                 self.on_way -= present
+                self._give_up_replaced()
                 await self._scanner.verify()
                 return
         raise ChainUnavailable("new blocks came faster than the wallet read them")
+
+    def _give_up_replaced(self) -> None:
+        """For good: a rebroadcast could replace the fee bump in turn, or pay a payee who was paid again."""
+        tracker = self._tracker
+        for txid, bump in tracker.lost_to_fee_bumps().items():
+            for each in tracker.descendants(txid):
+                if tracker.known[each].is_sent:
+                    tracker.set_sent(each, is_sent=False)
+                    log.warning("withdrawal_replaced", txid=each[::-1].hex(), fee_bump=bump[::-1].hex())
 
     async def _in_mempool(self, *, lists: bool) -> set[bytes]:
         """Those of our transactions that it holds; new ones are added. Raises Refused."""
@@ -199,15 +209,27 @@ class Sync:
             self._runtime.spawn(self._send_again(due, tip), "rebroadcast")
         return bool(due)
 
+    async def rejected(self) -> list[bytes]:
+        """Withdrawals whose rebroadcast the mempool rejects at this tip; those that are due are tried first."""
+        tip = self._scanner.state.tip.hash
+        await self._send_each([each.tx for each in self._tracker.to_rebroadcast()], tip)
+        return [
+            each.tx.txid for each in self._tracker.to_rebroadcast() if self._tried.get(each.tx.txid) == tip
+        ]
+
     async def _send_again(self, txs: list[ChainTransaction], tip: bytes) -> None:
         try:
-            for tx in txs:
-                async with self.rebroadcasting:
-                    known = self._tracker.known.get(tx.txid)
-                    if known is not None and known.is_sent and tx.txid not in self.sending:
-                        await self._send(tx, tip)
+            await self._send_each(txs, tip)
         finally:
             self._is_rebroadcasting = False
+
+    async def _send_each(self, txs: list[ChainTransaction], tip: bytes) -> None:
+        for tx in txs:
+            async with self.rebroadcasting:
+                known = self._tracker.known.get(tx.txid)
+                is_due = tx.txid not in self.sending and self._tried.get(tx.txid) != tip
+                if known is not None and known.is_sent and is_due:
+                    await self._send(tx, tip)
 
     async def _send(self, tx: ChainTransaction, tip: bytes) -> None:
         try:
