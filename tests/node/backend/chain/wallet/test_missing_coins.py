@@ -40,15 +40,15 @@ async def entry(rig, txid):
     return found
 
 
-async def evicted(rig, *spends):
-    """An HTLC of Alice's is at stake, and the wallet's only UTXO is held by transactions that the mempool rejects."""
+async def evicted(rig, *spends, other_sat=()):
+    """An HTLC of Alice's is at stake, and the wallet's large UTXO is held by transactions that the mempool rejects."""
     await rig.bench.open_from(rig.alice)
     await rig.bench.open_from(rig.bob)
     invoice = await rig.ask(
         "invoice", amount_msat=100_000_000, hold=True, payment_hash=sha256(PREIMAGE).hex()
     )
     await rig.pay_us(rig.alice, invoice["bolt11"])
-    rig.ledger.give(1_000_000)
+    rig.ledger.give(1_000_000, *other_sat)
     txids = [await spend(rig) for spend in spends]
     await balance(rig)
     rig.ledger.fill_mempool(20)
@@ -75,8 +75,9 @@ async def force_close(rig):
     await rig.seen()
 
 
-async def test_a_fee_bump_takes_the_input_of_an_evicted_withdrawal_as_a_last_resort(rig):
-    (txid,) = await evicted(rig, withdraw)
+@pytest.mark.parametrize("other_sat", [(), (3_000,)], ids=["no other UTXO", "one too small"])
+async def test_a_fee_bump_takes_the_input_of_an_evicted_withdrawal_as_a_last_resort(rig, other_sat):
+    (txid,) = await evicted(rig, withdraw, other_sat=other_sat)
     with capture_logs() as lines:
         await force_close(rig)
         await balance(rig)
