@@ -291,9 +291,9 @@ def _invoices(rows: Mapping[bytes, Received]) -> Mapping[Any, Any]:
 
 
 def _promised(row: Received) -> Received:
-    """Parts that wait for others arrive again."""
+    """Parts that wait for others arrive again, and with them their entries in the list of HTLCs."""
     bare = replace(row.state, parts=(), total_msat=0, deadline_s=None, release_height=None)
-    return replace(row, state=bare)
+    return replace(row, state=bare, htlcs=())
 
 
 def _payments(running: Mapping[bytes, Outgoing]) -> Mapping[Any, Any]:
