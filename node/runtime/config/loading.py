@@ -61,6 +61,7 @@ def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
         if isinstance(part, dict):
             for name in RETIRED:
                 part.pop(name, None)
+            _keep_default_wallet(part)
     program = next((name for name, known in KINDS.items() if known is kind), None)
     defaults = f"`lnnode check-config {program} --defaults`" if program else "its command with --defaults"
     try:
@@ -85,6 +86,12 @@ def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
     _check_bitcoind(inner, source)
     _check_tor(inner, source, config.listen if isinstance(config, StandaloneConfig) else "")
     return config
+
+
+def _keep_default_wallet(raw: dict[str, Any]) -> None:
+    """Releases had no `wallet` section, and an empty `bitcoind.wallet` named bitcoind's default wallet."""
+    if isinstance(bitcoind := raw.get("bitcoind"), dict) and bitcoind.get("wallet") == "":
+        raw.setdefault("wallet", {"kind": "bitcoind"})
 
 
 def load_backend(path: Path | None, environment: Mapping[str, str] = os.environ) -> BackendConfig:

@@ -10,7 +10,8 @@ class WalletConfig(Section, frozen=True):
         str,
         about(
             "The on-chain wallet: builtin (keys from the seed) or bitcoind. A node keeps the one that its database "
-            "names. If empty, a new node gets the built-in wallet, unless `bitcoind.wallet` is set.",
+            "names. If empty, a new node gets the built-in wallet, unless `bitcoind.wallet` is set. A file without this "
+            "section whose `bitcoind.wallet` is an empty string gets bitcoind's default wallet.",
             pattern="^(|builtin|bitcoind)$",
         ),
     ] = ""

@@ -104,6 +104,7 @@ class Wallets:
             log.warning("wallet_kind_outdated", remedy="remove wallet.kind from the configuration")
             return
         remedy = "; `lnnode migrate-wallet` moves its funds" if self.kind == "bitcoind" else ""
+        remedy = remedy or ", and an empty bitcoind.wallet, which implies it"
         raise Misconfigured(
             f"wallet.kind: is {self._config.wallet.kind}, and the database says that this node's wallet is "
             f"{self.kind}; remove the setting{remedy}"

@@ -211,3 +211,13 @@ def test_a_database_url_that_is_none_is_refused_without_showing_its_password(fil
 def test_a_standalone_node_has_a_database_of_its_own(file) -> None:
     with pytest.raises(Refused, match="lnnode backend"):
         load(StandaloneConfig, file("backend: {database: 'postgresql:///x', bitcoind: {user: u}}"), {})
+
+
+@pytest.mark.parametrize(
+    ("more", "kind"),
+    [("", ""), (", wallet: ''", "bitcoind"), (", wallet: ''}\nwallet: {birthday_height: 7", "")],
+)
+def test_a_file_of_an_earlier_release_that_names_the_default_wallet_keeps_it(tmp_path, more, kind):
+    path = tmp_path / "backend.yaml"
+    path.write_text(f"bitcoind: {{user: u{more}}}\n")
+    assert load(BackendConfig, path, {}).wallet.kind == kind
