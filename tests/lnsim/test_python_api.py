@@ -67,7 +67,8 @@ def test_the_pytest_plugin_loads_next_to_nothing():
     assert len(loaded) < 10
 
 
-def test_without_the_extra_only_tests_that_use_the_fixture_fail(tmp_path):
+def test_without_the_extra_only_tests_that_use_the_fixture_fail(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)  # `make test` sets -qq, which hides the counts
     installed = tmp_path / "lnsim_plugin-0.dist-info"
     installed.mkdir()
     (plugin,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"][
