@@ -63,6 +63,11 @@ async def remove_transaction(node: Node, request: kit.GetTransactionRequest) -> 
     """Only a withdrawal that has left the mempool."""
     if not request.txid:
         raise wrong("must provide a transaction hash")
+    named = f"transaction with txid={request.txid:.64}"
+    if (found := await _transaction(node, request.txid)) is None:
+        raise wrong(f"{named} not found in the internal wallet store")
+    if (depth := found.num_confirmations) > 0:
+        raise wrong(f"{named} is already confirmed (numConfs={depth}) cannot be removed")
     await node.ask("abandon", txid=request.txid)
     return kit.RemoveTransactionResponse(status="Successfully removed transaction")
 

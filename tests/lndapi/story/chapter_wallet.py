@@ -97,7 +97,10 @@ async def sending(story):
     await story.in_mempool(txid)
     sent = await story.step("sent", "GetTransaction", txid=txid)
     story.record("amount and fee", int(sent["amount"]) + int(sent["total_fees"]))
-    story.record("news", [each["label"] for each in await news.take(1)])
+    told = await news.take(
+        until=lambda each: each["tx_hash"] == txid
+    )  # LND may still be telling of a deposit
+    story.record("news", [each["num_confirmations"] for each in told if each["tx_hash"] == txid])
     await story.step("publish again", "PublishTransaction", tx_hex=bytes.fromhex(sent["raw_tx_hex"]))
     name = bytes.fromhex(txid)[::-1]
     await story.step("second label", "LabelTransaction", txid=name, label="tea")
@@ -114,6 +117,8 @@ async def sending(story):
         kept = sorted([each["num_confirmations"], each["label"]] for each in found["transactions"])
         order = [each["num_confirmations"] for each in found["transactions"]]
         story.record(f"transactions: {label}", found | {"transactions": kept, "order": order})
+    for label, removed in {"nothing": "", "unknown": "ab" * 32, "confirmed": txid}.items():
+        await story.step(f"remove: {label}", "WalletKit.RemoveTransaction", txid=removed)
 
 
 async def bumping(story):
