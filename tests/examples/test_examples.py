@@ -32,6 +32,7 @@ def test_an_example_runs(name, tmp_path):
         environment = os.environ | {
             "PYTHONPATH": str(ROOT),
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            "PYTEST_ADDOPTS": "",  # `make test` sets -qq, which hides the counts
             "TMPDIR": temporary,
             "LNNODE_DATA_DIR": str(tmp_path / "the user's own node"),
         }

@@ -97,16 +97,15 @@ async def sending(story):
     await story.in_mempool(txid)
     sent = await story.step("sent", "GetTransaction", txid=txid)
     story.record("amount and fee", int(sent["amount"]) + int(sent["total_fees"]))
-    told = await news.take(
-        until=lambda each: each["tx_hash"] == txid
-    )  # LND may still be telling of a deposit
-    story.record("news", [each["num_confirmations"] for each in told if each["tx_hash"] == txid])
     await story.step("publish again", "PublishTransaction", tx_hex=bytes.fromhex(sent["raw_tx_hex"]))
     name = bytes.fromhex(txid)[::-1]
     await story.step("second label", "LabelTransaction", txid=name, label="tea")
     await story.step("new label", "LabelTransaction", txid=name, label="tea", overwrite=True)
     await story.step("many", "SendMany", AddrToAmount={ELSEWHERE: 20_000, OTHER: 30_000}, sat_per_vbyte=2)
     height = await story.mine(1)
+    # LND does not always announce its own unconfirmed transaction to a new subscriber
+    told = await news.take(until=lambda each: each["tx_hash"] == txid and each["num_confirmations"])
+    story.record("news", [[each["tx_hash"], each["num_confirmations"]] for each in told[-1:]])
     for label, page in {
         "all": {},
         "a page": {"index_offset": 1, "max_transactions": 2},
