@@ -29,7 +29,7 @@ SLOWEST_TURNS = 4  # that a message or a sync takes
 NAMES = "ABC"
 PAIRS = ("AB", "BC")
 PAY_TASK, OPEN_TASK = "pay", "opening"  # of users: wait for what may not come
-FOREVER = frozenset(("journal", "chain", "sweep", "builtin wallet", PAY_TASK, OPEN_TASK))
+FOREVER = frozenset(("journal", "chain", "sweep", "builtin wallet", "wallet migration", PAY_TASK, OPEN_TASK))
 
 
 class Crash(Exception):  # noqa: N818 - the end of a process is no error
