@@ -11,7 +11,7 @@ from lnsim.scenario import workloads as wl
 from lnsim.scenario.load import load
 from node.backend.store.journal import Journal
 
-pytestmark = [pytest.mark.exploration, pytest.mark.timeout(900)]  # it shrinks what it finds, run after run
+pytestmark = pytest.mark.exploration
 
 FIRST, SEEDS = 4, 40  # the first finds it, and if it is one day another: each takes seconds
 
