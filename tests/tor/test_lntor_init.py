@@ -162,7 +162,8 @@ async def test_targets_follow_the_membership(site):
     await site.serves(site.first, second)
     await site.remove("two")
     await site.serves(site.first)
-    assert len(site.status()["targets"]) == 1
+    # The removed frontend is down before the next poll of the membership drops it from the list.
+    await until(lambda: len(site.status()["targets"]) == 1, SOON_S, "the removed target is dropped")
 
 
 async def test_it_follows_a_rotation_of_the_ca(site):
