@@ -46,6 +46,7 @@ BY_NUMBER: dict[int, type[Message]] = {}
 
 S = TypeVar("S", bound=msgspec.Struct)
 M = TypeVar("M", bound=Message)
+R = TypeVar("R", bound=Record)
 
 
 def message(number: int) -> Callable[[type[M]], type[M]]:
@@ -107,6 +108,39 @@ def decode_tlvs(cls: type[S], data: bytes) -> S:
     """The TLV stream in `data`. Raises MalformedMessage, also for unknown even records (BOLT 1)."""
     found: S = _codec(cls).decode(data)
     return found
+
+
+def encode_record(value: Record) -> bytes:
+    return _codec(type(value)).encode(value)
+
+
+def decode_record(cls: type[R], data: bytes, offset: int = 0) -> tuple[R, int]:
+    """The record at `offset`, and the offset after it. Raises MalformedMessage."""
+    values: list[Any] = []
+    for part in _codec(cls).parts:
+        offset = part.decode(data, offset, values)
+    return cls(*values), offset
+
+
+class Repeated:
+    """Records of one class, as a tuple, up to the end of a TLV record."""
+
+    code: str | None = None
+    size: int | None = None
+
+    def __init__(self, cls: type[Record]) -> None:
+        self.cls = cls
+
+    def encode(self, value: object) -> bytes:
+        assert isinstance(value, tuple)
+        return b"".join(map(encode_record, value))
+
+    def decode(self, data: bytes, offset: int) -> tuple[object, int]:
+        records = []
+        while offset < len(data):
+            record, offset = decode_record(self.cls, data, offset)
+            records.append(record)
+        return tuple(records), offset
 
 
 def split_tlvs(data: bytes, offset: int = 0) -> list[tuple[int, bytes]]:
