@@ -385,6 +385,7 @@ class Backend:
             self.recovery.backups,
             self._past,
             self.migration,
+            self.openings.external,
         ):
             part.load(self.store)
 

@@ -1,23 +1,32 @@
 """Channels that another wallet funds (PSBT funding), from the peers' accept_channel to the signed transaction.
 
-Nothing is stored before the peers' signatures, as with any open: a restart forgets it, and nothing was broadcast.
+No channel is stored before the peers' signatures, as with any open: a restart ends it, and nothing was broadcast. Its
+addresses are stored, so that the node never pays them.
 """
 
 import asyncio
 from collections.abc import Awaitable, Sequence
 from typing import Any
 
+from msgspec import msgpack
+
 from node.backend.channels.batch import Batch, Wants
 from node.backend.channels.channels import Channels
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META
 from node.bitcoin.psbt import is_segwit, signs_all
 from node.bitcoin.transaction import Output, parse, txid
 from node.channel import events as ev
-from node.channel.model import Phase
+from node.channel.model import OPENING, Phase
+from node.channel.opening import channel_id_of
 from node.errors import ErrorCode, Invalid, Missing, Refused
 from node.runtime.runtime import Runtime
 
 MAX_WAITING = 16
 MAX_ENDED = 64  # kept so that a caller who comes late hears why
+MAX_SCRIPTS = 1_000  # of the latest opens; all are stored in one row
+SCRIPTS_KEY = "psbt_scripts"
 ID_SIZE = 4
 NEVER_BROADCAST = "never broadcast a transaction that pays its addresses: nobody could spend those outputs"
 
@@ -131,11 +140,24 @@ class ExternalFunding:
 
 
 class ExternalFundings:
-    def __init__(self, runtime: Runtime, channels: Channels, peer_timeout_s: float) -> None:
+    def __init__(self, runtime: Runtime, journal: Journal, channels: Channels, peer_timeout_s: float) -> None:
         self._runtime = runtime
+        self._journal = journal
         self._channels = channels
         self._peer_timeout_s = peer_timeout_s
         self._known: dict[str, ExternalFunding] = {}
+        self._opens: dict[bytes, str] = {}  # the open of each script
+
+    def load(self, store: Store) -> None:
+        if (data := store.meta(SCRIPTS_KEY)) is not None:
+            self._opens = msgpack.decode(data, type=dict[bytes, str])
+
+    async def remember(self, funding: ExternalFunding) -> None:
+        """Before anybody learns its addresses."""
+        opens = self._opens | {each.script: funding.id for each in funding.outputs}
+        self._opens = dict(list(opens.items())[-MAX_SCRIPTS:])
+        self._journal.write(META.put, SCRIPTS_KEY, msgpack.encode(self._opens))
+        await self._journal.stored()
 
     @property
     def waiting(self) -> list[ExternalFunding]:
@@ -166,25 +188,24 @@ class ExternalFundings:
                     f"psbt: input {index} is not signed with SIGHASH_ALL, so the txid could change and strand the "
                     "channel's funds; sign it again with the wallet's default sighash"
                 )
-        for other in self._paid_by(parsed.outputs):
-            if other is not funding:
+        for output in parsed.outputs:
+            if (other := self._opens.get(output.script, funding.id)) != funding.id:
                 raise Invalid(
-                    f"psbt: also pays the open {other.id}, whose peer would not have signed; leave that output "
+                    f"psbt: also pays the open {other}, whose peer would not have signed; leave that output "
                     "out, or open all the channels with one `openpsbt`"
                 )
 
-    def check_not_paid(self, outputs: Sequence[Output]) -> None:
-        """Before a withdrawal or a broadcast. Raises Refused."""
-        for funding in self._paid_by(outputs):
-            if not funding.is_opened:
+    def check_not_paid(self, outputs: Sequence[Output], name: bytes | None = None) -> None:
+        """Before a withdrawal, or the broadcast of the transaction `name`. Raises Refused."""
+        for index, output in enumerate(outputs):
+            if output.script not in self._opens:
+                continue
+            record = self._channels.by_id.get(channel_id_of(name, index)) if name else None
+            if record is None or record.channel.phase in OPENING:
                 raise Refused(
-                    f"the transaction pays the open {funding.id}, whose peer has not signed, so the funds would "
-                    "be lost; only `fundpsbt` may broadcast it"
+                    f"the transaction pays the open {self._opens[output.script]}, whose peer has not signed for "
+                    "it, so the funds would be lost; only `fundpsbt` may broadcast it"
                 )
-
-    def _paid_by(self, outputs: Sequence[Output]) -> list[ExternalFunding]:
-        paid = {each.script for each in outputs}
-        return [each for each in self._known.values() if any(o.script in paid for o in each.outputs)]
 
     def named(self, open_id: str) -> ExternalFunding:
         """Raises Missing."""

@@ -110,7 +110,7 @@ class Openings:
         # temporary_channel_id -> until when its funding_created may come
         self._waiting: dict[ChannelId, float] = {}
         self._places = Places(runtime, channels, config, chain)
-        self.external = ExternalFundings(runtime, channels, OPEN_TIMEOUT_S)
+        self.external = ExternalFundings(runtime, journal, channels, OPEN_TIMEOUT_S)
         self._chain_hash = chain_hash
         self._minimum_depth = minimum_depth
 

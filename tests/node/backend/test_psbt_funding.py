@@ -254,3 +254,15 @@ async def test_the_node_does_not_pay_a_channel_that_no_peer_has_signed_for(bench
     if not is_cancelled:
         name = (await fund(bench, opened, tx))["funding_txid"]
         assert await ask(bench, "broadcast", tx=tx) == {"txid": name}
+
+
+@ON_EMBEDDED
+async def test_the_addresses_of_an_open_that_a_restart_ended_are_still_refused(rig, bench, ledger):
+    ended, opened = await begin_apart(bench)
+    good = raw(ledger, signed(ledger, opened))
+    await fund(bench, opened, good)
+    tx = raw(ledger, signed(ledger, ended))
+    await rig.restart()
+    with pytest.raises(Refused, match=f"pays the open {ended['open_id']}"):
+        await ask(bench, "broadcast", tx=tx)
+    assert ledger.rpc("getrawmempool") == [(await ask(bench, "broadcast", tx=good))["txid"]]

@@ -29,10 +29,12 @@ class PsbtCalls(ChannelCalls):
             raise Invalid(f"timeout_s: {timeout_s} is out of range; use 1 to {MAX_TIMEOUT_S}")
         choices = [await self._choices(each) for each in channels]
         await self._check_anchor_reserve(len(channels))
-        funding = self._node.openings.external.begin(len(channels), timeout_s)
+        external = self._node.openings.external
+        funding = external.begin(len(channels), timeout_s)
         opening = self._open_together(channels, choices, funding.batch)
         self._node.runtime.spawn(funding.run(opening), "psbt open")
         await funding.accepted()
+        await external.remember(funding)
         return self._waiting(funding)
 
     async def fundpsbt(self, *, open_id: str, psbt: str) -> View:

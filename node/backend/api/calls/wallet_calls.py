@@ -12,6 +12,7 @@ from node.backend.chain.wallet.fundings import named
 from node.backend.channels.batch import Purse
 from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow
 from node.bitcoin.transaction import Output, parse
+from node.bitcoin.transaction import txid as txid_of
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import ErrorCode, Invalid, MalformedMessage, Refused
 from node.payment.request import onchain_address
@@ -190,7 +191,8 @@ class WalletCalls(Calls):
     ) -> View:
         """Replace an unconfirmed withdrawal by one at a higher feerate (RBF). It keeps its label.
 
-        The change pays the difference, or with `less_fee` the payee. A funding transaction is refused: use `cpfp`.
+        The change pays the difference, or with `less_fee` the payee. The fee may be half of the amount sent, or
+        `max_fee_sat`. A funding transaction is refused: use `cpfp`.
         """
         name, chain = given.hexed(txid, "txid")[::-1], self._node.chain
         labels = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
@@ -226,7 +228,7 @@ class WalletCalls(Calls):
             outputs = parse(raw).outputs
         except (ValueError, MalformedMessage) as error:
             raise Invalid("tx: is not a transaction in hex") from error
-        self._node.openings.external.check_not_paid(outputs)
+        self._node.openings.external.check_not_paid(outputs, txid_of(raw))
         async with chain.reserve.spending:
             return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
 
