@@ -155,21 +155,6 @@ def recover(
         follow(found)
 
 
-def _earlier_birthday(config: Path) -> int | None:
-    """Where to rescan from instead of a configured birthday, which may have been written for a newer seed."""
-    from node.backend.chain.wallet.choice import EARLIEST_HEIGHTS, kind_of  # noqa: PLC0415 - loads much
-
-    settings = load_backend(config)
-    configured, earliest = settings.wallet.birthday_height, EARLIEST_HEIGHTS[settings.network]
-    if configured is None or configured <= earliest or kind_of(settings, None) != "builtin":
-        return None
-    typer.echo(
-        f"wallet.birthday_height in {config} may be another seed's, so the rescan starts at block {earliest}; "
-        f"if {configured} is right for these words, give --birthday {configured}"
-    )
-    return earliest
-
-
 def _refuse_setup(setup: dict[str, Any], config: Path) -> None:
     # the first finds the node, and the environment may set the others for other commands
     ignored = ("directory", "database", "bitcoind_password", "fallback_password")
@@ -292,3 +277,16 @@ def _connect(node: Node, peers: Sequence[str]) -> list[str]:
         except Refused as error:
             failures.append(printable(f"--peer {each}: {error}"))
     return failures
+
+
+def _earlier_birthday(config: Path) -> int | None:
+    from node.operations.launch import seed  # noqa: PLC0415 - a frontend never needs it
+
+    settings = load_backend(config)
+    if (earliest := seed.earlier_birthday(settings)) is not None:
+        configured = settings.wallet.birthday_height
+        typer.echo(
+            f"wallet.birthday_height in {config} may be another seed's, so the rescan starts at block {earliest}; "
+            f"if {configured} is right for these words, give --birthday {configured}"
+        )
+    return earliest

@@ -235,6 +235,15 @@ def test_recover_does_not_trust_a_birthday_that_was_written_for_another_seed(hos
         assert "birthday at block 0" in lnnode("wallet", "--config", place.config)
 
 
+def test_a_seed_file_does_not_get_the_birthday_of_another_seed(host, tmp_path):
+    place = host()
+    (saved := tmp_path / "saved").write_text("d1" * 32)
+    place.init("--no-start")
+    place.seed.unlink()
+    with start(place.init("--seed", saved, "--frontends", 0), "backend"):
+        assert "birthday at block 0" in lnnode("wallet", "--config", place.config)
+
+
 def test_recover_at_a_terminal_asks_again_for_a_mistyped_word(host):
     place, words = host(), words_of(bytes(32))
     with Terminal("recover", "--words", *place.init_flags, "--no-start") as terminal:

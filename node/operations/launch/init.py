@@ -60,6 +60,7 @@ class Restore(Struct, frozen=True):
 def init(host: Host, wishes: Wishes, restore: Restore | None = None) -> None:
     service = Service.backend(host, standby=False)
     given = restore.seed if restore else seed.read(wishes.seed_file) if wishes.seed_file else None
+    rescan_from = None
     if service.config.exists():
         config = load(BackendConfig, service.config, {})
         _check_unchanged(config, wishes, service.config)
@@ -70,7 +71,14 @@ def init(host: Host, wishes: Wishes, restore: Restore | None = None) -> None:
                 "`lnnode doctor` checks it (docs/operate/manual-setup.md)"
             )
         service.prepare()
+        if not (restore or (config.directory / seed.FILE).exists()):
+            rescan_from = seed.earlier_birthday(config)
         seed.keep(service, config, given)
+        if rescan_from is not None:
+            say(
+                "wallet.birthday_height may be another seed's; if this command does not get to start the rescan, "
+                f"run `lnnode rescan --from {rescan_from}`"
+            )
     else:
         config = _configure(service, wishes, given, restore.birthday_height if restore else None)
     if restore and restore.backup:
@@ -85,7 +93,7 @@ def init(host: Host, wishes: Wishes, restore: Restore | None = None) -> None:
             bitcoind.check_credentials(BitcoindConfig(each.url, each.user, each.password, each.cookie_file))
     examined(service, is_final=not wishes.start)
     if wishes.start:
-        _start(service, config, wishes, restore)
+        _start(service, config, wishes, restore, rescan_from)
     else:
         say("nothing was started; repeat this command without --no-start")
 
@@ -222,7 +230,9 @@ def _check_unchanged(config: BackendConfig, wishes: Wishes, path: Path) -> None:
         )
 
 
-def _start(service: Service, config: BackendConfig, wishes: Wishes, restore: Restore | None) -> None:
+def _start(
+    service: Service, config: BackendConfig, wishes: Wishes, restore: Restore | None, rescan_from: int | None
+) -> None:
     api = api_of(config)
     with ExitStack() as stack:
         stack.enter_context(service.running(config.admin))
@@ -245,6 +255,9 @@ def _start(service: Service, config: BackendConfig, wishes: Wishes, restore: Res
             frontends.append(join.enrol_frontend(service.host, token, asked))
         for each in frontends:
             join.serve(each, stack, wishes.wait_s)
+        if rescan_from is not None:
+            call(api, "rescan", from_height=rescan_from)
+            say(f"rescanning from block {rescan_from}; `lnnode wallet` shows the progress")
         if restore:
             restore.follow(service.config)
         examined(service)

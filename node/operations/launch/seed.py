@@ -6,6 +6,7 @@ from pathlib import Path
 
 import typer
 
+from node.backend.chain.wallet.choice import EARLIEST_HEIGHTS, kind_of
 from node.backend.store import identity, watermark
 from node.backend.store.sqlite_store import DATABASE
 from node.crypto.derivation import node_secret
@@ -69,6 +70,14 @@ def keep(service: Service, config: BackendConfig, given: bytes | None) -> None:
             f"{config.directory / FILE} is missing; give this node's seed with --seed, or run `lnnode recover --words`"
         )
     write(service, config.directory, seed)
+
+
+def earlier_birthday(config: BackendConfig) -> int | None:
+    """Where a restored seed rescans from instead of a configured birthday, which may be a newer seed's."""
+    configured, earliest = config.wallet.birthday_height, EARLIEST_HEIGHTS[config.network]
+    if configured is None or configured <= earliest or kind_of(config, None) != "builtin":
+        return None
+    return earliest
 
 
 def place_backup(config: BackendConfig, sealed: bytes) -> None:
