@@ -107,7 +107,9 @@ def bump_tx(
     txid: Txid,
     sat_per_vbyte: Annotated[float, typer.Argument(min=1, help="New feerate in sat/vB.")],
     cpfp: Annotated[bool, typer.Option("--cpfp", help="Add a child, also where RBF is possible.")] = False,
-    max_fee: Annotated[str | None, typer.Option(metavar="AMOUNT", help="Fee limit.")] = None,
+    max_fee: Annotated[
+        str | None, typer.Option(metavar="AMOUNT", help="Fee limit. Default: half of the amount.")
+    ] = None,
     less_fee: Annotated[
         bool, typer.Option("--from-amount", help="With RBF, take the added fee out of the amount sent.")
     ] = False,

@@ -67,11 +67,7 @@ class ManualSpends:
                     self._channels, self._client, self._wallets, self._fundings, self._publisher
                 )
                 tx, fee_sat = await replacement.build(
-                    name, feerate_per_kw, self._reserve.wanted_sat(), less_fee=less_fee
-                )
-            if max_fee_sat is not None and fee_sat > max_fee_sat:
-                raise Refused(
-                    f"max_fee_sat: this feerate costs {fee_sat} sat, and the limit is {max_fee_sat}"
+                    name, feerate_per_kw, self._reserve.wanted_sat(), max_fee_sat, less_fee=less_fee
                 )
             return await self._wallet.send(tx), fee_sat
 

@@ -21,7 +21,7 @@ from node.backend.channels.channels import Channels
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import ChainTransaction, parse_transaction
 from node.bitcoin.transaction import Output, parse
-from node.channel.onchain.claim_fees import INCREMENT_PER_KW
+from node.channel.onchain.claim_fees import BUDGET_PERCENT, INCREMENT_PER_KW
 from node.channel.onchain.fee_inputs import Utxo, is_usable
 from node.channel.opening import channel_id_of
 from node.errors import Missing, Refused
@@ -48,7 +48,7 @@ class Replacement:
         self._publisher = publisher
 
     async def build(
-        self, name: bytes, feerate_per_kw: int, reserve_sat: int, *, less_fee: bool
+        self, name: bytes, feerate_per_kw: int, reserve_sat: int, max_fee_sat: int | None, *, less_fee: bool
     ) -> tuple[bytes, int]:
         """Signed, and its fee. Raises Refused."""
         details = await self._withdrawal(name)
@@ -77,6 +77,12 @@ class Replacement:
             reserve_sat=reserve_sat,
         )
         plan = select(order, await self._free(listed, required, feerate_per_kw))
+        if max_fee_sat is None:
+            max_fee_sat = sum(each.sat for each in payees) * BUDGET_PERCENT // 100
+        if plan.fee_sat > max_fee_sat:
+            raise Refused(
+                f"max_fee_sat: this feerate costs {plan.fee_sat} sat, and the limit is {max_fee_sat}"
+            )
         if not less_fee:  # the balance does not count the change of a transaction that no mempool has
             pending_sat = 0 if is_in_mempool else sum(each.sat for each in change)
             await self._fundings.check_reserve(0, plan.fee_sat - old_fee_sat - pending_sat)

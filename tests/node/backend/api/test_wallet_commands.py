@@ -53,6 +53,14 @@ async def test_a_withdrawal_is_replaced_and_keeps_its_label(rig, run, monkeypatc
     assert second in narrow
 
 
+async def test_a_replacement_costs_at_most_half_of_the_amount_unless_told(rig, run):
+    first = await withdrawal(rig, run)
+    with pytest.raises(Refused, match="the limit is 50000"):
+        await run(coins.bump_tx, first, 380, yes=True)
+    second = txid_in(await run(coins.bump_tx, first, 380, max_fee="90k", yes=True))
+    assert rig.ledger.rpc("getrawmempool") == [second]
+
+
 @ON_BOTH_WALLETS
 async def test_a_funding_and_a_deposit_get_a_child(rig, run):
     opened = await rig.ask("open", node_id=rig.bob.node_id.hex(), funding_sat=300_000, announce=False)
