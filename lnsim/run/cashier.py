@@ -218,12 +218,16 @@ class Cashier:
             amount_msat = await self._large_msat(payment) or amount_msat
         if payment.payee in self._leaves:
             amount_msat = rounded_msat(amount_msat)
-        made = await self._context.node(payment.payee).call(
-            "invoice", amount_msat=amount_msat, description="lnsim", expiry_s=INVOICE_EXPIRY_S
-        )
+        made = await self._invoice(payment.payee, amount_msat)
         if payment.payee == HUB:
             self._context.ledger.promised.append(str(made["payment_hash"]))
         return amount_msat, *await _timed(payer.call("pay", bolt11=made["bolt11"], timeout_s=self._timeout_s))
+
+    async def _invoice(self, payee: str, amount_msat: int) -> dict[str, Any]:
+        made: dict[str, Any] = await self._context.node(payee).call(
+            "invoice", amount_msat=amount_msat, description="lnsim", expiry_s=INVOICE_EXPIRY_S
+        )
+        return made
 
     async def _large_msat(self, payment: Payment) -> int:
         """More than any one channel of the payer holds, less than all of them together; 0 if there is no such amount."""

@@ -37,6 +37,7 @@ from lnsim.run.workloads.host_faults import BitcoindFault, Recovering
 from lnsim.run.workloads.invalid_htlcs import InvalidOffers
 from lnsim.run.workloads.light import Crowd
 from lnsim.run.workloads.payments import Workload as Paying
+from lnsim.run.workloads.wallets import Coming
 from lnsim.run.workloads.withdrawals import Withdrawing
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import TAKEOVERS
@@ -307,6 +308,8 @@ def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[A
             return Scripted(context, workload, number).run()
         case wl.Hodl():
             return Holding(context, workload, number).run()
+        case wl.Wallets():
+            return Coming(context, workload, number).run()
         case wl.ChannelChurn():
             return Churn(context, workload, number).run()
         case wl.ConnectionChurn() | wl.ReconnectStorm() | wl.SyncStorm() | wl.GossipStorm() | wl.Rude():

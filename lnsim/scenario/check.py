@@ -282,6 +282,8 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
         case wl.Hodl():
             yield from _ends(workload, scenario)
             yield from _ours("payees", workload.payees, scenario, HOLDING)
+        case wl.Wallets():
+            yield from _wallets(workload, scenario)
         case wl.ConnectionChurn() | wl.SyncStorm():
             yield from _group(workload.group, scenario, light=True)
         case wl.ReconnectStorm():  # connections of whole nodes can be cut as well
@@ -352,6 +354,16 @@ def _of_peers(workload: wl.InvalidHtlcs | wl.PeerOffline | wl.Withdraw, scenario
     yield from _simulated("group", (workload.group,), scenario)
     if isinstance(workload, wl.InvalidHtlcs):
         yield from _ways(workload.ways, wl.InvalidHtlcs(group="").ways)
+
+
+def _wallets(workload: wl.Wallets, scenario: Scenario) -> Complaints:
+    yield from _group(workload.group, scenario, light=False)
+    yield from _simulated("group", (workload.group,), scenario)
+    yield from _payers("payers", workload.payers, scenario)
+    if workload.group in workload.payers:
+        yield "payers", f"groups other than {workload.group}, whose wallets go offline"
+    if workload.amount_msat[0] > workload.amount_msat[1]:
+        yield "amount_msat", "the smaller amount first"
 
 
 def _world_only(field: str, what: str, scenario: Scenario) -> Complaints:

@@ -83,6 +83,20 @@ class Hodl(Lasting, frozen=True, kw_only=True, tag="hodl"):
     amount_msat: AmountRange = (1_000, 10_000)
 
 
+class Wallets(Lasting, frozen=True, kw_only=True, tag="wallets"):
+    """Each peer of a group is online and offline in turn, as a phone is, and `payers` pay its invoices."""
+
+    group: str
+    payers: tuple[str, ...]
+    online_s: Rate = 20.0  # on average; from nothing to twice as long
+    offline_s: Rate = 3.0
+    rate_per_s: Rate = 2.0  # of payments to all wallets together
+    away: Share = 0.3  # payments whose wallet leaves as soon as it has made the invoice
+    amount_msat: AmountRange = (10_000, 1_000_000)
+    max_in_flight: Positive = 200  # a payment beyond these is dropped, as is one while no wallet is online
+    timeout_s: Annotated[float, Meta(gt=0)] = 60.0
+
+
 class ConnectionChurn(Lasting, frozen=True, kw_only=True, tag="connection_churn"):
     """Light peers of a group leave and others come, each time with a new handshake."""
 
@@ -401,6 +415,7 @@ Workload = (
     Payments
     | Script
     | Hodl
+    | Wallets
     | ConnectionChurn
     | ReconnectStorm
     | SyncStorm

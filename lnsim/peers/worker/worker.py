@@ -6,6 +6,7 @@ another machine: it asks its runtimes for the outside world and the running loop
 
 import asyncio
 import inspect
+from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -86,6 +87,7 @@ class Worker:
         self._couriers: dict[str, Courier] = {}
         self._expresses: dict[str, Express] = {}
         self._cheaters: dict[str, Cheater] = {}
+        self._silences = Counter[str]()
         self._swarms: dict[str, Swarm] = {}
         self._watch: asyncio.Task[None] | None = None
 
@@ -141,6 +143,7 @@ class Worker:
     async def revive(self, name: str) -> None:
         """A node whose process was killed, where it was: for whoever has given it another."""
         self._cheaters.pop(name, None)
+        self._silences.pop(name, None)
         await self._begin(self._started[name])
 
     async def _begin(self, start: StartNode) -> Standalone:
@@ -169,9 +172,8 @@ class Worker:
             return cheater.remember() if name == "remember" else await cheater.cheat()
         if name == "contest":
             return await Rival(self._nodes[target].backend, msgspec.convert(arguments, Contest)).run()
-        if name in SILENCE:  # its backend goes on, and hears of the chain alone
-            frontend = self._nodes[target].frontend
-            return await (frontend.stop() if name == "fall_silent" else frontend.start())
+        if name in SILENCE:
+            return await self._silence(target, begins=name == "fall_silent")
         if name in EXPRESS:
             return await self._express(target, **arguments)
         began_s = loop.time()
@@ -183,6 +185,15 @@ class Worker:
         if name in PAYING:
             result = {**result, "latency_ms": (loop.time() - began_s) * 1_000}
         return result
+
+    async def _silence(self, target: str, *, begins: bool) -> None:
+        """Its backend goes on, and hears of the chain alone. Silences that overlap end with the last."""
+        frontend, before = self._nodes[target].frontend, self._silences[target]
+        self._silences[target] = before + 1 if begins else max(0, before - 1)
+        if begins and before == 0:
+            await frontend.stop()
+        elif not begins and before == 1:
+            await frontend.start()
 
     async def _express(self, target: str, node_id: str = "", address: str = "") -> None:
         """With an address it begins, without one it ends."""

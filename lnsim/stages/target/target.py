@@ -163,9 +163,9 @@ def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterat
         yield f"{path}.run", f"{run} is for a node that can be asked whether it has claimed what is its own"
     if isinstance(workload, wl.InvalidHtlcs | wl.Withdraw):
         yield f"{path}.run", f"{run} needs the API of the node under test, and a target has none for us"
-    if not has_chain and isinstance(workload, ON_CHAIN | wl.Payments | wl.Script | wl.Hodl):
+    if not has_chain and isinstance(workload, ON_CHAIN | wl.Payments | wl.Script | wl.Hodl | wl.Wallets):
         yield f"{path}.run", f"{run} needs a chain: name its RPC by --chain"
-    if isinstance(workload, wl.Payments | wl.Script | wl.Hodl) and wl.HUB in workload.payers:
+    if isinstance(workload, wl.Payments | wl.Script | wl.Hodl | wl.Wallets) and wl.HUB in workload.payers:
         yield f"{path}.payers", f"{wl.HUB} is a target here, and lnsim cannot make it pay"
     if isinstance(workload, wl.Hodl) and wl.HUB in workload.payees:
         yield f"{path}.payees", f"{wl.HUB} is a target here, and lnsim cannot create hold invoices on it"

@@ -171,6 +171,7 @@ def _kept(process: Backend | Frontend) -> Iterator[tuple[str, object]]:
 BEHIND = (
     wl.Payments,
     wl.Hodl,
+    wl.Wallets,
     wl.ChannelChurn,
     wl.ForceClose,
     wl.Cheat,

@@ -1,0 +1,89 @@
+"""Wallets that come and go, and are paid whether they are there or not."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Any
+
+from lnsim.process.api_client import CallFailed
+from lnsim.run.cashier import Cashier, Payment
+from lnsim.run.context import Context, Entry
+from lnsim.run.timing import ticks
+from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.stage import PeerNode
+from lnsim.scenario.workloads import Wallets
+
+CONNECT_S = 1.0  # after which a wallet that is back asks for payments
+
+
+class Coming(Entry[Wallets]):
+    """Runs one `wallets` entry. All wallets are online again when it ends."""
+
+    chance = "who is paid"
+    counters = tuple(f"wallets.{figure}" for figure in COUNTS["wallets"])
+
+    def __init__(self, context: Context, spec: Wallets, number: int) -> None:
+        super().__init__(context, spec, number)
+        self._spells = context.draw(number, "spells")
+        self._online: dict[str, asyncio.Event] = {}  # set to make the wallet leave
+        self._cashier = WalletCashier(context, spec.timeout_s, self._invoice_made)
+
+    async def run(self) -> None:
+        context, spec = self._context, self._spec
+        await context.clock.until(spec.start_s)
+        async with asyncio.TaskGroup() as tasks:
+            for node in context.whole(spec.group):
+                tasks.create_task(self._come_and_go(node))
+            await self._pay()
+
+    async def _come_and_go(self, node: PeerNode) -> None:
+        while True:
+            leaves = self._online[node.name] = asyncio.Event()
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(leaves.wait(), self._spell_s(self._spec.online_s))
+            del self._online[node.name]
+            if not self._left_s():
+                return
+            await node.call("fall_silent")
+            self._recorder.count("wallets.left")
+            await asyncio.sleep(self._spell_s(self._spec.offline_s))
+            await node.call("speak_again")
+            await asyncio.sleep(CONNECT_S)
+            with contextlib.suppress(CallFailed):  # its own reconnection may be faster, or the hub is away
+                await node.call("connect", node_id=self._stage.hub_id, address=self._stage.hub_address)
+
+    def _spell_s(self, mean_s: float) -> float:
+        return min(self._spells.uniform(0.0, 2 * mean_s), self._left_s())
+
+    def _left_s(self) -> float:
+        left_s = self._context.end_s(self._spec) - self._context.clock.now_s()
+        return left_s if left_s > 0.01 else 0.0  # timers may fire a little early
+
+    async def _pay(self) -> None:
+        context, spec, draw = self._context, self._spec, self._draw
+        payers = context.names(spec.payers)
+        async for _ in ticks(context.clock, spec.rate_per_s, 0.0, context.end_s(spec), draw):
+            if not self._online or self._cashier.in_flight >= spec.max_in_flight:
+                self._cashier.drop(context.clock.now_s())
+                continue
+            payee = draw.choice(list(self._online))
+            payment = Payment(draw.choice(payers), payee, draw.randint(*spec.amount_msat), "invoice")
+            context.background.begin(self._cashier.make(payment), "payment to a wallet")
+
+    def _invoice_made(self, payee: str) -> None:
+        if payee in self._online and self._draw.random() < self._spec.away:
+            self._online[payee].set()
+            self._recorder.count("wallets.paid_away")
+
+
+class WalletCashier(Cashier):
+    """Tells when the payee has made its invoice, before it is paid."""
+
+    def __init__(self, context: Context, timeout_s: float, invoice_made: Callable[[str], None]) -> None:
+        super().__init__(context, "", timeout_s)
+        self._invoice_made = invoice_made
+
+    async def _invoice(self, payee: str, amount_msat: int) -> dict[str, Any]:
+        made = await super()._invoice(payee, amount_msat)
+        self._invoice_made(payee)
+        return made

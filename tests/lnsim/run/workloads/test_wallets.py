@@ -1,0 +1,26 @@
+"""The `wallets` workload."""
+
+from world_scenarios import ORIGIN
+
+from lnsim.commands.run.show import Quiet
+from lnsim.commands.world_run import run_world
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
+
+AWAY = wl.Wallets(group="wallets", payers=("shops",), online_s=30, offline_s=1, rate_per_s=1, away=1)
+
+
+def metrics(*workloads, each=1, **backend):
+    peers = {
+        "shops": PeersSpec(count=1, channels=ChannelsSpec(balance=0.1)),
+        "wallets": PeersSpec(count=2, channels=ChannelsSpec(each=each, balance=0.9, announce=False)),
+    }
+    topology = Topology(cluster=ClusterSpec(frontends=1, backend=backend), peers=peers)
+    result = run_world(Scenario(duration_s=6, topology=topology, workloads=workloads), 1, ORIGIN, Quiet())
+    assert result.complaints == []
+    return result.metrics
+
+
+def test_wallets_miss_payments_while_away_and_all_are_back_in_the_end():
+    found = metrics(AWAY, wl.PeerOffline(group="wallets", every_s=1.5, for_s=1))
+    assert found["wallets.left"] >= found["wallets.paid_away"] >= found["payments.failed"] > 0
