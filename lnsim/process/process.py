@@ -270,6 +270,7 @@ class Supervisor:
         self.given_up: list[str] = []
         self.directory = directory
         self._report = report  # (kind, text): what a person should see
+        self.spared: list[psutil.Process] = []  # what these start is not ours either
         self._restarts: set[asyncio.Task[None]] = set()
         self._every_pid: list[psutil.Process] = []
         self._others = set(psutil.Process().children(recursive=True))  # there before us: not ours to end
@@ -313,6 +314,9 @@ class Supervisor:
         """How many processes of ours, or children of theirs, are still there."""
         own = [p for p in self._every_pid if p.is_running() and p.status() != psutil.STATUS_ZOMBIE]
         below = set(psutil.Process().children(recursive=True)) - self._others
+        for process in self.spared:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                below -= set(process.children(recursive=True))
         return len({p.pid for p in (*own, *below)})
 
     def _remember(self, child: Child) -> None:

@@ -15,6 +15,7 @@ from rich.text import Text
 from lnsim.commands.bench import plan as plans
 from lnsim.commands.bench.plan import Figures
 from lnsim.commands.bench.registry import BENCHMARKS, Benchmark, Goal
+from lnsim.commands.bench.rivals import RIVALS, choose
 from lnsim.report.time_left import TimeLeft
 from lnsim.scenario.graph_generator import CHANNELS
 from lnsim.stages.target.target import ChainEndpoint, Target
@@ -63,6 +64,23 @@ def bench(
         list[int] | None,
         typer.Option(help="A process of the target, if it cannot be found by its port. Repeatable."),
     ] = None,
+    against: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME",
+            help=f"For `relay`: start this node on a bitcoind, tuned, and compare ({', '.join(RIVALS)}). Repeatable.",
+        ),
+    ] = None,
+    tune: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME:SETTING=VALUE", help="A setting of a node of --against. Repeatable."),
+    ] = None,
+    load: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="PEERS:PAYMENTS", help="For `relay`: payers, and their payments in flight. Repeatable."
+        ),
+    ] = None,
 ) -> None:
     """Benchmark the node, beside this machine's limits measured in the same run."""
     chosen = list(dict.fromkeys(names or BENCHMARKS))
@@ -74,6 +92,8 @@ def bench(
         plan = plans.quick(Path(directory)) if quick else plans.Plan(directory=Path(directory))
         plan = replace(plan, seconds=seconds or plan.seconds, database=database)
         try:
+            loads = tuple(dict.fromkeys(map(plans.Load.parse, load or ())))
+            plan = replace(plan, rivals=choose(against or (), tune or ()), loads=loads)
             figures = measure(chosen, _aimed(plan, target or (), chain, chain_cookie, pid or ()))
         except Refused as error:
             _refuse(str(error))
@@ -134,10 +154,13 @@ def _show(figures: dict[str, Figures], plan: plans.Plan) -> None:
 
 def _rounded(figures: Figures) -> Figures:
     """Five digits say more than is known."""
-    return {
-        name: _rounded(value) if isinstance(value, dict) else float(f"{value:.5g}")
-        for name, value in figures.items()
-    }
+
+    def rounded(value: Figures | str | float) -> Figures | str | float:
+        if isinstance(value, dict):
+            return _rounded(value)
+        return value if isinstance(value, str) else float(f"{value:.5g}")
+
+    return {name: rounded(value) for name, value in figures.items()}
 
 
 # The figures as a table for people.

@@ -95,6 +95,8 @@ async def pay(
     context.payment_log, began_s = lines.append, context.clock.now_s()
     workloads = []
     for number, count in enumerate(users):
+        if not count:
+            continue
         spec = context.stage.scenario.workloads[number]
         assert isinstance(spec, Payments), "a benchmark has no other"
         spec = replace(spec, users=count, start_s=began_s, duration_s=seconds)

@@ -1,14 +1,42 @@
 """How much a run of the benchmarks does, and where it may put files."""
 
+import re
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from msgspec import Struct
 
+from lnsim.commands.bench.rivals import Rival
 from lnsim.scenario.graph_generator import CHANNELS, NODES
 from lnsim.stages.target.target import ChainEndpoint, Target
+from node.errors import Refused
 
 Figures = dict[str, Any]
+MAX_PEERS = 50
+MAX_IN_FLIGHT = 20_000
+
+
+class Load(Struct, frozen=True):
+    """Of `relay`: so many payers keep so many payments in flight, in all, to as many payees."""
+
+    peers: int
+    in_flight: int
+
+    def __str__(self) -> str:
+        return f"{self.peers}:{self.in_flight}"
+
+    @staticmethod
+    def parse(text: str) -> "Load":
+        """Raises Refused."""
+        found = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,9})", text.strip())
+        load = Load(int(found[1]), int(found[2])) if found else Load(0, 0)
+        if not (0 < load.peers <= MAX_PEERS and load.peers <= load.in_flight <= MAX_IN_FLIGHT):
+            raise Refused(
+                f"--load {text}: write PEERS:PAYMENTS, such as 2:100, with 1 to {MAX_PEERS} peers "
+                f"and from one payment for each to {MAX_IN_FLIGHT:,} in all"
+            )
+        return load
 
 
 class Plan(Struct, frozen=True, kw_only=True):
@@ -31,6 +59,8 @@ class Plan(Struct, frozen=True, kw_only=True):
     targets: tuple[Target, ...] = ()  # for `relay`: nodes that are there already,
     chain: ChainEndpoint | None = None  # all on this chain
     pids: tuple[int, ...] = ()  # of a target that is not found by its port
+    rivals: Mapping[str, Rival] = {}  # for `relay`: nodes that it starts itself
+    loads: tuple[Load, ...] = ()  # of `relay`, in place of its own
 
     def scratch(self, name: str) -> Path:
         """An empty directory for one benchmark."""

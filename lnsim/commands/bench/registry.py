@@ -107,7 +107,7 @@ BENCHMARKS = {
         ),
         Benchmark(
             "relay",
-            "payments of four peers through this node, and through others by --target",
+            "payments through this node, and through others by --against or --target",
             relay.run,
             (Goal(("lnsim", "settled_per_s"), at_least=300.0),),
             show=relays,

@@ -1,8 +1,8 @@
-"""A node as a relay, as a scenario: the same payments through ours, and through any other that is there already."""
+"""A node as a relay, as a scenario: the same payments through ours, and through other implementations."""
 
-import asyncio
 import os
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -11,6 +11,7 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from lnsim.commands.bench.floor import forward_cpu_ms
 from lnsim.commands.bench.forwards import (
     AMOUNT_MSAT,
     CAPACITY_SAT,
@@ -22,93 +23,157 @@ from lnsim.commands.bench.forwards import (
     pay,
     perform,
 )
-from lnsim.commands.bench.plan import Figures, Plan
+from lnsim.commands.bench.plan import Figures, Load, Plan
+from lnsim.commands.bench.rivals import Rival, running
 from lnsim.commands.run.show import Quiet
 from lnsim.metrics.recorder import Recorder
-from lnsim.peers.gauges import limit
+from lnsim.peers.gauges import GeneratorGauge, limit
 from lnsim.peers.hub import Hub
+from lnsim.peers.worker.courier import MAX_PREPARED
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.run.context import Context
-from lnsim.scenario.model import MAX_DURATION_S, ChannelsSpec, PeersSpec, Scenario, Topology
+from lnsim.scenario.model import MAX_DURATION_S, ChainSpec, ChannelsSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.stage import PeerNode, Stage
-from lnsim.scenario.workloads import BACKEND
-from lnsim.stages.cluster.stage import ClusterStage
+from lnsim.scenario.workloads import BACKEND, Payments
+from lnsim.stages.cluster.stage import CHAIN, ClusterStage
+from lnsim.stages.real import RealStage
 from lnsim.stages.target.stage import aim
 from lnsim.stages.target.target import RelayProcess
+from node.runtime.release import release
 
-PAYERS, PAYEES = (
-    ("one", "other"),
-    "payees",
-)  # each payer is a group, so that it has its own payments in flight
-EACH = 2  # payers, and payees
+ONE_LOAD = (Load(2, 100),)
+# Some nodes are bound by a delay, some by the HTLCs that a channel takes, some by the size of a commitment.
+SWEEP = (*ONE_LOAD, Load(2, 400), Load(8, 400), Load(8, 1_200))
 PUSHED = 0.9  # of a payee's channel: what can be forwarded to it
-IN_FLIGHT = 100
-PREPARED_PER_S = 1_000  # payments: none has to be made while others are measured
-SAMPLE_S = 0.5
+OUR_CAPACITY_SAT = 10 * CAPACITY_SAT  # it would drain channels of the size that others accept
+SPARE = 2.5  # times the payments that the best rate so far would need: none is made while others are measured
+POLL_S = 0.5
 HINTS_TIMEOUT_S = 60.0  # until a node has told its peers what it asks for a forward
 OURS = "lnsim"
 
-CHANNEL = ChannelsSpec(capacity_sat=CAPACITY_SAT, balance=0.0, announce=False)
-PEERS = dict.fromkeys(PAYERS, PeersSpec(count=1, channels=CHANNEL))
-PEERS[PAYEES] = PeersSpec(count=EACH, channels=replace(CHANNEL, balance=PUSHED))
-SCENARIO = Scenario(
-    duration_s=MAX_DURATION_S,
-    topology=Topology(cluster=CLUSTER, peers=PEERS),
-    workloads=tuple(replace(PAYMENTS, payers=(payer,), payees=(PAYEES,), prepared=True) for payer in PAYERS),
-)
-
 
 async def run(plan: Plan) -> Figures:
-    """For our node, and for each that is aimed at: what payers get, and what a payment costs the relay.
+    """For our node, and for each other: what payers get, and what a payment costs the relay, at the node's best load.
 
-    Two payers and two payees of ours with a channel each, 1,000 sat a payment: one at a time, then 100 in flight. Routes
+    Payers and payees of ours with a channel each, 1,000 sat a payment: one at a time, then each load. Routes
     and onions are made beforehand, and the channels are driven by `lnsim.peers.worker.express`: the relay gets every message and
     every signature that nodes would send it, while payers and payees store nothing, verify one of 16 of its commitments,
     and sign once for several payments. Afterwards their nodes go on with the channels. CPU is user and system of all the
     relay's processes: of ours a backend and two frontends. The generator's is that of the payers, the payees and what
     commands them.
     """
-
-    async def ours(recorder: Recorder) -> Stage:
-        return ClusterStage(SCENARIO, SEED, recorder, Quiet().say)
-
-    figures = {OURS: await perform(ours, partial(_through, None, plan.seconds))}
+    loads = plan.loads or (SWEEP if plan.rivals else ONE_LOAD)
+    figures = {OURS: await _ours(loads, plan.seconds, on_bitcoind=bool(plan.rivals))}
+    for name, rival in plan.rivals.items():
+        figures[name] = await _rival(name, rival, loads, plan.seconds)
     for target in plan.targets:
         process = RelayProcess.of(target.address, plan.pids)
-        around = partial(aim, SCENARIO, SEED, say=Quiet().say, target=target, endpoint=plan.chain)
+        scenario = _scenario(loads, CAPACITY_SAT)
+        around = partial(aim, scenario, SEED, say=Quiet().say, target=target, endpoint=plan.chain)
         # two nodes of one kind are told apart by a number
         name = f"{process.name} {len(figures) + 1}" if process.name in figures else process.name
-        figures[name] = await perform(around, partial(_through, process, plan.seconds))
+        figures[name] = await perform(around, partial(_through, process.cpu_s, loads, plan.seconds, 0.0))
     return figures
 
 
-async def _through(process: RelayProcess | None, seconds: float, context: Context) -> Figures:
-    """`process` is the relay's, where that is not ours. Raises CallFailed."""
-    stage, warm_up_s = context.stage, min(WARM_UP_S, seconds)
-    everybody = [node for group in PEERS for node in context.whole(group)]
-    invoices = await _prepare(context, warm_up_s + seconds)
+async def _ours(loads: Sequence[Load], seconds: float, *, on_bitcoind: bool) -> Figures:
+    async def stage_of(recorder: Recorder) -> Stage:
+        scenario = _scenario(loads, OUR_CAPACITY_SAT, on_bitcoind=on_bitcoind)
+        return ClusterStage(scenario, SEED, recorder, Quiet().say)
+
+    async def measure(context: Context) -> Figures:
+        found = await _through(partial(_node_cpu_s, cluster_of(context)), loads, seconds, 0.0, context)
+        settings = [f"frontends={CLUSTER.frontends}"]
+        settings += [f"channels.{name}={value}" for name, value in CLUSTER.channels.items()]
+        chain = context.stage.versions.get(CHAIN, "lnsim chain")
+        return found | {"version": f"{OURS} {release()}", "chain": chain, "settings": " ".join(settings)}
+
+    return await perform(stage_of, measure)
+
+
+async def _rival(name: str, rival: Rival, loads: Sequence[Load], seconds: float) -> Figures:
+    async with running(name, rival) as node:
+
+        async def stage_of(recorder: Recorder) -> Stage:
+            stage = await aim(
+                _scenario(loads, CAPACITY_SAT), SEED, recorder, Quiet().say, node.target, node.chain
+            )
+            stage.spare(node.pid)
+            return stage
+
+        process = RelayProcess.of(node.target.address, [node.pid])
+        found = await perform(stage_of, partial(_through, process.cpu_s, loads, seconds, rival.warm_up_s))
+    return found | {
+        "version": node.version,
+        "chain": node.chain_version,
+        "settings": " ".join(rival.settings),
+    }
+
+
+def _scenario(loads: Sequence[Load], capacity_sat: int, *, on_bitcoind: bool = False) -> Scenario:
+    """Each peer is a group. Each load has a workload for each of its payers, which so has its own payments in flight."""
+    channel = ChannelsSpec(capacity_sat=capacity_sat, balance=0.0, announce=False)
+    pairs = range(max(load.peers for load in loads))
+    peers = {f"payer{n}-": PeersSpec(count=1, channels=channel) for n in pairs}
+    peers |= {f"payee{n}-": PeersSpec(count=1, channels=replace(channel, balance=PUSHED)) for n in pairs}
+    workloads = []
+    for load in loads:
+        # small loads take the peers in turns, so that no channel runs dry
+        chosen = [(len(workloads) + n) % len(pairs) for n in range(load.peers)]
+        payees = tuple(f"payee{n}-" for n in chosen)
+        workloads += [replace(PAYMENTS, payers=(f"payer{n}-",), payees=payees, prepared=True) for n in chosen]
+    topology = Topology(cluster=CLUSTER, peers=peers, chain=ChainSpec(bitcoind=on_bitcoind))
+    return Scenario(duration_s=MAX_DURATION_S, topology=topology, workloads=tuple(workloads))
+
+
+async def _through(
+    cpu_s: Callable[[], float], loads: Sequence[Load], seconds: float, warm_up_s: float, context: Context
+) -> Figures:
+    """The figures of the load that settles most, with those of all loads. Raises CallFailed."""
+    stage = context.stage
+    everybody = [node for group in stage.groups.values() for node in group.nodes]
+    invoices = {node.name: await _hinted(node) for node in everybody if node.name.startswith("payee")}
+    users = [_users(loads, number) for number in range(len(loads))]
+    for each in users:  # payers find their routes while they are still whole nodes
+        await _prepare(context, each, invoices, 1)
     hub = {"node_id": stage.hub_id, "address": stage.hub_address}
     await all_of(*(node.call("begin_express", **hub) for node in everybody))
-    await pay(context, [1] * EACH, warm_up_s, invoices)
+    warm = await pay(context, users[-1 if warm_up_s else 0], warm_up_s or min(WARM_UP_S, seconds), invoices)
+    per_s, found = warm.settled / warm.duration_s, {}
+    for load, each in zip(loads, users, strict=True):
+        await _prepare(context, each, invoices, round(SPARE * per_s * seconds) + load.in_flight)
+        figures = found[str(load)] = await _measure(context, cpu_s, each, seconds, invoices)
+        figures |= {"peers": load.peers, "in_flight": load.in_flight}
+        per_s = max(per_s, figures["settled_per_s"])
     alone = await pay(context, [1], seconds, invoices)
-    cpu_s = process.cpu_s if process else partial(_node_cpu_s, cluster_of(context))
-    figures = await _measure(context, cpu_s, seconds, invoices)
     await all_of(*(node.call("end_express") for node in everybody))
-    return {**figures, "alone_p50_ms": alone.latency_ms(0.5)}
+    failed = sum(each["failed"] for each in found.values()) + warm.failures.total() + alone.failures.total()
+    return max(found.values(), key=lambda each: each["settled_per_s"]) | {
+        "failed": failed,
+        "alone_p50_ms": alone.latency_ms(0.5),
+        "floor_cpu_ms": forward_cpu_ms(),
+        "loads": found,
+    }
 
 
-async def _prepare(context: Context, seconds: float) -> dict[str, str]:
-    """Every payer knows its way to every payee, and has the payments ready; invoices by payee."""
-    invoices = {payee.name: await _hinted(payee) for payee in context.whole(PAYEES)}
-    count = round(PREPARED_PER_S * seconds / EACH**2)
-    await all_of(
-        *(
-            context.node(payer).call("prepare", bolt11=bolt11, amount_msat=AMOUNT_MSAT, count=count)
-            for payer in context.names(PAYERS)
-            for bolt11 in invoices.values()
-        )
-    )
-    return invoices
+def _users(loads: Sequence[Load], number: int) -> list[int]:
+    """Payments in flight for each workload of the scenario, during that load."""
+    load = loads[number]
+    each, more = divmod(load.in_flight, load.peers)
+    return [0] * sum(other.peers for other in loads[:number]) + [each + (n < more) for n in range(load.peers)]
+
+
+async def _prepare(context: Context, users: Sequence[int], invoices: Mapping[str, str], count: int) -> None:
+    """So many payments in all are ready at the payers of a load."""
+    ways = [
+        (payer, invoices[payee])
+        for spec, in_flight in zip(context.stage.scenario.workloads, users, strict=False)
+        if in_flight and isinstance(spec, Payments)
+        for payer in context.names(spec.payers)
+        for payee in context.names(spec.payees)
+    ]
+    each = {"amount_msat": AMOUNT_MSAT, "count": min(count // len(ways) + 1, MAX_PREPARED)}
+    await all_of(*(context.node(payer).call("prepare", bolt11=bolt11, **each) for payer, bolt11 in ways))
 
 
 async def _hinted(payee: PeerNode) -> str:
@@ -120,24 +185,28 @@ async def _hinted(payee: PeerNode) -> str:
         bolt11 = (await payee.call("invoice", amount_msat=None))["bolt11"]
         return bool((await payee.call("decode", bolt11=bolt11))["route_hints"])
 
-    await wait_until(shows_the_way, HINTS_TIMEOUT_S, f"the relay's terms at {payee.name}", SAMPLE_S)
+    await wait_until(shows_the_way, HINTS_TIMEOUT_S, f"the relay's terms at {payee.name}", POLL_S)
     return bolt11
 
 
 async def _measure(
-    context: Context, cpu_s: Callable[[], float], seconds: float, invoices: dict[str, str]
+    context: Context,
+    cpu_s: Callable[[], float],
+    users: Sequence[int],
+    seconds: float,
+    invoices: dict[str, str],
 ) -> Figures:
-    """With many in flight. What the generator itself takes is looked at all the while."""
-    sampling = asyncio.create_task(_sample(context.stage))
-    try:
-        before_s = cpu_s()
-        paid = await pay(context, [IN_FLIGHT // EACH] * EACH, seconds, invoices)
-        relay_s = cpu_s() - before_s
-    finally:
-        sampling.cancel()
-        await asyncio.gather(sampling, return_exceptions=True)
-    metrics = context.stage.recorder.metrics()
-    share = metrics.get("generator.machine_share.mean", 0.0)
+    """One load, and what it took of the relay, the generator and the machine."""
+    assert isinstance(context.stage, RealStage), "benchmarks run in real processes"
+    workers, recorder = context.stage.workers_host.measured(), Recorder(time.monotonic)
+    gauge = GeneratorGauge(recorder, time.monotonic)
+    gauge.sample(workers)
+    before_s = cpu_s()
+    paid = await pay(context, users, seconds, invoices)
+    relay_s = cpu_s() - before_s
+    gauge.sample(workers)
+    shares = recorder.metrics()
+    share = shares.get("generator.machine_share.mean", 0.0)
     return {
         "settled_per_s": paid.settled / paid.duration_s,
         "failed": paid.failures.total(),
@@ -146,7 +215,7 @@ async def _measure(
         "relay_cpu_ms": relay_s / paid.settled * 1_000,
         "generator_cpu_ms": share * (os.cpu_count() or 1) * paid.duration_s / paid.settled * 1_000,
         "generator_share": share,
-        "generator_limits": float(bool(limit(metrics))),
+        "generator_limits": float(bool(limit(shares))),
     }
 
 
@@ -154,30 +223,24 @@ def _node_cpu_s(cluster: Hub) -> float:
     return sum(cluster.supervisor.children[name].usage().cpu_s for name in (BACKEND, *cluster.frontends))
 
 
-async def _sample(stage: Stage) -> None:
-    while True:
-        await stage.sample()
-        await asyncio.sleep(SAMPLE_S)
-
-
 # Relays side by side, a row for each node.
 
-COLUMNS = ("settled/s", "failed", "p50", "p99", "CPU each", "alone: p50", "generator")
+COLUMNS = ("load", "settled/s", "failed", "p50", "p99", "CPU each", "alone: p50", "generator")
 NOTES = (
-    "100 payments in flight; alone: one at a time",
+    "load: the node's best, as PEERS:PAYMENTS, payers (and as many payees) and payments in flight",
+    "failed: at all loads; alone: one payment at a time",
     "CPU each: of the node's processes, for a payment",
     "generator: what making these payments took of this machine",
 )
 
 
 def relays(figures: Mapping[str, Mapping[str, Any]]) -> RenderableType:
-    """Of `lnsim.commands.bench.relay`; where the generator was what limited, that is said."""
-    table = Table("node", *COLUMNS, box=None, pad_edge=False, header_style="bright_black")
-    for column in table.columns[1:]:
-        column.justify = "right"
+    """Of `run`: each node at its best load, all loads, the settings, and where the generator was what limited."""
+    table = _table("node", *COLUMNS)
     for name, found in figures.items():
         table.add_row(
             Text(name, "bold"),
+            str(Load(found["peers"], found["in_flight"])) if "peers" in found else "",
             f"{found['settled_per_s']:.0f}",
             f"{found['failed']}",
             _time(found["p50_ms"]),
@@ -186,11 +249,46 @@ def relays(figures: Mapping[str, Mapping[str, Any]]) -> RenderableType:
             _time(found["alone_p50_ms"]),
             f"{found['generator_share']:.0%}",
         )
-    limited = [name for name, found in figures.items() if found["generator_limits"]]
-    notes = [Text(), *(Text(note, "bright_black") for note in NOTES)]
-    if limited:
-        notes.append(Text(f"! the generator limited {', '.join(limited)}: the node may do more", "yellow"))
-    return Group(table, *notes)
+    parts: list[RenderableType] = [table, *_loads(figures), Text()]
+    parts += [Text(line) for line in _context(figures)]
+    parts += [Text(note, "bright_black") for note in NOTES]
+    if limited := [name for name, found in figures.items() if found["generator_limits"]]:
+        parts.append(Text(f"! the generator limited {', '.join(limited)}: the node may do more", "yellow"))
+    return Group(*parts)
+
+
+def _loads(figures: Mapping[str, Mapping[str, Any]]) -> list[RenderableType]:
+    loads = list(figures[OURS].get("loads", ()))
+    if len(loads) < 2:
+        return []
+    table = _table("settled/s (CPU each)", *loads)
+    for name, found in figures.items():
+        cells = (
+            f"{each['settled_per_s']:.0f} ({each['relay_cpu_ms']:.2f} ms)" for each in found["loads"].values()
+        )
+        table.add_row(Text(name, "bold"), *cells)
+    return [Text(), table]
+
+
+def _context(figures: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
+    """What the figures are to be read against."""
+    ours = figures[OURS]
+    if floor_ms := ours.get("floor_cpu_ms"):
+        times = ours["relay_cpu_ms"] / floor_ms
+        yield f"The cryptography alone takes {floor_ms:.2f} ms (2 signatures, 2 verifications, 1 onion); {OURS} takes {times:.1f} times that."
+    if others := {name: found["settled_per_s"] for name, found in figures.items() if name != OURS}:
+        ratios = (f"{ours['settled_per_s'] / per_s:.1f} times {name}" for name, per_s in others.items())
+        yield f"Throughput of {OURS}: {', '.join(ratios)}."
+    for found in figures.values():
+        if "settings" in found:
+            yield f"{found['version']} on {found['chain']}: {found['settings']}"
+
+
+def _table(*columns: str) -> Table:
+    table = Table(*columns, box=None, pad_edge=False, header_style="bright_black")
+    for column in table.columns[1:]:
+        column.justify = "right"
+    return table
 
 
 def _time(milliseconds: float) -> str:

@@ -46,7 +46,7 @@ class CoreLightning(Driver):
             f"--lightning-dir={self.directory}",
             f"--alias={self.name}",
             f"--addr={LOOPBACK}:{self.port}",
-            "--log-level=debug",
+            f"--log-level={'debug' if self.is_verbose else 'unusual'}",
             "--rescan=1",
             f"--bitcoin-cli={chain.cli}",
             f"--bitcoin-rpcconnect={chain.host}",
@@ -57,6 +57,7 @@ class CoreLightning(Driver):
             "--dev-bitcoind-poll=1",
             "--dev-fast-gossip",
             "--dev-fast-reconnect",
+            *(f"--{setting}" for setting in self.settings),
         ]
 
     async def _is_synced(self) -> bool:
@@ -136,6 +137,13 @@ class CoreLightning(Driver):
 
     async def pay(self, bolt11: str) -> Payment:
         return await self._paid("pay", bolt11=bolt11, retry_for=PAYMENT_S, maxfee=MAX_FEE_MSAT)
+
+    async def offer(self, amount_msat: int, description: str) -> str:
+        return str((await self.call("offer", amount=f"{amount_msat}msat", description=description))["bolt12"])
+
+    async def pay_offer(self, offer: str, amount_msat: int) -> Payment:
+        terms = {"retry_for": PAYMENT_S, "maxfee": MAX_FEE_MSAT}
+        return await self._paid("xpay", invstring=offer, amount_msat=amount_msat, **terms)
 
     async def keysend(self, node_id: str, amount_msat: int) -> Payment:
         return await self._paid("xkeysend", destination=node_id, amount_msat=amount_msat, retry_for=PAYMENT_S)

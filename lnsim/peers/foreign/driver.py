@@ -126,6 +126,8 @@ class Driver(ABC):
         self.host = LOOPBACK
         # how long it is asked again while it finds no route: news of a channel takes a while
         self.route_s = ROUTE_S
+        self.settings: Sequence[str] = ()  # NAME=VALUE in its own terms; they override the driver's
+        self.is_verbose = True  # else it logs only warnings
         self._http: aiohttp.ClientSession | None = None
         self._listens = ReservedPort(LOOPBACK)
         self._commanded = ReservedPort(LOOPBACK)
@@ -279,6 +281,7 @@ VARIABLES = {
     "lnd": "LND",
     "lightningd": "LIGHTNINGD",
     "eclair-node.sh": "ECLAIR",
+    "ldk-node-peer": "LDK_NODE",
     "electrum": "ELECTRUM",
     "node": "NODE",  # Node.js, which runs LDK
 }

@@ -16,6 +16,10 @@ TOKEN = b64encode(f":{PASSWORD}".encode()).decode()
 SENT_S = 60.0
 FUNDING_SAT_PER_VB = 5
 TYPE = "anchor_outputs_zero_fee_htlc_tx"
+WARNINGS_ONLY = """<configuration>
+<appender name="out" class="ch.qos.logback.core.ConsoleAppender"><encoder><pattern>%d %msg%n</pattern></encoder></appender>
+<root level="WARN"><appender-ref ref="out"/></root>
+</configuration>"""
 
 
 class Eclair(ChainWallet):
@@ -27,13 +31,17 @@ class Eclair(ChainWallet):
 
     @property
     def environment(self) -> Mapping[str, str]:
-        return {"JAVA_OPTS": "-Xmx512m"}
+        return {"JAVA_OPTS": "-Xmx2g"}  # a limit: it takes that much only under load
 
     async def command(self) -> Sequence[str]:
         if not (self.directory / "eclair.conf").exists():
             await self.open_wallet()
             (self.directory / "eclair.conf").write_text(self._configuration())
-        return [self.path, f"-Declair.datadir={self.directory}", "-Declair.allow-unsafe-startup=true"]
+        argv = [self.path, f"-Declair.datadir={self.directory}", "-Declair.allow-unsafe-startup=true"]
+        if not self.is_verbose:
+            (logging := self.directory / "logback.xml").write_text(WARNINGS_ONLY)
+            argv.append(f"-Dlogback.configurationFile={logging}")
+        return argv
 
     def _configuration(self) -> str:
         chain = self.bitcoin
@@ -63,7 +71,7 @@ class Eclair(ChainWallet):
         lines = [f'eclair.{name} = "{value}"' for name, value in settings.items()]
         # else it says for an hour how little it had when the channel was new, and sends no more in one part
         lines.append("eclair.channel.channel-update.balance-thresholds = []")
-        return "\n".join(lines)
+        return "\n".join([*lines, *(f"eclair.{setting}" for setting in self.settings)])
 
     async def _is_synced(self) -> bool:
         self.node_id = (await self.call("getinfo"))["nodeId"]
@@ -129,7 +137,19 @@ class Eclair(ChainWallet):
         return str((await self.call("createinvoice", description=description, **amount))["serialized"])
 
     async def pay(self, bolt11: str) -> Payment:
-        ended = await self.call("payinvoice", invoice=bolt11, blocking=True)
+        return await self._paid("payinvoice", invoice=bolt11)
+
+    async def offer(self, amount_msat: int, description: str, first_node_id: str = "") -> str:
+        """Its blinded paths begin at `first_node_id`, or else at itself."""
+        hidden = {"blindedPathsFirstNodeId": first_node_id} if first_node_id else {}
+        made = await self.call("createoffer", amountMsat=amount_msat, description=description, **hidden)
+        return str(made["encoded"])
+
+    async def pay_offer(self, offer: str, amount_msat: int) -> Payment:
+        return await self._paid("payoffer", offer=offer, amountMsat=amount_msat)
+
+    async def _paid(self, method: str, **fields: object) -> Payment:
+        ended = await self.call(method, blocking=True, **fields)
         if ended["type"] != "payment-sent":
             raise PaymentFailed(ended["type"], ended.get("failures", []))
         return Payment(ended["paymentHash"], ended["paymentPreimage"], ended["fees"], len(ended["parts"]))

@@ -67,6 +67,8 @@ class Lnd(Driver):
             f"--bitcoind.rpcpass={chain.password}",
             f"--bitcoind.zmqpubrawblock={chain.zmq_blocks}",
             f"--bitcoind.zmqpubrawtx={chain.zmq_transactions}",
+            f"--debuglevel={'info' if self.is_verbose else 'warn'}",
+            *(f"--{setting}" for setting in self.settings),
         ]
 
     async def _is_synced(self) -> bool:
@@ -145,6 +147,12 @@ class Lnd(Driver):
     async def invoice(self, amount_msat: int | None, description: str = "") -> str:
         made = await self.post("/v1/invoices", value_msat=str(amount_msat or 0), memo=description)
         return str(made["payment_request"])
+
+    async def blinded_invoice(self, amount_msat: int, real_hops: int = 1) -> str:
+        """With blinded paths (bLIP 39) that have so many nodes before this one."""
+        paths = {"min_num_real_hops": real_hops, "num_hops": real_hops + 1}
+        terms = {"is_blinded": True, "blinded_path_config": paths}
+        return str((await self.post("/v1/invoices", value_msat=str(amount_msat), **terms))["payment_request"])
 
     async def pay(self, bolt11: str, max_parts: int = 16) -> Payment:
         return await self._send(payment_request=bolt11, max_parts=max_parts)

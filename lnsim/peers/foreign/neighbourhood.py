@@ -16,7 +16,7 @@ from lnsim.peers.foreign.lnd import Lnd
 from lnsim.peers.foreign.node import NeighbourNode
 from lnsim.peers.gauges import Measured
 from lnsim.peers.hub import Hub
-from lnsim.process.process import Program
+from lnsim.process.process import Child, Program
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.model import OURS, Topology
 from lnsim.scenario.network import mortals, node_names, wallets
@@ -60,7 +60,7 @@ class Neighbourhood:
         self._wallets = wallets(topology)
         self._mortals = mortals(topology)
         self._drivers: dict[str, Driver] = {}
-        self._children: dict[str, Program] = {}
+        self._started: Mapping[str, Child] = {}  # all processes of the run
         own = {group: tuple(map(NeighbourNode, node_names(group, spec))) for group, spec in foreign.items()}
         self.nodes = [node for nodes in own.values() for node in nodes]
         self.groups = {group: Group(group, foreign[group], nodes) for group, nodes in own.items()}
@@ -69,7 +69,7 @@ class Neighbourhood:
     @property
     def names(self) -> Sequence[str]:
         """Of the processes that were started."""
-        return list(self._children)
+        return [name for name in self._drivers if name in self._started]
 
     @property
     def total_sat(self) -> int:
@@ -82,21 +82,23 @@ class Neighbourhood:
 
     def rows(self) -> dict[str, Sequence[Measured]]:
         """What there is to measure."""
-        return {name: [child] for name, child in self._children.items()}
+        return {name: [self._started[name]] for name in self.names}
 
     async def start(self, hub: Hub, say: Callable[[str, str], None]) -> None:
         """All of them up, with coins, on a chain that is there. Raises ProcessFailed, CallFailed."""
         if not self._specs:
             return
-        bitcoind = _bitcoind(hub)
+        bitcoind = bitcoind_of(hub)
         for group, spec in self._specs.items():
             for name in node_names(group, spec):
                 (directory := hub.directory / name).mkdir()
                 driver = KINDS[spec.implementation](self._paths[group], name, directory, bitcoind)
                 driver.route_s = 0.0  # a run waits until everybody knows all channels: no route is an answer
                 self._drivers[name] = driver
-        await all_of(*(self._start(driver, hub) for driver in self._drivers.values()))
-        await self._endow(hub)
+        self._started = hub.supervisor.children
+        drivers = self._drivers.values()
+        await all_of(*(start_node(each, hub, restart=each.name in self._mortals) for each in drivers))
+        await give_coins(hub, {driver: self._wallets[driver.name] for driver in drivers})
         for node in self.nodes:
             node.begin(self._drivers[node.name])
         for group, spec in self._specs.items():
@@ -108,29 +110,30 @@ class Neighbourhood:
         for driver in self._drivers.values():
             await driver.leave()
 
-    async def _start(self, driver: Driver, hub: Hub) -> None:
-        child = Program(driver.name, await driver.command(), hub.directory, driver.is_ready, driver.start_s)
-        self._children[driver.name] = child
-        driver.adapt(child)
-        await hub.supervisor.look_after(child, restart=driver.name in self._mortals)
 
-    async def _endow(self, hub: Hub) -> None:
-        """Coins for each, seen by it."""
-        outputs = []
-        for name, driver in self._drivers.items():
-            count, sat = self._wallets[name]
-            outputs += [(await driver.new_address(), in_coins(sat)) for _ in range(count)]
-        await hub.give(outputs)
-        height = await hub.chain.call("getblockcount")
-        await all_of(*(self._has_coins(driver, height) for driver in self._drivers.values()))
+async def start_node(driver: Driver, hub: Hub, *, restart: bool = False) -> Program:
+    """Its process, ready and in the care of the hub's supervisor. Raises ProcessFailed."""
+    child = Program(driver.name, await driver.command(), hub.directory, driver.is_ready, driver.start_s)
+    driver.adapt(child)
+    await hub.supervisor.look_after(child, restart=restart)
+    return child
 
-    async def _has_coins(self, driver: Driver, height: int) -> None:
-        count, sat = self._wallets[driver.name]
 
-        async def has_them() -> bool:
-            return await driver.height() >= height and await driver.wallet_sat() >= count * sat
+async def give_coins(hub: Hub, purses: Mapping[Driver, tuple[int, int]]) -> None:
+    """For each so many coins of so many sat, seen by it. Raises CallFailed."""
+    outputs = []
+    for driver, (count, sat) in purses.items():
+        outputs += [(await driver.new_address(), in_coins(sat)) for _ in range(count)]
+    await hub.give(outputs)
+    height = await hub.chain.call("getblockcount")
+    await all_of(*(_has_coins(driver, height, count * sat) for driver, (count, sat) in purses.items()))
 
-        await wait_until(has_them, COINS_TIMEOUT_S, f"{driver.name} has its coins", POLL_S)
+
+async def _has_coins(driver: Driver, height: int, sat: int) -> None:
+    async def has_them() -> bool:
+        return await driver.height() >= height and await driver.wallet_sat() >= sat
+
+    await wait_until(has_them, COINS_TIMEOUT_S, f"{driver.name} has its coins", POLL_S)
 
 
 def _require(kind: type[Driver], asked_by: str) -> str:
@@ -141,7 +144,7 @@ def _require(kind: type[Driver], asked_by: str) -> str:
     return path
 
 
-def _bitcoind(hub: Hub) -> BitcoindAt:
+def bitcoind_of(hub: Hub) -> BitcoindAt:
     chain = hub.endpoint
     return BitcoindAt(
         host=str(urlsplit(chain["rpc_url"]).hostname),

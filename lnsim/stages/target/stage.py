@@ -5,6 +5,8 @@ import secrets
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import psutil
+
 from lnsim.chain.chain_control import Call, ChainControl, rpc_calls
 from lnsim.chain.model import COINBASE_MATURITY
 from lnsim.chain.template import subsidy_sat
@@ -138,6 +140,10 @@ class TargetStage(RealStage):
                 await answered(self._chain.leave())
             self._leave_place()
 
+    def spare(self, pid: int) -> None:
+        """The target is a child of this process: what it starts meanwhile is not left over by the run."""
+        self._supervisor.spared.append(psutil.Process(pid))
+
     # the peers
 
     async def _endow(self) -> None:
@@ -147,12 +153,11 @@ class TargetStage(RealStage):
     def _node_config(self, name: str) -> dict[str, Any]:
         assert self._chain is not None, "peers with channels were let through without a chain"
         endpoint = self._chain.endpoint
-        chain = {"rpc_url": endpoint.url, "user": endpoint.user, "password": endpoint.password, "zmq": ""}
-        config = peer_config(self._place, name, chain, FLUSH_INTERVAL_S)
-        config["backend"]["bitcoind"] |= {
-            "wallet": self._chain.wallet(name),
-            "poll_interval_s": POLL_INTERVAL_S,
-        }
+        chain = {"rpc_url": endpoint.url, "user": endpoint.user, "password": endpoint.password}
+        config = peer_config(self._place, name, chain | {"zmq": endpoint.zmq}, FLUSH_INTERVAL_S)
+        config["backend"]["bitcoind"]["wallet"] = self._chain.wallet(name)
+        if not endpoint.zmq:
+            config["backend"]["bitcoind"]["poll_interval_s"] = POLL_INTERVAL_S
         config["backend"] |= node_settings(self.scenario.topology, name)
         return config
 

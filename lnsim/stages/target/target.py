@@ -75,6 +75,7 @@ class ChainEndpoint(Struct, frozen=True):
     url: str
     user: str
     password: str
+    zmq: str = ""  # where it announces blocks, if that is known
 
     @staticmethod
     def parse(text: str, cookie: Path | None = None) -> "ChainEndpoint":

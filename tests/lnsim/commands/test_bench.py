@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from lnsim.commands.bench import onion_replay
 from lnsim.commands.bench.command import _show, app
 from lnsim.commands.bench.measure import MIN_ROUNDS, Timed, compare, percentile
-from lnsim.commands.bench.plan import Plan
+from lnsim.commands.bench.plan import Load, Plan
 from lnsim.commands.bench.registry import BENCHMARKS, Goal
 from lnsim.commands.bench.relay import relays
 from lnsim.process.process import command
@@ -164,11 +164,21 @@ def test_tls_against_unix_sockets(plan, monkeypatch):
 
 @pytest.mark.e2e
 def test_relay(plan):
-    figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.2))
+    figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.2, loads=(Load(1, 1), Load(2, 21))))
     assert figures.keys() == {"lnsim"}
     found = figures["lnsim"]
     assert found["failed"] == 0
     assert all(found[key] > 0 for key in ("settled_per_s", "p50_ms", "relay_cpu_ms", "alone_p50_ms"))
+    assert list(found["loads"]) == ["1:1", "2:21"]
+    best = found["loads"][f"{found['peers']}:{found['in_flight']}"]
+    assert found["settled_per_s"] == best["settled_per_s"]
+    assert all(each["settled_per_s"] <= best["settled_per_s"] for each in found["loads"].values())
+    assert found["floor_cpu_ms"] > 0
+    console = Console(record=True, width=200)
+    console.print(relays(figures))
+    text = console.export_text()
+    assert "The cryptography alone takes" in text
+    assert "on lnsim chain: frontends=2" in text
 
 
 def test_relays_stand_side_by_side():
@@ -187,10 +197,15 @@ def test_relays_stand_side_by_side():
     [
         (["--target", f"{'02' * 33}@127.0.0.1:1"], "--target and --chain go together"),
         (["--pid", "1"], "--pid needs exactly one --target"),
+        (["--against", "lndd"], "--against lndd: there are lnd, cln, eclair, ldk-node"),
+        (["--against", "lnd"], "LND=/nowhere/lnd is no program"),
+        (["--against", "lnd", "--tune", "cln:commit-time=1"], "with a NAME that --against has"),
+        (["--load", "100"], "--load 100: write PEERS:PAYMENTS"),
+        (["--load", "8:4"], "--load 8:4: write PEERS:PAYMENTS"),
     ],
 )
 def test_a_relay_without_what_it_needs_is_refused(options, words):
-    result = CliRunner().invoke(app, ["relay", *options])
+    result = CliRunner().invoke(app, ["relay", *options], env={"LND": "/nowhere/lnd"})
     assert result.exit_code == 2
     assert words in result.stderr
 
