@@ -12,12 +12,12 @@ import secrets
 import ssl
 import time
 from collections.abc import Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol, TypeVar
 
 from node.errors import Refused
 from node.runtime import socks
 from node.runtime.addresses import join_address, split_address
+from node.runtime.lane import Lane
 from node.runtime.socket_files import binding
 from node.runtime.tls.listener import HANDSHAKE_TIMEOUT_S, TlsListener, bind
 from node.runtime.tls.mutual import Gate, Tls, explain
@@ -90,7 +90,7 @@ class SystemRuntime:
         self.random = random.Random(secrets.randbits(128))  # noqa: S311 - jitter and choices, never keys
         self._on_failure = on_failure
         self._tasks: set[asyncio.Task[None]] = set()
-        self._lanes: dict[str, ThreadPoolExecutor] = {}
+        self._lanes: dict[str, Lane] = {}
 
     def now(self) -> float:
         return time.time()
@@ -114,8 +114,8 @@ class SystemRuntime:
 
     async def run_blocking(self, lane: str, work: Callable[[], T]) -> T:
         if lane not in self._lanes:  # a flood in one lane never delays another
-            self._lanes[lane] = ThreadPoolExecutor(max_workers=1, thread_name_prefix=lane)
-        return await asyncio.get_running_loop().run_in_executor(self._lanes[lane], work)
+            self._lanes[lane] = Lane(lane)
+        return await self._lanes[lane].run(work)
 
     async def listen(
         self, address: str, factory: ProtocolFactory, *, share_port: bool = False, tls: Tls | None = None

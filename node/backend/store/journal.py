@@ -7,19 +7,16 @@ busier the node is, the more steps share a sync, and commitments are signed at m
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import groupby
-from operator import itemgetter
 from typing import Protocol
 
+from node.backend.store.bulk import Statement, grouped
 from node.backend.store.store import Statements, Store, StoreAway
-from node.backend.store.tables import Parameters
 from node.errors import Ended
 from node.runtime import logs
 from node.runtime.histogram import Histogram
 from node.runtime.runtime import Runtime
 
 Thunk = Callable[[], None]
-Statement = tuple[str, Parameters]
 
 RETRY_S = 0.25
 # After so many the loop has a turn: a block may end a thousand channels at once, and payments in others go on meanwhile.
@@ -52,12 +49,12 @@ class _Batch:
         return not (self.storables or self.rows)
 
     async def statements(self) -> Statements:
-        """In the order in which they were decided; runs of one statement go together."""
+        """For each table in the order in which they were decided; runs of one statement go together."""
         for count, made in enumerate([storable.statement() for storable in self.storables], 1):
             self.rows.append(made())
             if count % VALUES_A_TURN == 0:
                 await asyncio.sleep(0)
-        return [(sql, [row[1] for row in run]) for sql, run in groupby(self.rows, key=itemgetter(0))]
+        return grouped(self.rows)
 
 
 class Journal:
@@ -68,6 +65,7 @@ class Journal:
         self._store = store
         self._batch = _Batch()
         self._wake = asyncio.Event()
+        self._is_woken = False  # as `_wake`, and cheaper to ask: a forward does so a dozen times
         self._closing: list[Thunk] = []
         self._closed: list[Thunk] = []
         self._idle = asyncio.Event()
@@ -118,7 +116,8 @@ class Journal:
 
     def wake(self) -> None:
         """Have a turn even if there is nothing to store (something may want to be signed)."""
-        if not self._wake.is_set():
+        if not self._is_woken:
+            self._is_woken = True
             self._idle.clear()
             self._wake.set()
 
@@ -129,6 +128,7 @@ class Journal:
             for hook in self._closing:
                 hook()
             self._wake.clear()
+            self._is_woken = False
             batch, self._batch = self._batch, _Batch()
             if not batch.is_empty:
                 await self._commit(await batch.statements())

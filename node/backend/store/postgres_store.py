@@ -1,4 +1,4 @@
-"""PostgreSQL: the same tables, one transaction a batch in one round trip, each within the term of our lease."""
+"""PostgreSQL: the same tables, one transaction a batch, each within the term of our lease."""
 
 from contextlib import closing
 from pathlib import Path
@@ -7,8 +7,10 @@ import psycopg
 
 from node.backend.store import lease as leases
 from node.backend.store import migrations
+from node.backend.store.bulk import combined
 from node.backend.store.damage import damaged
 from node.backend.store.lease import Lease, turn_of
+from node.backend.store.postgres_pipeline import Pipeline
 from node.backend.store.postgres_session import FsyncOff, session_on
 from node.backend.store.store import (
     SCHEMA,
@@ -91,6 +93,7 @@ class PostgresStore(Store):
         self.epoch = lease.epoch
         self.found = Position(lease.found_epoch, lease.commits)
         self._session = session_on(lease.servers, leases.STORE_NAME, lease.verify)
+        self._pipeline: Pipeline | None = None
         self._is_in_doubt = False  # a commit may be on the primary and not on its replica
         try:
             with self._session.use() as db:
@@ -133,19 +136,18 @@ class PostgresStore(Store):
 
     def _transaction(self, db: Connection, statements: Statements) -> None:
         """All of it is on its way before the first answer is waited for."""
+        if self._pipeline is None or self._pipeline.db is not db:
+            self._pipeline = Pipeline(db)
+        turn = TURN.decode(), (self.epoch, self._lease.commits)
         try:
-            with db.pipeline(), db.transaction(), db.cursor() as cursor:
-                turn = db.execute(TURN, (self.epoch, self._lease.commits))
-                for sql, rows in statements:
-                    query = sql.replace("?", "%s").encode()
-                    for row in rows:
-                        cursor.execute(query, row)
+            commits = self._pipeline.commit((turn, *combined(statements)))
         except psycopg.Error as error:
             if error.sqlstate == leases.ROLLED_BACK:
                 raise self._lease.went_back(db) from error
             self._is_in_doubt |= is_passing(error)
             raise
-        (self._lease.commits,) = turn.fetchall()[0]
+        assert commits is not None, "the turn returns its count, or raises"
+        self._lease.commits = int(commits)
         self._is_in_doubt = False
 
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:

@@ -7,6 +7,7 @@ import sqlite3
 from pathlib import Path
 
 from node.backend.store import migrations
+from node.backend.store.bulk import combined
 from node.backend.store.damage import GUIDE, damaged
 from node.backend.store.store import (
     COPY,
@@ -41,7 +42,7 @@ class SqliteStore(Store):
                 timeout=LOCK_TIMEOUT_S,
                 isolation_level=None,
                 check_same_thread=False,
-                cached_statements=256,
+                cached_statements=512,
             )
         except sqlite3.DatabaseError as error:
             raise _refusal(path, error) from error
@@ -85,8 +86,8 @@ class SqliteStore(Store):
         try:
             db.execute("BEGIN IMMEDIATE")
             try:
-                for sql, rows in statements:
-                    db.executemany(sql, rows)
+                for sql, parameters in combined(statements):
+                    db.execute(sql, parameters)
                 db.execute(META.put, (COMMITS, position.to_bytes(8, "big")))
                 db.execute("COMMIT")
             except BaseException:
