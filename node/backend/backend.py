@@ -39,6 +39,8 @@ from node.backend.payments.receiving import Receiving
 from node.backend.payments.sending import Sending
 from node.backend.peers.checkpoints import Checkpoints
 from node.backend.peers.dialler import Dialler
+from node.backend.peers.message_ways import MessageWays
+from node.backend.peers.messenger import Messenger
 from node.backend.peers.placing import dialling
 from node.backend.peers.switchboard import Switchboard
 from node.backend.recovery.recovery import Recovery
@@ -198,6 +200,7 @@ class Backend:
         self.dialler = Dialler(
             runtime, journal, self.switchboard, channels, self.handshakes, self.graph, self._reconnects
         )
+        self.messenger = self.switchboard.messenger = self._messenger()
         self._past = Past(journal)
         self.arrears = Arrears(runtime, channels)
         self.recovery = Recovery(
@@ -294,6 +297,21 @@ class Backend:
             announcer.short_channel_id,
         )
         return htlcs, receiving, sending
+
+    def _messenger(self) -> Messenger:
+        ways = MessageWays(
+            self.runtime,
+            self.node_id,
+            self.graph,
+            self.pathfinding.topology,
+            self.channels,
+            self.switchboard,
+            self.dialler,
+            self.handshakes,
+            self.announcer.channel_of,
+            dials_private_addresses=self.config.network == "regtest",
+        )
+        return Messenger(self.runtime, self.journal, self._secret, self.node_id, self.config.limits, ways)
 
     def _reconnects(self) -> bool:
         return self.config.reconnect and not self.stop_requested.is_set()
@@ -502,6 +520,7 @@ class Backend:
                 self.switchboard.beat()
                 self.shared_limits.beat()
                 self.gossip.sweep()
+                self.messenger.sweep()
                 self.chain.outlook.sweep()
                 self.graph_ages.sample(self.runtime.monotonic(), self.graph.sequence)
                 self.callers.sweep(self.runtime.monotonic())

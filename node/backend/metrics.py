@@ -96,6 +96,10 @@ def _peers(node: Backend) -> Iterator[Metric]:
     yield counter(
         "lnnode_handshakes_refused", "handshakes refused by the rate limit", node.handshakes.refused
     )
+    name, messenger = "lnnode_onion_messages", node.messenger
+    yield counters(name, "onion messages relayed, received and sent", ("role",), _rows(messenger.handled))
+    about = "onion messages that the backend dropped"
+    yield counters(f"{name}_dropped", about, ("cause",), _rows(messenger.dropped))
 
 
 def _channels(node: Backend) -> Iterator[Metric]:

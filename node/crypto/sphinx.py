@@ -12,7 +12,8 @@ from node.errors import MalformedMessage, Refused
 
 VERSION = 0
 HOP_PAYLOADS_LENGTH = 1300
-ONION_LENGTH = 1 + 33 + HOP_PAYLOADS_LENGTH + 32
+ENVELOPE_LENGTH = 1 + 33 + 32  # version, key and HMAC
+ONION_LENGTH = HOP_PAYLOADS_LENGTH + ENVELOPE_LENGTH
 
 INVALID_ONION_VERSION = 0xC004
 INVALID_ONION_HMAC = 0xC005
@@ -21,7 +22,6 @@ INVALID_ONION_PAYLOAD = 0x4016
 
 _HMAC_LENGTH = 32
 _NO_HMAC = bytes(_HMAC_LENGTH)
-_PADDING = bytes(HOP_PAYLOADS_LENGTH)
 # BOLT 4: a payload of no or one byte cannot be a TLV stream; both lengths are reserved
 _MIN_PAYLOAD_LENGTH = 2
 
@@ -47,9 +47,9 @@ class Peeled(Struct, frozen=True):
     shared_secret: bytes
 
 
-def peel(node_secret: bytes, onion: bytes, associated_data: bytes) -> Peeled:
-    """Take off this node's layer; BadOnion when it is none, or has been tampered with."""
-    if len(onion) != ONION_LENGTH or onion[0] != VERSION:  # bolt4.onion.version
+def peel(node_secret: bytes, onion: bytes, associated_data: bytes, size: int = HOP_PAYLOADS_LENGTH) -> Peeled:
+    """Take off this node's layer; BadOnion when it is none, or has been tampered with. `size`: of its payloads."""
+    if not size or len(onion) != size + ENVELOPE_LENGTH or onion[0] != VERSION:  # bolt4.onion.version
         raise BadOnion(INVALID_ONION_VERSION, "unknown onion version")
     point, hop_payloads, mac = onion[1:34], onion[34:-_HMAC_LENGTH], onion[-_HMAC_LENGTH:]
     try:
@@ -59,21 +59,24 @@ def peel(node_secret: bytes, onion: bytes, associated_data: bytes) -> Peeled:
     expected = hmac_sha256(onion_key(b"mu", shared_secret), hop_payloads + associated_data)
     if not hmac.compare_digest(expected, mac):  # bolt4.onion.hmac
         raise BadOnion(INVALID_ONION_HMAC, "onion HMAC does not match")
-    clear = xor_stream(onion_key(b"rho", shared_secret), hop_payloads + _PADDING)
-    start, end = _payload_span(clear, shared_secret)
+    clear = xor_stream(onion_key(b"rho", shared_secret), hop_payloads + bytes(size))
+    start, end = _payload_span(clear, shared_secret, size)
     next_mac, next_payloads = clear[end : end + _HMAC_LENGTH], clear[end + _HMAC_LENGTH :]
     if next_mac == _NO_HMAC:
         return Peeled(clear[start:end], None, shared_secret)
     next_point = tweak_mul_point(point, sha256(point + shared_secret))
     # bolt4.onion.next
-    next_onion = b"".join((b"\0", next_point, next_payloads[:HOP_PAYLOADS_LENGTH], next_mac))
+    next_onion = b"".join((b"\0", next_point, next_payloads[:size], next_mac))
     return Peeled(clear[start:end], next_onion, shared_secret)
 
 
 def build(
-    session_key: bytes, hops: Sequence[tuple[bytes, bytes]], associated_data: bytes
+    session_key: bytes,
+    hops: Sequence[tuple[bytes, bytes]],
+    associated_data: bytes,
+    size: int = HOP_PAYLOADS_LENGTH,
 ) -> tuple[bytes, tuple[bytes, ...]]:
-    """The 1366-byte onion for hops of (node id, TLV payload), and the secret shared with each hop.
+    """The onion for hops of (node id, TLV payload), and the secret shared with each hop.
 
     Refused when a node id is no point, or the payloads do not fit.
     """
@@ -82,14 +85,14 @@ def build(
     if not all(is_valid_point(node_id) for node_id, _ in hops):
         raise Refused("a hop's node id is not a point")
     frames = [_framed(payload) for _, payload in hops]
-    if sum(map(len, frames)) + _HMAC_LENGTH * len(frames) > HOP_PAYLOADS_LENGTH:
+    if sum(map(len, frames)) + _HMAC_LENGTH * len(frames) > size:
         raise Refused("the route's payloads do not fit into an onion")
     secrets = _shared_secrets(session_key, [node_id for node_id, _ in hops])
-    streams = [xor_stream(onion_key(b"rho", secret), 2 * _PADDING) for secret in secrets]
-    filler = _filler(streams[:-1], frames)
-    data, mac = xor_stream(onion_key(b"pad", session_key), _PADDING), _NO_HMAC
+    streams = [xor_stream(onion_key(b"rho", secret), bytes(2 * size)) for secret in secrets]
+    filler = _filler(streams[:-1], frames, size)
+    data, mac = xor_stream(onion_key(b"pad", session_key), bytes(size)), _NO_HMAC
     for frame, stream, secret in zip(reversed(frames), reversed(streams), reversed(secrets), strict=True):
-        data = _xor((frame + mac + data)[:HOP_PAYLOADS_LENGTH], stream[:HOP_PAYLOADS_LENGTH])
+        data = _xor((frame + mac + data)[:size], stream[:size])
         if filler:  # the last hop comes first, and its tail is what the others will have pushed there
             data, filler = data[: -len(filler)] + filler, b""
         mac = hmac_sha256(onion_key(b"mu", secret), data + associated_data)
@@ -107,12 +110,12 @@ def _shared_secrets(session_key: bytes, node_ids: Sequence[bytes]) -> tuple[byte
     return tuple(secrets)
 
 
-def _filler(streams: Sequence[bytes], frames: Sequence[bytes]) -> bytes:
+def _filler(streams: Sequence[bytes], frames: Sequence[bytes], size: int) -> bytes:
     """What the forwarding hops' peeling will have shifted into the tail that the last hop sees."""
     filler = b""
     for stream, frame in zip(streams, frames, strict=False):
         grown = filler + bytes(len(frame) + _HMAC_LENGTH)
-        start = HOP_PAYLOADS_LENGTH - len(filler)
+        start = size - len(filler)
         filler = _xor(grown, stream[start : start + len(grown)])
     return filler
 
@@ -123,7 +126,7 @@ def _framed(payload: bytes) -> bytes:
     return (bytes((length,)) if length < 0xFD else b"\xfd" + length.to_bytes(2, "big")) + payload
 
 
-def _payload_span(clear: bytes, shared_secret: bytes) -> tuple[int, int]:
+def _payload_span(clear: bytes, shared_secret: bytes, size: int) -> tuple[int, int]:
     """Where the first payload starts and ends; its HMAC must still lie inside what the hop received."""
     start, length = 1, clear[0]
     if length == 0xFD:
@@ -132,7 +135,7 @@ def _payload_span(clear: bytes, shared_secret: bytes) -> tuple[int, int]:
             raise BadOnion(INVALID_ONION_PAYLOAD, "payload length is not minimal", shared_secret)
     elif length > 0xFD:  # more than an onion can hold
         raise BadOnion(INVALID_ONION_PAYLOAD, "payload length is out of range", shared_secret)
-    if not _MIN_PAYLOAD_LENGTH <= length <= HOP_PAYLOADS_LENGTH - start - _HMAC_LENGTH:  # bolt4.onion.length
+    if not _MIN_PAYLOAD_LENGTH <= length <= size - start - _HMAC_LENGTH:  # bolt4.onion.length
         raise BadOnion(INVALID_ONION_PAYLOAD, "payload length is out of range", shared_secret)
     return start, start + length
 

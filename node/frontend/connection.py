@@ -19,7 +19,7 @@ from node.peer.connection import ActBuffer
 from node.peer.handshake import ACT_ONE_SIZE, ACT_THREE_SIZE, ACT_TWO_SIZE, HandshakeFailed, HandshakeResult
 from node.peer.notice import warning
 from node.peer.proxy import is_header
-from node.peer.routing import Route, is_custom
+from node.peer.routing import ONION_MESSAGE, Route, is_custom
 from node.peer.session import Session
 from node.peer.transport import Transport
 from node.runtime import logs
@@ -27,12 +27,10 @@ from node.runtime.addresses import join_address
 from node.runtime.bucket import Bucket
 from node.wire.addresses import public_descriptor
 from node.wire.bolt1 import Init, PeerStorage
-from node.wire.bolt4 import OnionMessage
 from node.wire.bolt7 import ChannelUpdate
 from node.wire.codec import encode
 
 CHANNEL_UPDATE = ChannelUpdate.number.to_bytes(2, "big")
-ONION_MESSAGE = OnionMessage.number.to_bytes(2, "big")
 PEER_STORAGE = PeerStorage.number.to_bytes(2, "big")
 WRITE_HIGH_BYTES = 256 * 1024
 STRANGERS_WRITE_HIGH_BYTES = 64 * 1024  # what one that does not read holds of our memory, and a slice
@@ -266,6 +264,8 @@ class PeerConnection(asyncio.Protocol):
             where = session.receive(raw, now_s)
             if first:  # bolt1.init.turn
                 frontend.uplink.ready(self, raw)
+            elif raw[:2] == ONION_MESSAGE:
+                self._onion_message(raw, now_s)
             elif where is Route.BACKEND or (
                 where is Route.IGNORE and not self.is_stranger and is_custom(raw)
             ):
@@ -275,6 +275,24 @@ class PeerConnection(asyncio.Protocol):
             elif where is Route.IGNORE and self.is_stranger:
                 self._afford(raw)  # it means nothing to us, and took time all the same
         self.send(session.messages_to_send())
+
+    def _onion_message(self, raw: bytes, now_s: float) -> None:
+        frontend, uplink = self._frontend, self._frontend.uplink
+        is_busy = self.suspended or uplink.is_busy
+        cause = frontend.onions.refusal(
+            self.node_id, len(raw), now_s, is_stranger=self.is_stranger, is_busy=is_busy
+        )
+        if not cause:
+            uplink.onion_message(self, raw)
+        elif cause == "peer_rate" and self.is_stranger:  # reading a flood takes time too
+            frontend.strangers.charge(self.address, raw, now_s)
+            if not frontend.strangers.may_go_on(self.address, now_s):
+                self.hold(Hold.STRANGER)
+
+    def send_onion_message(self, raw: bytes) -> None:
+        """Unless the peer is behind with reading."""
+        if self.ready and self._frontend.onions.lets_out(self.unread_bytes):
+            self.write([raw])
 
     def forward(self, raw: bytes) -> None:
         """To the backend, within its credit: whoever decides that a message is the backend's comes through here."""

@@ -14,6 +14,7 @@ from node.frontend.endings import Endings
 from node.frontend.frontend_parts import Acts
 from node.frontend.gossip import FrontendGossip
 from node.frontend.local_handshakes import LocalHandshakes
+from node.frontend.onion_gate import OnionGate
 from node.frontend.outgoing import Outgoing
 from node.frontend.pending_handshakes import Shaking
 from node.frontend.proxy_protocol import Door
@@ -24,7 +25,18 @@ from node.frontend.uplink import Uplink
 from node.gossip.graph import Delta
 from node.gossip.validation import Verdict
 from node.link.beats import BEAT_INTERVAL_S
-from node.link.messages import DRAINS, KNOWS, PRESENTING, Dial, Limits, Shares, Status, Traffic, Welcome
+from node.link.messages import (
+    DRAINS,
+    KNOWS,
+    ONIONS,
+    PRESENTING,
+    Dial,
+    Limits,
+    Shares,
+    Status,
+    Traffic,
+    Welcome,
+)
 from node.peer.session import SessionRules
 from node.runtime import logs, node_key
 from node.runtime.config.model import FrontendConfig
@@ -83,12 +95,13 @@ class Frontend:
         self.answers = Answers(runtime, self.budget)
         self.strangers = Strangers(now_s, self.admission.is_exempt)
         self.queue = Queue(runtime.monotonic)
+        self.onions = OnionGate(now_s)
         self.turns = Turns()
         self._shaking: Shaking[PeerConnection] = Shaking()
         self._proxies = Networks(config.proxy_from)
         self._counted = (now_s, 0, 0)  # when, accepted and served until then
         self._outgoing = Outgoing(runtime, config)
-        self.uplink.capabilities = (*self._outgoing.capabilities, DRAINS, KNOWS)
+        self.uplink.capabilities = (*self._outgoing.capabilities, DRAINS, KNOWS, ONIONS)
         self.gossip = FrontendGossip(runtime, self.uplink, self.connections, self.answers)
         self.rules = SessionRules(features=Features(), chain_hash=bytes(32))
         self.limits = Limits()
@@ -197,6 +210,7 @@ class Frontend:
     def shares(self, message: Shares) -> None:
         self.admission.share(message)
         self.budget.share(message)
+        self.onions.share(message)
 
     def link_lost(self, *, hold: bool, silent: bool) -> None:
         """Peers need not notice that the backend is away, if the next one can go on with their sessions."""
@@ -274,6 +288,7 @@ class Frontend:
             draining=self.draining is not None,
             ready=self.listening.is_set(),
             traffic=self._traffic(),
+            onion_messages_per_s=self.onions.demand_per_s(now_s),
         )
 
     def _traffic(self) -> tuple[Traffic, ...]:
@@ -446,6 +461,7 @@ class Frontend:
             self.admission.sweep(now_s)
             self.budget.sweep(now_s)
             self.strangers.sweep(now_s)
+            self.onions.budget.peers.sweep(now_s)
             if self.tls is not None:
                 self.tls.sweep()
 

@@ -22,6 +22,10 @@ def gather(frontend: Frontend) -> Iterator[Metric]:
     yield from _link(frontend)
     yield from _sessions(frontend)
     yield from _gossip(frontend)
+    name, onions = "lnnode_frontend_onion_messages", frontend.onions
+    yield counters(name, "onion messages that passed", ("direction",), _by_cause(onions.passed))
+    about = "onion messages that the frontend dropped"
+    yield counters(f"{name}_dropped", about, ("cause",), _by_cause(onions.dropped))
 
 
 def _link(frontend: Frontend) -> Iterator[Metric]:

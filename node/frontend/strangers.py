@@ -35,12 +35,16 @@ class Strangers:
 
     def spend(self, allowance: Bucket, address: str, raw: bytes, now_s: float) -> bool:
         """Account for a message to the backend; False if the session has used up what it may."""
-        cost = DEAR_COST if raw[:2] in DEAR else 1 + len(raw) // MESSAGE_BYTES
         allowance.refill(now_s, PER_S, BURST)
-        allowance.level -= cost
+        allowance.level -= self.charge(address, raw, now_s)
+        return allowance.level >= 0
+
+    def charge(self, address: str, raw: bytes, now_s: float) -> int:
+        """Account for a message to its address alone; its cost."""
+        cost = DEAR_COST if raw[:2] in DEAR else 1 + len(raw) // MESSAGE_BYTES
         if not self._is_exempt(address):
             self._of_site(address, now_s).level -= cost
-        return allowance.level >= 0
+        return cost
 
     def has_spare(self, allowance: Bucket, now_s: float) -> bool:
         """Whether a session may spend on what is hardly worth it, and still open its channels after."""

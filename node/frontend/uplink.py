@@ -7,6 +7,7 @@ from typing import Protocol, assert_never, cast
 
 from node.errors import MalformedMessage
 from node.frontend.connection import Hold, PeerConnection
+from node.frontend.onion_gate import MAX_AHEAD_BYTES
 from node.frontend.queue import Queue
 from node.gossip.graph import Delta
 from node.link import frames
@@ -48,6 +49,7 @@ from node.link.presenting import presented
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.runtime.tls.mutual import Tls
+from node.wire.features import Feature, Features
 
 CONNECT_TIMEOUT_S = 3.0  # a host that is gone does not even refuse
 WELCOME_TIMEOUT_S = 3.0  # from the connection on; a backend that is there answers in milliseconds
@@ -104,6 +106,7 @@ class Uplink(asyncio.Protocol):
         self._beat_s = 0.0
         self._turned_away = False  # this connection ended with a reason
         self.welcomes = 0
+        self._takes_onion_frames = False
 
     @property
     def queue_bytes(self) -> int:
@@ -114,6 +117,10 @@ class Uplink(asyncio.Protocol):
     def is_up(self) -> bool:
         """Whether a backend is here."""
         return self.welcomed is not None
+
+    @property
+    def is_busy(self) -> bool:
+        return self.queue_bytes > MAX_AHEAD_BYTES
 
     # keeping it up
 
@@ -216,6 +223,10 @@ class Uplink(asyncio.Protocol):
             if connection.receive_window.receive(sequence):
                 connection.send([raw])
                 self._take_over(connection)
+        elif kind == frames.ONION:
+            number, raw = frames.split_onion(body)
+            if connection := self._handler.connections.get(number):
+                connection.send_onion_message(raw)
         elif kind == frames.GRAPH:
             first_sequence, records = frames.split_graph(body)
             self._handler.graph_records(first_sequence, decode_deltas(records))
@@ -298,6 +309,9 @@ class Uplink(asyncio.Protocol):
         self.highest_epoch = message.epoch
         self.welcomed = message
         self.welcomes += 1
+        self._takes_onion_frames = Features.from_bytes(message.features).supports(
+            Feature.OPTION_ONION_MESSAGES
+        )
         self._hold = message.protocol >= PRESENTING
         self._handler.welcome(message)
         if self._hold:
@@ -364,6 +378,12 @@ class Uplink(asyncio.Protocol):
         sequence = connection.send_window.sent(len(raw), raw)
         if not connection.suspended:
             self._write(frames.peer(connection.number, sequence, raw))
+
+    def onion_message(self, connection: PeerConnection, raw: bytes) -> None:
+        if self._takes_onion_frames:
+            self._write(frames.onion(connection.number, raw))
+        else:  # a backend of an earlier release takes it like any other message
+            connection.forward(raw)
 
     def sent(self, connection: PeerConnection) -> None:
         """The peer has caught up: what the backend sent it meanwhile is taken over now."""

@@ -6,6 +6,7 @@ A frame is a u32 length, one byte of kind, and a body:
     PEER           u64 session, u64 sequence, the raw peer message
     OFFER          u32 offer, u64 session, a raw announcement whose signatures the frontend has checked
     GRAPH          u64 sequence of the first record, then records (`node.link.graph_records`)
+    ONION          u64 session, a raw onion message; it has no sequence number, uses no credit, and may be lost
 """
 
 import struct
@@ -15,8 +16,9 @@ import msgspec
 
 from node.errors import MalformedMessage
 from node.link.messages import Control, ToBackend, ToFrontend
+from node.peer.routing import ONION_MESSAGE
 
-CONTROL, PEER, OFFER, GRAPH = range(4)
+CONTROL, PEER, OFFER, GRAPH, ONION = range(5)
 
 MAX_FRAME = 1 << 20  # a graph chunk is at most half of it; a peer message 65,535 bytes
 MAX_PEER_BODY = 16 + 65_535
@@ -51,6 +53,18 @@ def offer(number: int, session: int, raw: bytes) -> bytes:
 def graph(first_sequence: int, records: bytes) -> bytes:
     """A chunk of the graph as a frame."""
     return _HEAD.pack(len(records) + 9, GRAPH) + first_sequence.to_bytes(8, "big") + records
+
+
+def onion(session: int, raw: bytes) -> bytes:
+    """An onion message as a frame."""
+    return _HEAD.pack(len(raw) + 9, ONION) + session.to_bytes(8, "big") + raw
+
+
+def split_onion(body: bytes) -> tuple[int, bytes]:
+    """(session, raw) of an ONION frame's body."""
+    if not 10 <= len(body) <= 8 + 65_535 or body[8:10] != ONION_MESSAGE:
+        raise MalformedMessage(f"an onion frame of {len(body)} bytes without an onion message")
+    return int.from_bytes(body[:8], "big"), body[8:]
 
 
 def split_peer(body: bytes) -> tuple[int, int, bytes]:

@@ -16,6 +16,8 @@ PRESENTING = 2  # from here on sessions are presented and adopted; before, they 
 DRAINS = "drain"  # capability of a frontend that understands Drain
 PROXIES = "proxy"  # of one that does as Welcome.dialling says
 KNOWS = "known"  # of one that understands Known
+# Of one that limits onion messages and understands ONION frames; a backend does if it announces the feature.
+ONIONS = "onion_messages"
 OWN_PROXY = "own_proxy"  # of one that knows a SOCKS proxy by itself
 
 MAX_FRONTEND_ID = 64  # characters; names a process in logs and metrics
@@ -145,6 +147,7 @@ class Status(Control, frozen=True, tag="status"):
     draining: bool = False
     ready: bool = True
     traffic: tuple[Traffic, ...] = ()  # of some sessions; each has its turn
+    onion_messages_per_s: float = 0.0
 
 
 class Shares(Control, frozen=True, tag="shares"):
@@ -163,6 +166,8 @@ class Shares(Control, frozen=True, tag="shares"):
     connections_per_s_per_address: int = 0
     gossip_bytes_per_s_per_peer: int = 0
     gossip_burst_per_peer: int = 0
+    onion_messages_per_s: float = 0.0  # 0, here and below: the frontend's default
+    onion_messages_per_s_per_peer: int = 0
 
 
 class Drain(Control, frozen=True, tag="drain"):

@@ -6,6 +6,7 @@ from node.wire import bolt1, bolt2, bolt4, bolt7
 from node.wire.codec import BY_NUMBER, Message, message_type
 
 FIRST_CUSTOM_TYPE = 32_768  # BOLT 1: for experiments and applications
+ONION_MESSAGE = bolt4.OnionMessage.number.to_bytes(2, "big")
 
 
 class Route(Enum):

@@ -97,6 +97,7 @@ MESSAGES = {
     "older_database": "A peer proved that the database is stale.",
     "onion_address": "An onion address is being announced.",
     "onion_address_gone": "An onion address is no longer announced.",
+    "onion_message_dropped": "An onion message was invalid, unwanted or could not be answered.",
     "onion_replayed": "A replayed onion was refused.",
     "peer_down": "A peer disconnected.",
     "peer_error": "A peer sent an error message.",

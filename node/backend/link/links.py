@@ -246,6 +246,10 @@ class FrontendLink(asyncio.Protocol):
                 self._turns.take(number, partial(self._heard, number, sequence, raw))
         elif kind == frames.CONTROL:
             self._control(frames.decode_to_backend(body))
+        elif kind == frames.ONION and self.frontend_id:
+            number, raw = frames.split_onion(body)
+            if (session := self.sessions.get(number)) and session.state is SessionState.READY:
+                self._handler.onion_message(session, raw)
         elif kind == frames.OFFER and self.frontend_id:
             offer, _, raw = frames.split_offer(body)
             self._handler.offered(self, offer, raw)

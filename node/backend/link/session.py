@@ -26,6 +26,10 @@ class Carrier(Protocol):
 
     frontend_id: str
     silent: bool
+    capabilities: tuple[str, ...]
+
+    @property
+    def queue_bytes(self) -> int: ...
 
     def write(self, frame: bytes) -> None: ...
 

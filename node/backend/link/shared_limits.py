@@ -12,7 +12,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from node.link import frames
-from node.link.messages import Shares, Status
+from node.link.messages import ONIONS, Shares, Status
 from node.runtime.config.limits import LimitsConfig
 
 CAPABILITY = "shares"
@@ -58,6 +58,7 @@ class SharedLimits:
         self._counts = (config.handshakes, config.connections)
         self._connections_per_s = float(config.connections_per_s)
         self._gossip_bytes_per_s = float(config.gossip_bytes_per_s)
+        self._config = config
         self._uniform = Shares(
             0,
             0,
@@ -91,7 +92,13 @@ class SharedLimits:
         gossip = _rates(
             self._gossip_bytes_per_s, [each.gossip_bytes_per_s if each else 0.0 for each in statuses]
         )
-        for share, connections_per_s, gossip_bytes_per_s in zip(shares.values(), fresh, gossip, strict=True):
+        onions = _rates(
+            self._config.onion_messages_per_s,
+            [each.onion_messages_per_s if each else 0.0 for each in statuses],
+        )
+        for share, connections_per_s, gossip_bytes_per_s, onions_per_s in zip(
+            shares.values(), fresh, gossip, onions, strict=True
+        ):
             share.number += 1
             handshakes, connections = share.granted
             told = replace(
@@ -102,6 +109,11 @@ class SharedLimits:
                 connections_per_s=connections_per_s,
                 gossip_bytes_per_s=gossip_bytes_per_s,
             )
+            if ONIONS in share.link.capabilities:
+                per_peer = self._config.onion_messages_per_s_per_peer
+                told = replace(
+                    told, onion_messages_per_s=onions_per_s, onion_messages_per_s_per_peer=per_peer
+                )
             share.link.write(frames.control(told))
 
     def _share(self, name: str, link: Link) -> _Share:

@@ -41,6 +41,10 @@ class Pathfinding:
         """The graph was taken from the store."""
         self._topology.expire()
 
+    def topology(self) -> Topology:
+        self._topology.refresh(self._now())
+        return self._topology
+
     def free_slots(self) -> list[int]:
         """How many HTLCs more each usable channel of ours takes."""
         return [free_slots(r.channel) for r in self._channels.by_id.values() if r.channel.is_usable]

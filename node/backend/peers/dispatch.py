@@ -23,7 +23,6 @@ from node.peer.notice import notice
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wire import bolt1, bolt2
-from node.wire.bolt4 import OnionMessage
 from node.wire.bolt7 import AnnouncementSignatures, ChannelUpdate
 from node.wire.codec import Message, Unknown, decode, encode
 from node.wire.ids import ChannelId, NodeId
@@ -89,8 +88,6 @@ class Dispatcher:
         match message:
             case Unknown():
                 self.custom_messages.receive(session.node_id, message)
-            case OnionMessage():
-                pass  # odd: may be ignored (BOLT 1)
             case bolt1.Error():
                 self._error(session, message, raw)
             case bolt1.Warning():

@@ -36,3 +36,9 @@ class Depot(Protocol):
 
     def greet(self, session: Session) -> None: ...
     def receive(self, session: Session, message: bolt1.PeerStorage | bolt1.PeerStorageRetrieval) -> None: ...
+
+
+class OnionHandler(Protocol):
+    """Takes onion messages."""
+
+    def receive(self, session: Session, raw: bytes) -> None: ...

@@ -12,7 +12,7 @@ from node.backend.link.session import Session
 from node.backend.peers.checkpoints import Checkpoints, refusal
 from node.backend.peers.dials import Dials
 from node.backend.peers.dispatch import Dispatcher
-from node.backend.peers.handlers import Depot, GossipHandler, Opener
+from node.backend.peers.handlers import Depot, GossipHandler, OnionHandler, Opener
 from node.backend.peers.peer import Peer
 from node.backend.peers.placing import place
 from node.backend.store.journal import Journal
@@ -23,6 +23,7 @@ from node.errors import MalformedMessage
 from node.link import frames
 from node.link.messages import Dialling, HeldSession, StartSync
 from node.peer.handshake import Initiator
+from node.peer.routing import ONION_MESSAGE
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wire import bolt1
@@ -68,6 +69,7 @@ class Switchboard:
         self.links: dict[str, FrontendLink] = {}
         self._dispatcher = Dispatcher(runtime, journal, channels, checkpoints, self, opener, gossip, depot)
         self.custom_messages = self._dispatcher.custom_messages
+        self.messenger: OnionHandler | None = None  # needs the switchboard, so it is set afterwards
         self._started_s = runtime.monotonic()
         self._dials = Dials()
         self._offers = self._dispatcher.offers
@@ -314,7 +316,14 @@ class Switchboard:
             return
         self._checkpoints.moved(session)
         self._journal.wake()  # at least the acknowledgement goes out
-        self._dispatcher.receive(session, raw)
+        if raw[:2] == ONION_MESSAGE:  # through a frontend that knows no ONION frames
+            self.onion_message(session, raw)
+        else:
+            self._dispatcher.receive(session, raw)
+
+    def onion_message(self, session: Session, raw: bytes) -> None:
+        if self.messenger is not None:
+            self.messenger.receive(session, raw)
 
     def _seal_acks(self) -> None:
         for link in self.links.values():

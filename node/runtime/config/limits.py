@@ -25,3 +25,10 @@ class LimitsConfig(Section, frozen=True):
     gossip_burst_per_peer: Annotated[
         int, about("Burst allowance of that limit in bytes, enough for a full graph sync.", ge=1)
     ] = 128_000_000
+    onion_messages_per_s: Annotated[
+        int,
+        about("Rate limit on incoming onion messages, over all peers. Each 1,500 bytes count as one.", ge=1),
+    ] = 200
+    onion_messages_per_s_per_peer: Annotated[
+        int, about("Rate limit on onion messages from one peer, and on those relayed to one peer.", ge=1)
+    ] = 25

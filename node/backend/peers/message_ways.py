@@ -1,0 +1,168 @@
+"""How an onion message gets to a node, and how answers get back: over the graph, or by a new connection."""
+
+from collections.abc import Callable
+from itertools import islice
+
+from node.backend.channels.channels import Channels
+from node.backend.link.session import Session
+from node.backend.peers.dialler import Dialler
+from node.backend.peers.switchboard import Switchboard
+from node.errors import ErrorCode, Refused
+from node.gossip.graph import Graph
+from node.gossip.raw import node_features
+from node.pathfinding.message_routes import MessageSearch
+from node.pathfinding.topology import Topology
+from node.runtime.addresses import kind_of
+from node.runtime.bucket import Bucket
+from node.runtime.handshakes import Handshakes
+from node.runtime.runtime import Runtime
+from node.wire.addresses import public_descriptor
+from node.wire.features import Feature, Features
+from node.wire.ids import ChannelId, NodeId
+
+MAX_DIALLED = 32  # connections made for messages alone; a new one ends the oldest
+MAX_ADDRESSES = 3  # of one node that are tried
+MAX_CANDIDATES = 200  # peers that are looked at for a path to us
+# What replies may cost, since anybody can ask for one:
+EDGES_PER_S, EDGES_BURST = 50_000.0, 200_000.0  # of searches: a few percent of a core
+DIALS_PER_S, DIALS_BURST = 0.5, 10.0
+
+
+class MessageWays:
+    def __init__(
+        self,
+        runtime: Runtime,
+        node_id: NodeId,
+        graph: Graph,
+        topology: Callable[[], Topology],
+        channels: Channels,
+        switchboard: Switchboard,
+        dialler: Dialler,
+        handshakes: Handshakes,
+        channel_of: Callable[[int], ChannelId | None],
+        *,
+        dials_private_addresses: bool,
+    ) -> None:
+        self._runtime = runtime
+        self._node_id = node_id
+        self._graph = graph
+        self._topology = topology
+        self._channels = channels
+        self._switchboard = switchboard
+        self._dialler = dialler
+        self._handshakes = handshakes
+        self._channel_of = channel_of
+        self._dials_private_addresses = dials_private_addresses
+        self._dialled: dict[NodeId, Session] = {}  # the oldest first
+        self._edges = Bucket(EDGES_BURST, runtime.monotonic())
+        self._dials = Bucket(DIALS_BURST, runtime.monotonic())
+
+    def session_of(self, node_id: bytes) -> Session | None:
+        """Of a peer that is connected and takes onion messages."""
+        session = self._switchboard.session_of(NodeId(node_id))
+        return session if session and session.features.supports(Feature.OPTION_ONION_MESSAGES) else None
+
+    def has_channel(self, node_id: bytes) -> bool:
+        return self._channels.has_real(NodeId(node_id))
+
+    def is_expected(self, node_id: bytes) -> bool:
+        return self.has_channel(node_id) and self._switchboard.is_expected(NodeId(node_id))
+
+    def peer_behind(self, short_channel_id: int) -> NodeId | None:
+        """The other end of our channel with this id or alias."""
+        channel_id = self._channel_of(short_channel_id)
+        record = None if channel_id is None else self._channels.by_id.get(channel_id)
+        return None if record is None else record.node_id
+
+    def end_of(self, short_channel_id: int, direction: int) -> bytes | None:
+        """The node that a sciddir names."""
+        channel = self._graph.channels.get(short_channel_id)
+        return None if channel is None else channel.node_id(direction)
+
+    def relays_to(
+        self, node_id: bytes, choice: int = 0, *, is_reply: bool = False
+    ) -> tuple[bytes, ...] | None:
+        """The nodes between us and this one. It starts with a channel peer: LND takes messages from no other."""
+        if is_reply and self._edges.refill(self._runtime.monotonic(), EDGES_PER_S, EDGES_BURST) <= 0:
+            return None
+        search = MessageSearch(self._topology(), self._node_id, self._relays)
+        found = list(islice(search.routes(node_id, self._is_first_hop), choice + 1))
+        if is_reply:
+            self._edges.level -= search.edges
+        return found[choice % len(found)] if found else None
+
+    def introduction_nodes(self, count: int, *, lasting: bool) -> list[bytes]:
+        """Where paths to us begin; never none.
+
+        A public node begins them itself. The way to a peer may lead through us, and relays send no message back to
+        where it came from.
+        """
+        if self._relays(self._node_id):
+            return [self._node_id]
+        among = self._channels.by_peer if lasting else self._switchboard.peers
+        peers = list(islice(filter(self.session_of, among), MAX_CANDIDATES))
+        with_channel = [each for each in peers if self.has_channel(each)]
+        public = [each for each in with_channel if self._relays(each)]
+        if public:
+            public.sort(key=lambda each: -self._graph.nodes[each].channels)
+            return [*public[:count]]
+        if len(with_channel) == 1:  # a wallet, whose provider the graph does not show
+            return [with_channel[0], self._node_id][:count]
+        others = [] if lasting else [each for each in reversed(peers) if self._relays(each)]
+        return [*others[: count - 1 or 1], self._node_id][:count]
+
+    def may_dial_for_reply(self) -> bool:
+        if self._dials.refill(self._runtime.monotonic(), DIALS_PER_S, DIALS_BURST) < 1:
+            return False
+        self._dials.level -= 1
+        return True
+
+    def addresses(self, node_id: bytes) -> list[str]:
+        """A stranger's path must not make us connect into our own network."""
+        known = self._dialler.addresses(NodeId(node_id))
+        if not (self._dials_private_addresses or self.has_channel(node_id)):
+            known = [each for each in known if kind_of(each) == "onion" or public_descriptor(each)]
+        return known[:MAX_ADDRESSES]
+
+    async def connect(self, node_id: bytes) -> None:
+        """Unless it is connected; its address is not stored. Raises Refused."""
+        peer = NodeId(node_id)
+        if self._switchboard.session_of(peer) is None:
+            await self._dial(peer)
+        if self.session_of(peer) is None:
+            raise Refused(f"node {peer.hex()} does not support onion messages", error_code=ErrorCode.NO_ROUTE)
+
+    async def _dial(self, node_id: NodeId) -> None:
+        why = "it announces no address"
+        for address in self.addresses(node_id):
+            try:
+                session = await self._switchboard.connect(
+                    node_id, address, self._handshakes.initiator(node_id)
+                )
+            except Refused as error:
+                why = f"{address}: {error}"
+            else:
+                self._keep(session)
+                return
+        raise Refused(
+            f"no route for onion messages to node {node_id.hex()}, and {why}; connect to it, or retry later",
+            error_code=ErrorCode.NO_ROUTE,
+        )
+
+    def _keep(self, session: Session) -> None:
+        self._dialled.pop(session.node_id, None)
+        self._dialled[session.node_id] = session
+        if len(self._dialled) > MAX_DIALLED:
+            node_id = next(iter(self._dialled))
+            oldest = self._dialled.pop(node_id)
+            if self._switchboard.session_of(node_id) is oldest and not self._channels.of_peer(node_id):
+                self._switchboard.end_session(node_id, "no longer needed for onion messages")
+
+    def _is_first_hop(self, node_id: bytes) -> bool:
+        return self.session_of(node_id) is not None and self.has_channel(node_id)
+
+    def _relays(self, node_id: bytes) -> bool:
+        node = self._graph.nodes.get(node_id)
+        if node is None or node.announcement is None:
+            return False
+        return Features.from_bytes(node_features(node.announcement)).supports(Feature.OPTION_ONION_MESSAGES)

@@ -1,0 +1,294 @@
+"""Onion messages (BOLT 4): relayed, received and sent. None is stored, and any may be lost."""
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable
+
+from node.backend.link.session import Session
+from node.backend.peers.message_ways import MessageWays
+from node.backend.store.journal import Journal
+from node.errors import ErrorCode, MalformedMessage, Refused
+from node.link import frames
+from node.link.messages import ONIONS
+from node.payment.blinded_path import next_path_key, open_hop, unblind
+from node.payment.onion_messages import (
+    Delivered,
+    Onward,
+    build_message,
+    extended,
+    next_hop,
+    open_message,
+    path_over,
+)
+from node.runtime import logs
+from node.runtime.config.limits import LimitsConfig
+from node.runtime.onion_budget import OnionBudget, PeerRates
+from node.runtime.runtime import Runtime
+from node.wire.blinding import BlindedPath
+from node.wire.bolt4 import OnionMessage
+from node.wire.codec import decode_as, encode
+from node.wire.ids import NodeId
+
+MAX_WAITING = 512  # messages that are not opened yet: 32 MB at most
+PER_TURN = 2  # opened in one turn of the loop: under a millisecond
+MAX_OWN_HOPS = 4  # in a row: each costs us as much as a message
+MAX_REPLY_HOPS = 20  # of a stranger's path: likewise
+MAX_AHEAD_BYTES = 128 * 1024  # unwritten, to a frontend or a peer
+RETURN_POLL_S = 0.1
+CAUSES = (
+    "peer_rate",
+    "node_rate",
+    "backend_busy",
+    "invalid",
+    "unwanted",
+    "echo",
+    "no_next_peer",
+    "next_peer_rate",
+    "peer_busy",
+    "no_reply_route",
+)
+
+Handler = Callable[[Delivered], None]
+
+log = logs.get("onion_messages")
+
+
+class Messenger:
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        node_secret: bytes,
+        node_id: NodeId,
+        limits: LimitsConfig,
+        ways: MessageWays,
+    ) -> None:
+        self._runtime = runtime
+        self._journal = journal
+        self._secret = node_secret
+        self._node_id = node_id
+        self._ways = ways
+        self._handlers: dict[int, Handler] = {}
+        self._waiting = deque[tuple[bytes, bytes]]()  # from whom, what
+        per_peer = limits.onion_messages_per_s_per_peer
+        # for frontends of a release that has no such limits
+        self._budget = OnionBudget(limits.onion_messages_per_s, per_peer, runtime.monotonic())
+        self._onward = PeerRates(per_peer)
+        self.handled = Counter(relayed=0, received=0, sent=0)
+        self.dropped = Counter(dict.fromkeys(CAUSES, 0))
+
+    def listen(self, number: int, handler: Handler) -> None:
+        """Hand it each message whose content has this TLV type. It may raise Refused or MalformedMessage."""
+        self._handlers[number] = handler
+
+    def paths_to_us(
+        self, path_id: bytes, *, count: int = 2, lasting: bool = False
+    ) -> tuple[BlindedPath, ...]:
+        """At least one. They name nodes only, so they outlive sessions, frontends and this backend."""
+        return tuple(
+            path_over(self._runtime.entropy(32), list(dict.fromkeys((first, self._node_id))), path_id)
+            for first in self._ways.introduction_nodes(count, lasting=lasting)
+        )
+
+    def blinded_secret(self, path_key: bytes) -> bytes:
+        """The secret key of `Delivered.blinded_id`."""
+        return unblind(self._secret, path_key).onion_secret
+
+    def sweep(self) -> None:
+        self._budget.peers.sweep(self._runtime.monotonic())
+        self._onward.sweep(self._runtime.monotonic())
+
+    # sending
+
+    async def send(
+        self,
+        to: bytes | BlindedPath,
+        number: int,
+        content: bytes,
+        *,
+        reply_path: BlindedPath | None = None,
+        attempt: int = 0,
+    ) -> None:
+        """Hand a message to a peer, which is no proof of delivery. Raises Refused.
+
+        Relays drop in silence, so odd attempts prefer a direct connection, and even ones try other routes.
+        """
+        path = to if isinstance(to, BlindedPath) else self._path_to(to)
+        path = self._after_us(path)
+        first, ways = path.first_node_id, self._ways
+        while ways.is_expected(first):  # noqa: ASYNC110 - for seconds at most, after its frontend was lost
+            await asyncio.sleep(RETURN_POLL_S)
+        is_direct = self._is_at_hand(first) and (attempt == 0 or ways.has_channel(first))
+        relays = () if is_direct or first == self._node_id else ways.relays_to(first, attempt // 2)
+        if relays is None or (relays and attempt % 2):
+            try:
+                await ways.connect(first)
+                relays = ()
+            except Refused:
+                if relays is None:
+                    raise
+        self._start(relays, path, number, content, reply_path)
+
+    def reply(
+        self, path: BlindedPath, number: int, content: bytes, *, reply_path: BlindedPath | None = None
+    ) -> None:
+        """Answer a stranger, at a bounded cost; a failure is only counted."""
+        try:
+            self._reply(path, number, content, reply_path)
+        except Refused as error:
+            self._drop("no_reply_route", error)
+
+    def _reply(self, path: BlindedPath, number: int, content: bytes, reply_path: BlindedPath | None) -> None:
+        if len(path.hops) > MAX_REPLY_HOPS:
+            raise Refused(f"the reply path has more than {MAX_REPLY_HOPS} hops")
+        path = self._after_us(path)  # bolt4.messages.reply
+        first, ways = path.first_node_id, self._ways
+        relays = () if self._is_at_hand(first) else ways.relays_to(first, is_reply=True)
+        if relays is not None:
+            self._start(relays, path, number, content, reply_path)
+        elif (ways.is_expected(first) or ways.addresses(first)) and ways.may_dial_for_reply():
+            self._runtime.spawn(self._reply_later(path, number, content, reply_path), "onion message")
+        else:
+            raise Refused(f"no route to node {first.hex()}")
+
+    async def _reply_later(
+        self, path: BlindedPath, number: int, content: bytes, reply_path: BlindedPath | None
+    ) -> None:
+        try:
+            await self.send(path, number, content, reply_path=reply_path)
+        except Refused as error:
+            self._drop("no_reply_route", error)
+
+    def _path_to(self, node_id: bytes) -> BlindedPath:
+        try:
+            return path_over(self._runtime.entropy(32), [node_id])
+        except ValueError:
+            raise Refused(f"{node_id.hex()} is not a node id", error_code=ErrorCode.NO_ROUTE) from None
+
+    def _after_us(self, path: BlindedPath) -> BlindedPath:
+        """The path from its first node that is not us, given by its id; or our last hop. Raises Refused."""
+        named = path.first_channel
+        first = path.first_node_id if named is None else self._ways.end_of(*named)
+        for _ in range(MAX_OWN_HOPS):
+            if first is None:
+                break
+            if first != self._node_id or len(path.hops) == 1:
+                return BlindedPath(first, path.first_path_key, path.hops)
+            try:
+                unblinded = unblind(self._secret, path.first_path_key)
+                data = open_hop(unblinded, path.hops[0].encrypted_recipient_data)
+                first = self._node_behind(next_hop(data))
+            except MalformedMessage as error:
+                raise Refused(
+                    f"the blinded path is invalid: {error}", error_code=ErrorCode.NO_ROUTE
+                ) from error
+            path = BlindedPath(self._node_id, next_path_key(unblinded, data), path.hops[1:])
+        raise Refused("the blinded path leads to no known node or channel", error_code=ErrorCode.NO_ROUTE)
+
+    def _is_at_hand(self, node_id: bytes) -> bool:
+        return node_id == self._node_id or self._ways.session_of(node_id) is not None
+
+    def _start(
+        self,
+        relays: tuple[bytes, ...],
+        path: BlindedPath,
+        number: int,
+        content: bytes,
+        reply_path: BlindedPath | None,
+    ) -> None:
+        entropy = self._runtime.entropy
+        whole = extended(entropy(32), relays, path)
+        message = build_message(entropy(32), whole, number, content, reply_path)
+        if whole.first_node_id == self._node_id:
+            self._enqueue(self._node_id, encode(message))
+        elif (session := self._ways.session_of(whole.first_node_id)) is None:
+            raise Refused(f"peer {whole.first_node_id.hex()} has disconnected", error_code=ErrorCode.NO_ROUTE)
+        elif not self._write(session, message):
+            return
+        self.handled["sent"] += 1
+
+    def _write(self, session: Session, message: OnionMessage) -> bool:
+        link = session.link
+        if max(link.queue_bytes, session.send_window.unacked_bytes) > MAX_AHEAD_BYTES:
+            self._drop("peer_busy")
+            return False
+        if ONIONS in link.capabilities:
+            link.write(frames.onion(session.number, encode(message)))
+        else:
+            session.post(self._journal, message)
+        return True
+
+    # receiving
+
+    def receive(self, session: Session, raw: bytes) -> None:
+        cause = ""
+        if ONIONS not in session.link.capabilities:
+            is_stranger = not self._ways.has_channel(session.node_id)
+            now_s = self._runtime.monotonic()
+            cause = self._budget.refusal(session.node_id, len(raw), now_s, is_stranger=is_stranger)
+        if cause:
+            self._drop(cause)
+        else:
+            self._enqueue(session.node_id, raw)
+
+    def _enqueue(self, sender: bytes, raw: bytes) -> None:
+        if len(self._waiting) >= MAX_WAITING:
+            self._drop("backend_busy")
+            return
+        if not self._waiting:
+            asyncio.get_running_loop().call_soon(self._take_turn)
+        self._waiting.append((sender, raw))
+
+    def _take_turn(self) -> None:
+        """A few at a time, so that channel messages get in between."""
+        turn = [self._waiting.popleft() for _ in range(min(PER_TURN, len(self._waiting)))]
+        if self._waiting:
+            asyncio.get_running_loop().call_soon(self._take_turn)
+        for sender, raw in turn:
+            try:
+                self._open(sender, decode_as(OnionMessage, raw))
+            except MalformedMessage as error:
+                self._drop("invalid", error)
+            except Refused as error:
+                self._drop("unwanted", error)
+            except Exception:  # a fault of ours must not let a stranger's bytes stop the backend
+                log.exception("internal_error", peer=sender.hex(), message_type=raw[:2].hex())
+
+    def _open(self, sender: bytes, message: OnionMessage) -> None:
+        for _ in range(MAX_OWN_HOPS):
+            opened = open_message(self._secret, message)
+            if isinstance(opened, Delivered):
+                self._deliver(opened)
+                return
+            if opened.next_hop != self._node_id:
+                self._relay(sender, opened)
+                return
+            message = opened.message
+        raise MalformedMessage(f"more than {MAX_OWN_HOPS} hops in a row are ours")
+
+    def _deliver(self, message: Delivered) -> None:
+        handler = self._handlers.get(message.number)
+        if handler is None:
+            raise Refused(f"nothing takes content of type {message.number}")
+        handler(message)
+        self.handled["received"] += 1
+
+    def _relay(self, sender: bytes, onward: Onward) -> None:
+        peer = self._node_behind(onward.next_hop)
+        size = len(onward.message.onion_message_packet)
+        if peer == sender:  # one message could bounce between two nodes hundreds of times
+            self._drop("echo")
+        elif peer is None or (session := self._ways.session_of(peer)) is None:
+            self._drop("no_next_peer")
+        elif self._onward.spend(peer, size, self._runtime.monotonic()) is None:
+            self._drop("next_peer_rate")
+        elif self._write(session, onward.message):  # bolt4.messages.forward
+            self.handled["relayed"] += 1
+
+    def _node_behind(self, hop: bytes | int) -> bytes | None:
+        return hop if isinstance(hop, bytes) else self._ways.peer_behind(hop)
+
+    def _drop(self, cause: str, error: Exception | None = None) -> None:
+        self.dropped[cause] += 1
+        if error is not None:
+            log.debug("onion_message_dropped", cause=cause, error=str(error))

@@ -1,0 +1,53 @@
+"""Routes for onion messages: the fewest hops, over nodes that relay them."""
+
+from collections.abc import Callable, Iterator
+
+import numpy as np
+
+from node.pathfinding.topology import Topology
+
+MAX_RELAYS = 6
+MAX_EDGES = 20_000  # looked at in one search: some 10 ms
+
+
+class MessageSearch:
+    """Breadth first from the destination, until it meets our peers."""
+
+    def __init__(self, topology: Topology, source: bytes, relays: Callable[[bytes], bool]) -> None:
+        """`relays`: whether a node announces that it relays onion messages."""
+        self._topology = topology
+        self._source = source
+        self._relays = relays
+        self.edges = 0  # looked at so far
+
+    def routes(self, destination: bytes, is_peer: Callable[[bytes], bool]) -> Iterator[tuple[bytes, ...]]:
+        """The nodes between us and the destination, for each peer that is on a way there; the shortest first."""
+        topology = self._topology
+        end = topology.index.get(destination)
+        if end is None:
+            return
+        seen = {end, topology.index.get(self._source)}
+        level: list[tuple[int, tuple[bytes, ...]]] = [(end, ())]
+        for _ in range(MAX_RELAYS):
+            further = []
+            for node, onward in level:
+                for neighbour in self._neighbours(node):
+                    if neighbour in seen:
+                        continue
+                    seen.add(neighbour)
+                    node_id = topology.node_ids[neighbour]
+                    if is_peer(node_id):
+                        yield node_id, *onward
+                    elif self._relays(node_id):
+                        further.append((neighbour, (node_id, *onward)))
+                if self.edges >= MAX_EDGES:
+                    return
+            level = further
+
+    def _neighbours(self, node: int) -> list[int]:
+        """A channel is disabled when its nodes are not connected."""
+        topology = self._topology
+        start, end = np.searchsorted(topology.target, (node, node + 1))
+        self.edges += int(end - start)
+        found: list[int] = topology.source[start:end][topology.enabled[start:end]].tolist()
+        return found
