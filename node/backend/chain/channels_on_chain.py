@@ -43,6 +43,7 @@ from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
 
 RETRY_S = 1.0
+MAX_UNREFRESHED_BLOCKS = 24  # while catching up, fees and wallet are looked at once in so many
 CHANNELS_A_TURN = 50  # some 5 ms
 
 
@@ -113,6 +114,7 @@ class ChannelsOnChain:
         ] = {}  # the last of each type that was asked for as unused
         self.watches = ChannelWatches(journal, channels, watcher, self.sweeper.look)
         self._looking = False
+        self._unrefreshed_blocks = 0  # since the feerates and the wallet were last asked for
         self._lookup = ChannelLookup(client)
         self._trail = NOWHERE  # at the start
         self._is_told = True  # all news; else the next life hears them again
@@ -249,6 +251,8 @@ class ChannelsOnChain:
             case Trail():  # with the rows of what it led to, or after them
                 if self._is_told:
                     self._journal.write(META.put, trail.KEY, trail.encode(news))
+                if self._unrefreshed_blocks:
+                    self._refresh()
                 keys = () if (unread := self.unread) is None else unread.keys
                 if self.failure is None:  # else the next block is unreadable, and may hold a preimage
                     self._handler.caught_up({key[1] for key in keys if isinstance(key, tuple)})
@@ -272,8 +276,16 @@ class ChannelsOnChain:
         self.fundings.sweep()
         self.public.look_up()
         self.sweeper.block(height)
+        self._unrefreshed_blocks += 1
+        lag = self._watcher.lag
+        if lag.unread <= lag.behind or self._unrefreshed_blocks >= MAX_UNREFRESHED_BLOCKS:
+            self._refresh()
+
+    def _refresh(self) -> None:
+        """Once for blocks that came together: bitcoind would give the same answers for each of them."""
+        blocks, self._unrefreshed_blocks = self._unrefreshed_blocks, 0
         self._runtime.spawn(self.check_wallet(), "wallet")
-        self._runtime.spawn(self._fees(), "fees")
+        self._runtime.spawn(self._fees(blocks), "fees")
 
     async def _tell_height(self, height: int) -> None:
         """All but those of which the chain holds a commitment: the sweeper does. Others have turns between."""
@@ -287,9 +299,9 @@ class ChannelsOnChain:
 
     # fees
 
-    async def _fees(self) -> None:
+    async def _fees(self, blocks: int = 1) -> None:
         try:
-            await self._commitment_fees.follow()
+            await self._commitment_fees.follow(blocks)
         except Refused as error:
             log.debug("no_fee_estimate", error=str(error))
         await self.reserve.look()

@@ -26,15 +26,15 @@ class CommitmentFees:
         self._recent_per_kw = deque([default_per_kw], maxlen=RECENT_FEERATES)
         self.market = feerates.Market(default_per_kw)
 
-    async def follow(self) -> None:
-        """Ask the chain, and bring the channels up to date. Raises Refused, and then has changed nothing."""
+    async def follow(self, blocks: int = 1) -> None:
+        """After so many blocks: ask the chain, and bring the channels up to date. Raises Refused, changing nothing."""
         estimate = await self._client.fee_estimate(FEE_TARGET_BLOCKS)
         slow_per_kw = await self._client.fee_estimate(SLOW_TARGET_BLOCKS)
         floor_per_kw = await self._client.mempool_floor()
         self.market = feerates.Market(
             max(estimate or self._default_per_kw, floor_per_kw, MIN_FEERATE_PER_KW), slow_per_kw, floor_per_kw
         )
-        self._recent_per_kw.append(self.market.normal_per_kw)
+        self._recent_per_kw.extend([self.market.normal_per_kw] * blocks)
         self._channels.policy = feerates.follow_chain(self._channels.policy, self._recent_per_kw)
         async for part in in_turns(self._channels.by_id.values(), CHANNELS_A_TURN):
             for record in part:
