@@ -5,6 +5,7 @@ import json as json_format
 import os
 import re
 import shlex
+from enum import Enum
 from pathlib import Path
 from typing import Annotated, NoReturn
 
@@ -23,6 +24,11 @@ TIME = re.compile(r"(\d+(?:\.\d+)?)(s|m|h)")
 SECONDS = {"s": 1, "m": 60, "h": 3_600}
 
 
+class WalletKind(Enum):
+    BUILTIN = "builtin"
+    BITCOIND = "bitcoind"
+
+
 def explore(
     file: Annotated[
         Path | None, typer.Argument(help="Scenario to add faults to. Default: small random ones.")
@@ -34,6 +40,9 @@ def explore(
     first: Annotated[int, typer.Option(min=0, help="The first seed; the others follow.")] = 0,
     time_: Annotated[str, typer.Option("--time", help="Start no new seed after this time: 60s, 10m.")] = "",
     jobs: Annotated[int, typer.Option(min=1, help="Number of processes.")] = os.cpu_count() or 1,
+    wallet: Annotated[
+        WalletKind | None, typer.Option(help="The node's wallet in every seed. Default: each seed draws one.")
+    ] = None,
     keep_going: Annotated[bool, typer.Option(help="Continue after a failure, without shrinking it.")] = False,
     json: Annotated[bool, typer.Option("--json", help="Print only a JSON summary.")] = False,
 ) -> None:
@@ -51,7 +60,7 @@ def explore(
     time, done, broken = TimeLeft(), 0, list[Tried]()
     if not json:
         typer.echo("the first seeds run", nl=False)
-    searching = search(scenario, numbers, jobs, until_s, what_breaks)
+    searching = search(scenario, numbers, jobs, until_s, what_breaks, wallet.value if wallet else None)
     for tried in searching:
         done += 1
         if tried.complaints:

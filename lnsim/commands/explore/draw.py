@@ -96,6 +96,14 @@ def scenario_of(seed: int) -> Scenario:
     )
 
 
+def with_wallet(scenario: Scenario, kind: str) -> Scenario:
+    """The hub has this kind of wallet. The built-in one cannot be locked or unloaded, so those faults go."""
+    cluster = msgspec.structs.replace(scenario.topology.cluster, wallet_kind=kind)
+    kept = (w for w in scenario.workloads if not (kind == "builtin" and isinstance(w, wl.WalletFault)))
+    topology = msgspec.structs.replace(scenario.topology, cluster=cluster)
+    return msgspec.structs.replace(scenario, topology=topology, workloads=tuple(kept))
+
+
 def _asymmetric(seed: int, topology: Topology) -> Topology:
     """The hub and its peers differ in each channel parameter that the topology has not set for both."""
     draw = random.Random(f"parameters {seed}")
@@ -209,14 +217,17 @@ def _payments(draw: Draw, channels: ChannelsSpec, groups: tuple[str, ...]) -> wl
     )
 
 
-def with_faults(scenario: Scenario, seed: int) -> Scenario:
-    """The scenario with faults of this seed beside its own workloads."""
+def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Scenario:
+    """The scenario with faults of this seed beside its own workloads; `wallet` replaces the kind that it names."""
+    is_bounded = is_emergency(scenario.workloads)
+    if wallet is not None:
+        scenario = with_wallet(scenario, wallet)
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
-    if is_emergency(scenario.workloads):
+    if is_bounded:
         drawn = bounded_faults(random.Random(f"bounded {seed}"), scenario.workloads)
         faults = [
             fault
-            for fault in (*drawn, *_failover(scenario, seed, end_s))
+            for fault in (*drawn, *_failover(scenario, seed, end_s, is_bounded=True))
             if fault.start_s < scenario.duration_s
         ]
     else:
@@ -259,12 +270,14 @@ def _bitcoind(seed: int, end_s: float) -> Iterator[wl.Workload]:
         yield draw.choice(ways)
 
 
-def _failover(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
+def _failover(
+    scenario: Scenario, seed: int, end_s: float, *, is_bounded: bool = False
+) -> Iterator[wl.Workload]:
     """With bitcoind's wallet it is brief in an emergency: the first bitcoind pays for the fee bumps."""
     if scenario.topology.cluster.bitcoinds == 1:
         return
     draw, start_s, for_s = random.Random(f"failover {seed}"), FIRST_FAULT_S, 10.0
-    if not is_emergency(scenario.workloads):
+    if not is_bounded:
         start_s, for_s = _seconds(draw, start_s, end_s), _seconds(draw, 1.0, for_s)
         yield wl.BitcoindRestart(start_s=start_s, for_s=for_s, freezes=draw.random() < 0.4)
     else:

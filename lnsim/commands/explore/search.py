@@ -36,34 +36,43 @@ class Found(Struct, frozen=True):
     runs: int
 
 
-def try_seed(base: Scenario | None, seed: int, run: Runs) -> Tried:
+def try_seed(base: Scenario | None, seed: int, run: Runs, wallet: str | None = None) -> Tried:
     """Faults of this seed on top of the scenario, or of a network of this seed; run once."""
-    scenario = _drawn(base, seed)
+    scenario = _drawn(base, seed, wallet)
     began_s = time.perf_counter()
     complaints = run(scenario, seed)
     return Tried(seed, scenario, complaints, time.perf_counter() - began_s)
 
 
-def _drawn(base: Scenario | None, seed: int) -> Scenario:
-    return with_faults(scenario_of(seed) if base is None else base, seed)
+def _drawn(base: Scenario | None, seed: int, wallet: str | None) -> Scenario:
+    return with_faults(scenario_of(seed) if base is None else base, seed, wallet)
 
 
 def search(
-    base: Scenario | None, seeds: Iterator[int], jobs: int, until_s: float | None, run: Runs
+    base: Scenario | None,
+    seeds: Iterator[int],
+    jobs: int,
+    until_s: float | None,
+    run: Runs,
+    wallet: str | None = None,
 ) -> Generator[Tried, None, None]:
     """What came of each seed, as they end. Closing it ends the seeds that still run."""
     began_s = time.perf_counter()
     first = islice(seeds, jobs)  # however little time there is
     in_time = takewhile(lambda _: until_s is None or time.perf_counter() - began_s <= until_s, seeds)
     if jobs == 1:
-        yield from (try_seed(base, seed, run) for seed in chain(first, in_time))
+        yield from (try_seed(base, seed, run, wallet) for seed in chain(first, in_time))
         return
     from lnsim.process.spawn import Died, in_pool  # noqa: PLC0415 - every command imports this module
 
-    with closing(in_pool(partial(try_seed, base, run=run), chain(first, in_time), jobs)) as results:
+    with closing(
+        in_pool(partial(try_seed, base, run=run, wallet=wallet), chain(first, in_time), jobs)
+    ) as results:
         for seed, tried in results:
             if isinstance(tried, Died):
-                yield Tried(seed, _drawn(base, seed), (f"its process ended with status {tried.status}",))
+                yield Tried(
+                    seed, _drawn(base, seed, wallet), (f"its process ended with status {tried.status}",)
+                )
             else:
                 yield tried
 
