@@ -64,6 +64,18 @@ def pytest_collection_finish():
     gc.freeze()
 
 
+@pytest.fixture(autouse=True)
+def _memoized_exploration(request):
+    """These tests replay one story with a kill at each point, and so repeat the same cryptography."""
+    if request.node.get_closest_marker("exploration") is None:
+        yield
+        return
+    from lnsim.stages.world.memo import memoizing
+
+    with memoizing():
+        yield
+
+
 @pytest.fixture(scope="session")
 def postgres():
     """One server for all tests of a run (of a worker, with xdist); each test makes databases of its own."""

@@ -32,6 +32,7 @@ class Keys:
         self._master = wally.bip32_key_from_seed(sha256(seed).digest(), wally.BIP32_VER_TEST_PRIVATE, 0)
         self.fingerprint: bytes = bytes(wally.bip32_key_get_fingerprint(self._master))
         self._branches: dict[tuple[str, int], object] = {}
+        self._public: dict[KeyPlace, bytes] = {}
         self.used = Counter[tuple[str, int]]()  # by address type and branch
         self.places: dict[bytes, KeyPlace] = {}
 
@@ -55,7 +56,9 @@ class Keys:
         return str(wally.bip32_key_to_base58(self._account(kind), wally.BIP32_FLAG_KEY_PUBLIC))
 
     def public(self, place: KeyPlace) -> bytes:
-        return bytes(wally.bip32_key_get_pub_key(self._key(place)))
+        if place not in self._public:
+            self._public[place] = bytes(wally.bip32_key_get_pub_key(self._key(place)))
+        return self._public[place]
 
     def secret(self, place: KeyPlace) -> bytes:
         return bytes(wally.bip32_key_get_priv_key(self._key(place)))

@@ -19,6 +19,7 @@ class Ledger:
     def __init__(self, directory: Path) -> None:
         self.engine = Engine(directory)
         self.blocks: dict[bytes, StoredBlock] = {}
+        self.size_bytes = 0  # of all blocks
         self.active: list[bytes] = []
         self.coins: dict[Outpoint, Coin] = {}
         self.index: dict[bytes, tuple[int, int]] = {}
@@ -93,7 +94,11 @@ class Ledger:
 
     def follow_engine(self) -> tuple[list[StoredBlock], list[StoredBlock]]:
         """Make the engine's tip ours; the blocks that left (top first) and those that came."""
-        branch = self._branch(self.blocks[self.engine.tip])
+        tip = self.blocks[self.engine.tip]
+        if tip.previous == self.tip.hash:
+            self._connect(tip)
+            return [], [tip]
+        branch = self._branch(tip)
         gone: list[StoredBlock] = []
         while self.tip.height >= len(branch) or branch[self.tip.height].hash != self.tip.hash:
             gone.append(self._disconnect())
@@ -119,6 +124,7 @@ class Ledger:
             order=len(self.blocks),
         )
         self.blocks[block.hash] = block
+        self.size_bytes += len(raw)
         return block
 
     def _median_time(self, block: Block, previous: StoredBlock | None) -> int:

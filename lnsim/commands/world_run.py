@@ -17,6 +17,7 @@ from lnsim.run.runner import STOPPED, Origin, Run
 from lnsim.run.timing import Clock
 from lnsim.scenario.model import Scenario
 from lnsim.stages.world.loop import Stuck, VirtualLoop, patience, run
+from lnsim.stages.world.memo import memoizing
 from lnsim.stages.world.stage import WorldStage
 from node.runtime import logs
 from node.runtime.config.model import LogConfig
@@ -50,7 +51,7 @@ def run_world(
         begun.append(Run(stage, clock, origin, show.say))
         return await _shown(begun[0], stage, show, most_s)
 
-    with _rare_collections():
+    with _rare_collections(), memoizing():
         try:
             result = run(play(), scenario.duration_s + settling_s)
         except Stuck as stuck:

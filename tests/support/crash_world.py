@@ -13,9 +13,9 @@ from ledgers import sat
 from wallets import GAP_LIMIT, rpc, scanned, setting
 
 from lnsim.chain.embedded import EmbeddedNode
+from lnsim.stages.world.database import UnsyncedStore
 from node.backend.backend import Backend
 from node.backend.payments.receiving import Received
-from node.backend.store.sqlite_store import SqliteStore
 from node.channel.model import Link
 from node.payment.send import Payment
 from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig
@@ -71,12 +71,8 @@ class Fragile:
             self.node.die()
 
 
-class FragileStore(Fragile, SqliteStore):
-    """What the death of a process leaves does not depend on syncs, so it does none."""
-
-    def __init__(self, path):
-        super().__init__(path)
-        self._db.execute("PRAGMA synchronous=OFF")
+class FragileStore(Fragile, UnsyncedStore):
+    pass
 
 
 def on_sqlite(node, directory):

@@ -41,7 +41,7 @@ def getblockchaininfo(session: Session) -> Any:
         "verificationprogress": 1,
         "initialblockdownload": False,
         "chainwork": f"{2 * (tip.height + 1):064x}",
-        "size_on_disk": sum(len(b.raw) for b in session.chain.ledger.blocks.values()),
+        "size_on_disk": session.chain.ledger.size_bytes,
         "pruned": False,
         "warnings": [],
     }

@@ -97,6 +97,12 @@ def call(session: Session, name: Json, params: Json) -> Json:
         raise RpcError(DESERIALIZATION, text) from None
 
 
+class _Parameter(msgspec.Struct, frozen=True):
+    name: str
+    kinds: tuple[Any, ...]  # the types that it takes
+    is_required: bool
+
+
 def _bind(name: str, function: Method, params: Json) -> dict[str, Json]:
     known = _parameters(function)
     if params is None:
@@ -115,30 +121,33 @@ def _bind(name: str, function: Method, params: Json) -> dict[str, Json]:
         raise RpcError(INVALID_REQUEST, "Params must be an array or object")
     for p in known:
         if p.name in given:
-            _check_type(p.name, given[p.name], p.annotation)
-        elif p.default is inspect.Parameter.empty:
+            _check_type(p.name, given[p.name], p.kinds)
+        elif p.is_required:
             raise RpcError(MISC, f"{name} needs the parameter {p.name}")
     return given
 
 
 @cache
-def _parameters(function: Method) -> tuple[inspect.Parameter, ...]:
+def _parameters(function: Method) -> tuple[_Parameter, ...]:
     """Of one of the methods, without the session."""
-    return tuple(inspect.signature(function).parameters.values())[1:]
+    declared = list(inspect.signature(function).parameters.values())[1:]
+    return tuple(_Parameter(p.name, _kinds(p.annotation), p.default is p.empty) for p in declared)
 
 
-def _check_type(name: str, value: Json, wanted: Any) -> None:
+def _kinds(wanted: Any) -> tuple[Any, ...]:
     kinds = get_args(wanted) if isinstance(wanted, UnionType) else (wanted,)
+    return tuple(get_origin(kind) or kind for kind in kinds)
+
+
+def _check_type(name: str, value: Json, kinds: tuple[Any, ...]) -> None:
     for kind in kinds:
         if kind is Any:
             return
-        plain = get_origin(kind) or kind
-        if isinstance(value, plain) and not (isinstance(value, bool) and plain is not bool):
+        if isinstance(value, kind) and not (isinstance(value, bool) and kind is not bool):
             return
-        if plain is Decimal and isinstance(value, int) and not isinstance(value, bool):
+        if kind is Decimal and isinstance(value, int) and not isinstance(value, bool):
             return
-    got = JSON_TYPES.get(type(value), "unknown")
-    expected = JSON_TYPES.get(get_origin(kinds[0]) or kinds[0], "unknown")
+    got, expected = JSON_TYPES.get(type(value), "unknown"), JSON_TYPES.get(kinds[0], "unknown")
     raise RpcError(TYPE, f"JSON value of type {got} is not of expected type {expected} ({name})")
 
 

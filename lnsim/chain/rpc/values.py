@@ -1,6 +1,7 @@
 """Between JSON and our values: hashes are shown in reverse, amounts are BTC with eight places."""
 
 from decimal import Decimal, InvalidOperation
+from functools import lru_cache
 from typing import Any
 
 from lnsim.chain.keys import script_of
@@ -11,12 +12,14 @@ from node.bitcoin.block import ChainTransaction, parse_transaction
 from node.errors import MalformedMessage
 
 MAX_VOUT = 0xFFFFFFFF
+MAX_AMOUNTS = 1_024  # remembered: the same feerates and balances are asked for at every block
 
 
 def show(digest: bytes) -> str:
     return digest[::-1].hex()
 
 
+@lru_cache(maxsize=MAX_AMOUNTS)
 def amount(sat: int) -> Decimal:
     return Decimal(sat).scaleb(-8).quantize(Decimal("1e-8"))
 

@@ -14,6 +14,9 @@ from lnsim.scenario.stage import Chain
 MAX_BLOCKS = 800  # held HTLCs expire after 170, those that forward them 80 later; 100 bury the last spend
 BLOCK_TIMEOUT_S = 10.0  # for everybody to be connected, and to have seen the last block
 AT_ONCE = 3  # blocks: nodes reckon with 12 from a transaction's publication to its confirmation
+LEAP = 12  # blocks at once, while nobody has anything to do but count them
+CALM_BLOCKS = 40  # that an HTLC of an open channel has left after a leap: more than any deadline of a node
+WAITS_FOR_BLOCK = "waits for block "  # a claim, in the words of `closes`
 PACE_S = 0.1  # in which claims go out, and failures upstream
 POLL_S = 0.05
 BURIED_BLOCKS = 100  # BOLT 5: no reorganisation is expected to reach that deep
@@ -21,6 +24,8 @@ TOO_SMALL = "not worth its fee now"  # a claim, in the words of `closes`
 RELAYED_PER_KW = 253  # what any mempool has asks for as much
 DECISION_TIMEOUT_S = 90.0  # more than a payee waits for the parts of a payment
 PAYEE = "our decision"  # what an HTLC waits for, in the words of `htlcs`
+
+Views = Sequence[Mapping[str, Any]]
 
 
 async def bury(
@@ -31,18 +36,37 @@ async def bury(
     `full_per_kw`: what blocks ask for. Small HTLCs can't bid as much; once nothing else is left, blocks take all.
     """
     ours = {name: node for name, node in nodes.items() if not isinstance(node, NeighbourNode)}
-    height = 0
-    for _ in range(0, MAX_BLOCKS, AT_ONCE):
+    height = mined = 0
+    while mined < MAX_BLOCKS:
         left = await _left(ours, forced) if forced else None
         if left is not None and all(_is_dust(close) for close in left):
             return
         if left is not None and full_per_kw and all(_waits(close, full_per_kw, height) for close in left):
             await chain.fill_blocks(RELAYED_PER_KW)
             full_per_kw = None
-        await _payees_decide(ours, forced)  # each time: a part may have been held up until now
-        height = await _mine(nodes, chain, forced)
+        htlcs = await _payees_decide(ours, forced)  # each time: a part may have been held up until now
+        blocks = AT_ONCE
+        if height and left and htlcs is not None and len(ours) == len(nodes):
+            blocks = max(AT_ONCE, _idle_blocks(left, htlcs, height))
+        height = await _mine(nodes, chain, forced, blocks)
+        mined += blocks
     told = "; ".join(dict.fromkeys(map(_unsettled, left or ()))) or "a node has not seen the close"
     raise CallFailed(f"channels that ended by force are not settled after {MAX_BLOCKS} blocks: {told}")
+
+
+def _idle_blocks(closes: Views, htlcs: Views, height: int) -> int:
+    """How many blocks can come before a claim is due or an HTLC nears its expiry; at most a leap."""
+    closed = {close["channel_id"] for close in closes}
+    rooms = [htlc["blocks_left"] - CALM_BLOCKS for htlc in htlcs if htlc["channel_id"] not in closed]
+    for close in closes:
+        if close["depth"] <= AT_ONCE:  # the other end may not have derived its claims yet
+            return 0
+        for claim in close["claims"]:
+            if claim["state"].startswith(WAITS_FOR_BLOCK):
+                rooms.append(int(claim["state"].removeprefix(WAITS_FOR_BLOCK)) - 1 - height)
+            elif claim["state"] != TOO_SMALL:
+                return 0
+    return min([LEAP, *rooms])
 
 
 def _unsettled(close: Mapping[str, Any]) -> str:
@@ -61,31 +85,40 @@ async def wait_for_others(
         await _mine(nodes, chain, forced)
 
 
-async def _mine(nodes: Mapping[str, Node], chain: Chain, forced: Collection[str]) -> int:
+async def _mine(
+    nodes: Mapping[str, Node], chain: Chain, forced: Collection[str], blocks: int = AT_ONCE
+) -> int:
     """The next blocks, and time for everybody to act on them."""
-    height = await chain.mine(AT_ONCE)
+    height = await chain.mine(blocks)
     with contextlib.suppress(CallFailed):  # what can't be had without blocks, as the depth of a new channel
         await wait_until(lambda: _follow(nodes, height, forced), BLOCK_TIMEOUT_S, "block seen", POLL_S)
     await asyncio.sleep(PACE_S)
     return height
 
 
-async def _payees_decide(nodes: Mapping[str, Node], forced: Collection[str]) -> None:
-    """A payee waits a minute for missing parts: in that time hundreds of blocks would come, and HTLCs expire."""
+async def _payees_decide(nodes: Mapping[str, Node], forced: Collection[str]) -> Views | None:
+    """A payee waits a minute for missing parts: in that time hundreds of blocks would come, and HTLCs expire.
+
+    Returns the HTLCs that are pending then, if all have decided.
+    """
+    htlcs: list[Mapping[str, Any]] = []
 
     async def decided() -> bool:
         try:
             answers = await asyncio.gather(*(node.call("htlcs") for node in nodes.values()))
         except CallFailed:
             return False
-        waiting = [h for answer in answers for h in answer["htlcs"] if h["waits_for"].startswith(PAYEE)]
-        return all(htlc["channel_id"] in forced for htlc in waiting)
+        htlcs[:] = (htlc for answer in answers for htlc in answer["htlcs"])
+        return all(htlc["channel_id"] in forced for htlc in htlcs if htlc["waits_for"].startswith(PAYEE))
 
-    with contextlib.suppress(CallFailed):  # the books will tell
+    try:
         await wait_until(decided, DECISION_TIMEOUT_S, "payees have decided", POLL_S)
+    except CallFailed:  # the books will tell
+        return None
+    return htlcs
 
 
-async def _left(nodes: Mapping[str, Node], forced: Collection[str]) -> Sequence[Mapping[str, Any]] | None:
+async def _left(nodes: Mapping[str, Node], forced: Collection[str]) -> Views | None:
     """Closes that are not over yet; None where there is more to come, or nobody can tell.
 
     A node forgets a channel once it is closed for good; what isn't worth its fee it keeps until fees fall.

@@ -241,6 +241,9 @@ class _Notices:
         self._hints.close()
 
 
+Reply = asyncio.Future[tuple[int, bytes] | None]  # status and body; None from a bitcoind that is frozen
+
+
 class _Line:
     """A connection to the chain's server: requests and answers are on their way for a while."""
 
@@ -253,6 +256,7 @@ class _Line:
         bitcoind: FaultyBitcoind | None,
     ) -> None:
         self._answer = answer
+        self._loop = asyncio.get_running_loop()
         self._process = runtime.process
         self._random = chance
         self._published = published
@@ -263,15 +267,34 @@ class _Line:
     ) -> tuple[int, bytes]:
         for tx in PUBLISHED.findall(body):
             self._published(bytes.fromhex(tx.decode()))
-        await asyncio.sleep(self._random.uniform(*RPC_LATENCY_S))
-        if self._bitcoind is not None and self._bitcoind.is_frozen:
+        while (answered := await self._round_trip(path, body)) is None:
+            assert self._bitcoind is not None
             self._bitcoind.failures += 1
             async with asyncio.timeout(timeout_s):
                 while self._bitcoind.is_frozen:  # noqa: ASYNC110 - virtual time
                     await asyncio.sleep(THAW_POLL_S)
-        if self._process.is_over:
-            raise asyncio.CancelledError
-        _, _, name = path.partition("/wallet/")
-        answered = self._answer(body, unquote(name) if path != "/" else None)
-        await asyncio.sleep(self._random.uniform(*RPC_LATENCY_S))
         return answered
+
+    def _round_trip(self, path: str, body: bytes) -> Reply:
+        """Two timers, which wake the caller only once: most of a world's turns are these."""
+        reply: Reply = self._loop.create_future()
+        self._loop.call_later(self._random.uniform(*RPC_LATENCY_S), self._arrive, path, body, reply)
+        return reply
+
+    def _arrive(self, path: str, body: bytes, reply: Reply) -> None:
+        if reply.cancelled() or self._process.is_over:
+            reply.cancel()
+        elif self._bitcoind is not None and self._bitcoind.is_frozen:
+            reply.set_result(None)
+        else:
+            try:
+                answered = self._answer(body, None if path == "/" else unquote(path.partition("/wallet/")[2]))
+            except Exception as error:  # noqa: BLE001 - it is raised where the call was made
+                reply.set_exception(error)
+            else:
+                self._loop.call_later(self._random.uniform(*RPC_LATENCY_S), _deliver, reply, answered)
+
+
+def _deliver(reply: Reply, answered: tuple[int, bytes]) -> None:
+    if not reply.cancelled():
+        reply.set_result(answered)

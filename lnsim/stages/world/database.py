@@ -21,8 +21,20 @@ from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
 # The backend's store in a world: the real one on a file that nobody syncs, which a kill takes away from its process.
 
 
-class WorldStore(SqliteStore):
+class UnsyncedStore(SqliteStore):
     """What a killed process leaves does not depend on syncs, so it does none; how long they take is the lane's."""
+
+    def __init__(self, path: Path) -> None:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        super().__init__(path)
+
+    def _choose_journal(self) -> None:
+        self._db.execute("PRAGMA synchronous=OFF")
+        self._db.execute("PRAGMA journal_mode=MEMORY")  # no kill of a world comes amid a commit
+
+
+class WorldStore(UnsyncedStore):
+    """Its commits are in the trace, and it can be away."""
 
     def __init__(self, path: Path, trace: Trace, owner: str) -> None:
         super().__init__(path)
@@ -30,7 +42,6 @@ class WorldStore(SqliteStore):
         self._owner = owner
         self.is_away = False
         self._outage = Outage()
-        self._db.execute("PRAGMA synchronous=OFF")
 
     def commit(self, statements: Statements) -> None:
         with self._outage.around(is_away=self.is_away):

@@ -20,6 +20,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, Protocol, TypeVar, TypeVarTuple
 
+from msgspec import Struct
+
 from node.errors import Refused
 
 T = TypeVar("T")
@@ -56,34 +58,17 @@ class Gate(Protocol):
 GATE: ContextVar[Gate | None] = ContextVar("gate", default=None)  # of the process whose code runs
 
 
-class Turn(asyncio.TimerHandle):
-    """One callback to come; it belongs to the process within which it was asked for."""
+class Turn(Struct, eq=False):
+    """One callback to come, in place of an `asyncio.TimerHandle`; it belongs to the process that asked for it."""
 
-    __slots__ = ("args", "callback", "context", "gate", "gone", "loop", "timed", "when_s")
-
-    def __init__(
-        self,
-        callback: Callable[..., object],
-        args: tuple[Any, ...],
-        loop: "VirtualLoop",
-        context: Context | None,
-        when_s: float,
-        *,
-        timed: bool,
-    ) -> None:
-        """Everything of the base class is replaced: this runs millions of times."""
-        self.callback = callback
-        self.args = args
-        self.loop = loop
-        if context is None:
-            self.gate = GATE.get()
-            self.context = copy_context()
-        else:
-            self.gate = context.get(GATE)
-            self.context = context
-        self.when_s = when_s
-        self.timed = timed
-        self.gone = False
+    callback: Callable[..., object]
+    args: tuple[Any, ...]
+    loop: "VirtualLoop"
+    context: Context
+    gate: Gate | None
+    when_s: float
+    timed: bool
+    gone: bool = False
 
     def __repr__(self) -> str:
         return f"<Turn {self.callback!r} at {self.when_s}>"
@@ -122,14 +107,16 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def time(self) -> float:
         return self._now_s
 
-    def call_soon(
+    def call_soon(  # type: ignore[override]  # a Turn is as good as a handle, and made in C
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> Turn:
-        turn = Turn(callback, args, self, context, self._now_s, timed=False)
+        if context is None:
+            context = copy_context()
+        turn = Turn(callback, args, self, context, context.get(GATE), self._now_s, timed=False)
         self._next.append(turn)
         return turn
 
-    def call_soon_threadsafe(
+    def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> Turn:
         """From the loop's own thread only: a signal's handler, the end of an asynchronous generator."""
@@ -137,16 +124,18 @@ class VirtualLoop(asyncio.BaseEventLoop):
             raise RuntimeError("a virtual world has no threads: use Runtime.run_blocking")
         return self.call_soon(callback, *args, context=context)
 
-    def call_later(
+    def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> Turn:
-        when_s = self._now_s + (max(delay, RESOLUTION_S) if delay > 0 else 0.0)
+        when_s = self._now_s + (delay if delay > RESOLUTION_S else RESOLUTION_S if delay > 0 else 0.0)
         return self.call_at(when_s, callback, *args, context=context)
 
-    def call_at(
+    def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> Turn:
-        turn = Turn(callback, args, self, context, when, timed=True)
+        if context is None:
+            context = copy_context()
+        turn = Turn(callback, args, self, context, context.get(GATE), when, timed=True)
         heapq.heappush(self._timers, (when, next(self._order), turn))
         return turn
 
@@ -216,7 +205,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             raise Stuck(f"{MAX_TURNS_AT_ONCE} turns at {self._now_s} s; next: {self._coming()}")
 
     def _advance(self) -> None:
-        if self._cancelled_timers > max(MIN_CANCELLED, len(self._timers) // 2):
+        if self._cancelled_timers > MIN_CANCELLED and self._cancelled_timers > len(self._timers) // 2:
             self._timers = [timer for timer in self._timers if not timer[2].gone]
             heapq.heapify(self._timers)
             self._cancelled_timers = 0

@@ -8,6 +8,7 @@ from typing import Any
 from lnsim.peers.worker.worker import Worker
 from lnsim.process.api_client import Unreachable
 from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.database import UnsyncedStore
 from lnsim.stages.world.process import Process
 from lnsim.stages.world.runtime import Moment, WorldRuntime
 from lnsim.stages.world.service import BOOT_S, RESTART_PAUSE_S, kill_sometime
@@ -16,9 +17,9 @@ from node.backend.api.commands import READS
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.watch.chain_watcher import Hints
+from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
 from node.runtime.config.model import BackendConfig
-from node.standalone import open_store
 
 
 class Peers:
@@ -98,7 +99,7 @@ class Peers:
         return self._chain.client(name, self._runtime(name))
 
     def _store(self, config: BackendConfig) -> Store:
-        store, process = open_store(config), self._runtime(config.alias).process
+        store, process = UnsyncedStore(config.directory / DATABASE), self._runtime(config.alias).process
         process.detach.append(store.close)
         if process.life == 1:
             self._plant(store)

@@ -70,7 +70,6 @@ class World:
 
     def store(self, process: Process, path: Path) -> WorldStore:
         """Opened for this life, and taken from it with its end."""
-        path.parent.mkdir(parents=True, exist_ok=True)
         store = WorldStore(path, self.trace, process.name)
         process.detach.append(store.close)
         return store

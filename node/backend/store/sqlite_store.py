@@ -66,9 +66,7 @@ class SqliteStore(Store):
         (version,) = run("PRAGMA user_version").fetchone()
         if version == 0 and run("SELECT count(*) FROM sqlite_master").fetchone() != (0,):
             raise Refused(f"{self._path}: belongs to another program; name another data_dir")
-        run("PRAGMA journal_mode=WAL")
-        run("PRAGMA synchronous=FULL")  # WAL with FULL syncs at every commit; never traded for speed
-        run("PRAGMA wal_autocheckpoint=4000")  # 16 MB: checkpoints cost two more syncs each
+        self._choose_journal()
         run("BEGIN EXCLUSIVE")
         (version,) = run("PRAGMA user_version").fetchone()
         migrations.check_version(version, str(self._path))
@@ -79,6 +77,12 @@ class SqliteStore(Store):
             migrations.upgrade(version, self.rows)
         run(f"PRAGMA user_version={SCHEMA_VERSION}")
         run("COMMIT")
+
+    def _choose_journal(self) -> None:
+        run = self._db.execute
+        run("PRAGMA journal_mode=WAL")
+        run("PRAGMA synchronous=FULL")  # WAL with FULL syncs at every commit; never traded for speed
+        run("PRAGMA wal_autocheckpoint=4000")  # 16 MB: checkpoints cost two more syncs each
 
     def commit(self, statements: Statements) -> None:
         db = self._db

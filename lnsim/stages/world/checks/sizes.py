@@ -11,6 +11,7 @@ from node.backend.store.tables import TABLES
 
 OURS = "node."  # modules whose objects are looked into
 CONTAINERS = (dict, set, list, deque)
+SCALARS = frozenset({bytes, int, str, float, bool, type(None)})
 
 
 def sizes(backend: Backend) -> Counter[str]:
@@ -33,8 +34,14 @@ def attributes_within(process: object) -> Iterator[tuple[str, Any]]:
         thing = left.pop()
         for name, value in _attributes(thing):
             yield f"{type(thing).__name__}.{name}", value
+            if type(value) in SCALARS:
+                continue
             for each in members(value):
-                if type(each).__module__.startswith(OURS) and id(each) not in seen:
+                if (
+                    type(each) not in SCALARS
+                    and type(each).__module__.startswith(OURS)
+                    and id(each) not in seen
+                ):
                     seen.add(id(each))
                     left.append(each)
 

@@ -1,9 +1,11 @@
 """Blocks after a close by force: until nothing is left that any of them would take."""
 
+from itertools import pairwise
+
 import pytest
 
 from lnsim.process.api_client import CallFailed
-from lnsim.run.checks.burial import RELAYED_PER_KW, TOO_SMALL, bury
+from lnsim.run.checks.burial import AT_ONCE, LEAP, RELAYED_PER_KW, TOO_SMALL, bury
 from lnsim.stages.world.loop import run
 
 FULL_PER_KW = 500
@@ -69,3 +71,33 @@ def test_what_nobody_takes_is_told():
     chain = Chain()
     with pytest.raises(CallFailed, match="not settled"):
         run(bury({"a": Node(chain, 100)}, chain, {CHANNEL}, FULL_PER_KW))
+
+
+class Waiting:
+    """Its sweep is due at block 100; an HTLC of another channel may expire before."""
+
+    def __init__(self, chain, expiry):
+        self.chain, self.expiry, self.heights = chain, expiry, set()
+
+    async def call(self, name):
+        height = self.chain.blocks
+        self.heights.add(height)
+        state = "waits for block 100" if height < 99 else "waits for a block"
+        close = {"channel_id": CHANNEL, "depth": height, "claims": [{"state": state}]}
+        htlc = {"channel_id": "bb" * 32, "blocks_left": self.expiry - height, "waits_for": "the peer"}
+        return {
+            "getinfo": {"block_height": height},
+            "channels": [],
+            "closes": {"closes": [close] if height < 110 else []},
+            "htlcs": {"htlcs": [htlc] if height < self.expiry else []},
+        }[name]
+
+
+@pytest.mark.parametrize(("expiry", "careful"), [(0, range(99, 110)), (70, range(30, 70))])
+def test_blocks_come_in_leaps_only_while_nothing_is_due(expiry, careful):
+    chain = Chain()
+    node = Waiting(chain, expiry)
+    run(bury({"a": node}, chain, {CHANNEL}))
+    steps = {before: after - before for before, after in pairwise(sorted(node.heights))}
+    assert max(steps.values()) == LEAP
+    assert all(step == AT_ONCE for height, step in steps.items() if height + step - AT_ONCE in careful)
