@@ -70,6 +70,9 @@ class ChannelNews:
         self._switchboard.channel_ready(record)
         self._announcer.ready(record, self._switchboard.session_of(record.node_id))
 
+    def funding_moved(self, record: Record) -> None:
+        self._announcer.index(record)
+
     def announced(self, record: Record, effect: fx.Announce) -> None:
         self._announcer.announced(record, effect)
         if record.channel.short_channel_id is not None:

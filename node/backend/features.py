@@ -16,6 +16,7 @@ FEATURES = Features.of(
         Feature.OPTION_PROVIDE_STORAGE,
         Feature.OPTION_CHANNEL_TYPE,
         Feature.OPTION_SCID_ALIAS,
+        Feature.OPTION_ZEROCONF,
         Feature.OPTION_SIMPLE_CLOSE,
         Feature.KEYSEND,
     ),

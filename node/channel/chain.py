@@ -8,7 +8,17 @@ from node.bitcoin import transaction
 from node.bitcoin.scripts import p2wsh, to_local
 from node.channel import commitments, deadlines, events, views
 from node.channel.closing.shutdown import disagreement, hurry
-from node.channel.effects import Closed, DataLost, Effects, ForceClosed, Publish, Send, Store
+from node.channel.effects import (
+    Closed,
+    DataLost,
+    Effects,
+    ForceClosed,
+    HtlcFailed,
+    HtlcSettled,
+    Publish,
+    Send,
+    Store,
+)
 from node.channel.failing import end_by_force, error, force_close, forget, publish_again
 from node.channel.model import ENDED, OPENING, Channel, Fulfilled, Link, Phase, State
 from node.channel.onchain import spends
@@ -25,6 +35,7 @@ LOSSES = frozenset({"own_old", "future", "unknown"})  # bolt5.theirs.lost
 COINBASE_MATURITY = 100  # consensus: before, no transaction that spends a block's first one is valid
 
 _LOW_24_BITS = (1 << 24) - 1
+_FORGETTABLE = frozenset(Phase) - OPENING - {Phase.DATA_LOSS, Phase.CLOSED, Phase.FORGOTTEN}
 
 
 def funding_confirmed(ch: Channel, event: events.FundingConfirmed) -> tuple[Channel, Effects]:
@@ -33,15 +44,23 @@ def funding_confirmed(ch: Channel, event: events.FundingConfirmed) -> tuple[Chan
         return ch, ()
     # bolt2.channel_ready.our_funding
     if (event.script, event.amount_sat) != (output_script(ch), ch.funding_sat):
-        return forget(ch, "the funding output is not what was agreed")
+        return _void(ch, "the funding output is not what was agreed")
     funding = replace(ch.funding, height=event.height, tx_index=event.tx_index, tx=b"")
     is_coinbase = event.tx_index == 0
     depth = max(ch.minimum_depth, COINBASE_MATURITY) if is_coinbase else ch.minimum_depth
     return replace(ch, funding=funding, minimum_depth=depth, height=max(ch.height, event.height)), (Store(),)
 
 
+def _void(ch: Channel, reason: str) -> tuple[Channel, Effects]:
+    """No commitment of it can confirm. A zero-conf channel may have HTLCs, and none of them pays anybody."""
+    unanswered = (h.id for h in ch.offered.values() if not isinstance(h.resolution, Fulfilled))
+    failed = [HtlcFailed(htlc_id, b"") for htlc_id in unanswered if htlc_id not in ch.given_up]
+    after, effects = forget(ch, reason)
+    return after, (*effects, *failed, *(HtlcSettled(htlc_id, fulfilled=False) for htlc_id in ch.received))
+
+
 def funding_unconfirmed(ch: Channel) -> tuple[Channel, Effects]:
-    """Nothing backs the channel now: its opener may have sent the coins elsewhere (`Channel.is_backed`)."""
+    """Unless it is zero-conf, nothing backs the channel now: its opener may have sent the coins elsewhere."""
     if ch.funding is None or not ch.funding.height:
         return ch, ()
     first_height = ch.funding.earliest_height if ch.is_recovered else ch.height  # its rescan may not be over
@@ -196,10 +215,12 @@ def block(ch: Channel, event: events.Block, keys: ChannelKeys, policy: Policy) -
 
 def _is_never_funded(ch: Channel, policy: Policy) -> bool:
     """BOLT 2, channel_ready: only the accepter may forget, since it has no money in the channel."""
+    is_empty = ch.is_zero_conf and not (ch.local_msat or ch.offered or ch.received)
     return (
         not ch.is_opener
-        and not ch.ready_sent  # what was in use may hold money of ours, should its funding come back
-        and ch.phase in {Phase.FUNDING_CONFIRMED, Phase.FORCE_CLOSED, Phase.SHUTTING_DOWN, Phase.CLOSING}
+        # what was in use may hold money of ours, should its funding confirm after all
+        and (is_empty or not ch.ready_sent)
+        and ch.phase in _FORGETTABLE
         and ch.spent is None
         and ch.funding is not None
         and not ch.funding.height

@@ -40,6 +40,7 @@ class Add(Struct, frozen=True):
     cltv_expiry: int
     onion: bytes
     path_key: bytes | None = None
+    extra_fee_msat: int = 0
 
 
 class Fulfill(Struct, frozen=True):

@@ -21,6 +21,7 @@ from node.wire.features import ChannelType
 from node.wire.ids import ChannelId, NodeId
 
 SAT = 1_000  # millisatoshi
+ZERO_CONF_BLOCKS = 144  # for which an unconfirmed funding is trusted
 
 
 class Phase(Enum):
@@ -110,6 +111,7 @@ class Htlc(Struct, frozen=True, array_like=True):
     since_commitment: int = 0  # of the peer's, the first that held it and was not its newest
     is_short_keysend: bool = False  # received and fulfilled: its deadline is CLOSE_FOR_KEYSEND_BLOCKS
     accountable: int | None = None  # received: the peer's signal (bLIP 4), which is only reported
+    extra_fee_msat: int = 0  # bLIP 25: what its offerer withheld of the amount in the onion
 
 
 class View(Struct, frozen=True, array_like=True):
@@ -176,6 +178,7 @@ class Opening(Struct, frozen=True):
     feerate_per_kw: int
     command_id: int | None = None
     max_to_self_delay: int | None = None  # that the peer may ask of us, if below the policy's
+    allows_zero_conf: bool = False  # the peer's minimum_depth may be 0
 
 
 class RevokedHtlc(Struct, frozen=True, array_like=True):
@@ -290,6 +293,7 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     memo: str = ""
     sent_msat: int = 0  # in fulfilled HTLCs
     received_msat: int = 0
+    withheld_msat: int = 0  # extra fees of offered HTLCs whose preimage we have
 
     @property
     def form(self) -> CommitmentFormat:
@@ -328,7 +332,22 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     def is_backed(self) -> bool:
         """Whether the chain holds what the HTLCs move: a reorganisation or a spend may have taken it away."""
         # bolt2.open_channel.push_unproven
-        return self.spent is None and self.depth >= max(1, self.minimum_depth)
+        return self.spent is None and self.depth >= self.minimum_depth
+
+    @property
+    def is_zero_conf(self) -> bool:
+        """Whether it is used without a confirmation, also after a reorg."""
+        return not self.minimum_depth and self.local_commit is not None
+
+    @property
+    def unconfirmed_blocks(self) -> int:
+        """For how long no block has held the funding."""
+        return 0 if self.funding is None or self.funding.height else self.height - self.funding.first_height
+
+    @property
+    def is_funding_overdue(self) -> bool:
+        """Whether a zero-conf funding may have been double-spent: the accepter's balance is to grow no more."""
+        return not self.minimum_depth and self.unconfirmed_blocks >= ZERO_CONF_BLOCKS
 
     @property
     def is_on_chain(self) -> bool:
@@ -340,7 +359,7 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
         """Whether a peer opened it and no block has held its funding: it may never exist, and we have nothing in it."""
         if (
             self.is_opener
-            or self.ready_sent
+            or (self.ready_sent and (self.ready_received or not self.is_zero_conf))
             or self.spent is not None
             or self.phase in {Phase.FORGOTTEN, Phase.DATA_LOSS}
         ):

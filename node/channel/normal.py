@@ -42,6 +42,8 @@ def add(ch: Channel, event: Add, policy: Policy) -> tuple[Channel, Effects]:
     if not ch.is_usable:  # bolt2.shutdown.our_adds
         backed = "" if ch.is_backed else ", its funding output spent or not deep enough"
         raise Refused(f"the channel is {ch.phase.value}, {ch.link.value}{backed}")
+    if ch.is_opener and ch.is_funding_overdue:
+        raise Refused(f"the funding transaction is unconfirmed after {ch.unconfirmed_blocks} blocks")
     if len(event.onion) != ONION_SIZE or len(event.payment_hash) != len(ch.channel_id):
         raise Refused("malformed onion or payment hash")
     htlc = Htlc(
@@ -52,6 +54,7 @@ def add(ch: Channel, event: Add, policy: Policy) -> tuple[Channel, Effects]:
         State.ADD_SENT,
         event.onion,
         event.path_key,
+        extra_fee_msat=event.extra_fee_msat,
     )
     after = replace(
         ch,
@@ -74,6 +77,7 @@ def add_message(ch: Channel, htlc: Htlc) -> bolt2.UpdateAddHtlc:
         path_key=htlc.path_key,
         # on forwards too: a record that only our own payments had would give the payer away
         accountable=bolt2.UNACCOUNTABLE,
+        extra_fee=htlc.extra_fee_msat or None,
     )
 
 
@@ -90,6 +94,7 @@ def receive_add(ch: Channel, message: bolt2.UpdateAddHtlc, policy: Policy) -> tu
         message.onion_routing_packet,
         message.path_key,
         accountable=signal[0] if len(signal := message.accountable or b"") == 1 else None,
+        extra_fee_msat=message.extra_fee or 0,
     )
     view = views.enter(ch.local_view, htlc, views.dust(ch, local=True), offered=False)
     limits.check_received(ch, htlc, view)
@@ -98,6 +103,7 @@ def receive_add(ch: Channel, message: bolt2.UpdateAddHtlc, policy: Policy) -> tu
     # bolt2.shutdown.our_refusal, bolt2.dust.received
     if (
         ch.closing is not None
+        or (not ch.is_opener and ch.is_funding_overdue)
         or limits.is_underpaid(ch, policy)
         or limits.exceeds_dust(ch, htlc, view, policy)
     ):
@@ -175,6 +181,8 @@ def receive_fulfill(ch: Channel, message: bolt2.UpdateFulfillHtlc) -> tuple[Chan
     after = _receive_removal(ch, htlc, resolution)
     if htlc.resolution == resolution:
         return after, ()  # learned before the last reconnection
+    if htlc.extra_fee_msat:
+        after = replace(after, withheld_msat=ch.withheld_msat + htlc.extra_fee_msat)
     return after, (Store(), HtlcFulfilled(htlc.id, message.payment_preimage))
 
 

@@ -1,5 +1,7 @@
 """What must hold of a channel that is about to be: BOLT 2, open_channel and accept_channel, as lists of checks."""
 
+from msgspec.structs import replace
+
 from node.bitcoin.fees import opener_cost_sat
 from node.bitcoin.scripts import is_standard_shutdown_script
 from node.channel.feerates import burns_too_much, is_reasonable
@@ -29,6 +31,10 @@ def choose_type(request: OpenRequest, features: Negotiated) -> ChannelType:
     """The type to ask for. Raises Refused for one that the two sides do not share."""
     best = ChannelType(features.anchors, scid_alias=features.scid_alias and not request.announce)
     wanted = request.type or best
+    if request.zero_conf:
+        if not features.zero_conf:
+            raise Refused("zero_conf: the peer does not support option_zeroconf; leave it out")
+        wanted = replace(wanted, zero_conf=True)
     # bolt2.open_channel.our_negotiated_type
     if not features.static_remotekey or not is_supported(wanted, features):
         raise Refused("the peer does not support this type of channel")
@@ -38,8 +44,10 @@ def choose_type(request: OpenRequest, features: Negotiated) -> ChannelType:
 
 
 def is_supported(channel_type: ChannelType, features: Negotiated) -> bool:
-    return (features.anchors or not channel_type.anchors) and (
-        features.scid_alias or not channel_type.scid_alias
+    return (
+        (features.anchors or not channel_type.anchors)
+        and (features.scid_alias or not channel_type.scid_alias)
+        and (features.zero_conf or not channel_type.zero_conf)
     )
 
 
@@ -115,9 +123,11 @@ def _opened_type(message: OpenChannel, terms: Terms) -> ChannelType:
     if message.channel_type is None:  # bolt2.open_channel.no_type
         raise PeerFault("open_channel without channel_type")
     channel_type = ChannelType.from_bytes(message.channel_type)
-    # bolt2.open_channel.type, bolt2.open_channel.zeroconf
+    # bolt2.open_channel.type
     if channel_type is None or not is_supported(channel_type, terms.features):
         raise PeerFault("unsuitable channel_type")
+    if channel_type.zero_conf and not terms.allows_zero_conf:  # bolt2.open_channel.zeroconf
+        raise PeerFault("unsuitable channel_type: zero-conf channels are accepted from listed peers only")
     if channel_type.scid_alias and message.channel_flags & 1:
         raise PeerFault("an announced channel with option_scid_alias in its type")
     return channel_type
@@ -149,6 +159,8 @@ def check_accept(ch: Channel, message: AcceptChannel, policy: Policy) -> None:
         raise PeerFault("channel_type is not the one of open_channel")
     if message.minimum_depth > policy.max_minimum_depth:
         raise PeerFault("minimum_depth is unreasonable")
+    if ch.type.zero_conf and message.minimum_depth:
+        raise PeerFault("minimum_depth of a zero-conf channel is not 0")
     if message.channel_reserve_satoshis < ch.local.dust_limit_sat:  # bolt2.accept_channel.reserve
         raise PeerFault("channel_reserve_satoshis is below our dust limit")
     if ch.local.channel_reserve_sat < message.dust_limit_satoshis:  # bolt2.accept_channel.dust_limit

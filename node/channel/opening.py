@@ -40,7 +40,7 @@ from node.wire import bolt2
 from node.wire.features import ChannelType
 from node.wire.ids import ChannelId, NodeId
 
-MIN_DEPTH = 1  # zero confirmations are for option_zeroconf alone
+MIN_DEPTH = 1  # unless the channel is zero-conf
 
 
 def open_outgoing(
@@ -74,12 +74,21 @@ def open_outgoing(
         alias=terms.alias,
         shutdown_script=terms.params.shutdown_script,
         opening=Opening(
-            request.push_msat, request.feerate_per_kw, request.command_id, request.max_to_self_delay
+            request.push_msat,
+            request.feerate_per_kw,
+            request.command_id,
+            request.max_to_self_delay,
+            allows_zero_conf=channel_type.zero_conf or _may_skip_depth(terms),
         ),
         height=terms.height,
         memo=request.memo,
     )
     return ch, (Send(_open_message(ch, request, keys)),)
+
+
+def _may_skip_depth(terms: Terms) -> bool:
+    """Also without option_zeroconf in the type, which LDK never asks for. Until a block has it, only an alias names it."""
+    return terms.allows_zero_conf and terms.features.scid_alias
 
 
 def _open_message(ch: Channel, request: OpenRequest, keys: ChannelKeys) -> bolt2.OpenChannel:
@@ -130,6 +139,7 @@ def open_incoming(
 def _incoming_channel(
     message: bolt2.OpenChannel, terms: Terms, keys: ChannelKeys, channel_type: ChannelType, reserve_sat: int
 ) -> Channel:
+    is_zero_conf = channel_type.zero_conf or _may_skip_depth(terms)  # bolt2.accept_channel.our_zeroconf
     return Channel(
         channel_id=message.temporary_channel_id,
         local_node_id=NodeId(secp.public_key(keys.node_secret)),
@@ -144,7 +154,7 @@ def _incoming_channel(
         local=_our_party(terms, keys, reserve_sat, message.funding_satoshis),
         remote=open_checks.party(message),
         funding_sat=message.funding_satoshis,
-        minimum_depth=max(MIN_DEPTH, terms.params.minimum_depth),
+        minimum_depth=0 if is_zero_conf else max(MIN_DEPTH, terms.params.minimum_depth),
         alias=terms.alias,
         shutdown_script=terms.params.shutdown_script,
         opening=Opening(message.push_msat, message.feerate_per_kw),
@@ -198,11 +208,12 @@ def receive_accept(ch: Channel, message: bolt2.AcceptChannel, policy: Policy) ->
     if ch.phase is not Phase.ACCEPT_CHANNEL:
         raise PeerFault("accept_channel is not awaited")
     open_checks.check_accept(ch, message, policy)
+    assert ch.opening is not None, "an opening channel knows what it opens"
     after = replace(
         ch,
         phase=Phase.FUNDING_TX,
         remote=open_checks.party(message),
-        minimum_depth=max(MIN_DEPTH, message.minimum_depth),
+        minimum_depth=max(0 if ch.opening.allows_zero_conf else MIN_DEPTH, message.minimum_depth),
         remote_point=message.first_per_commitment_point,
     )
     return after, (Fund(output_script(after), ch.funding_sat),)

@@ -20,6 +20,7 @@ class Negotiated(Struct, frozen=True):
     shutdown_anysegwit: bool = False
     simple_close: bool = False
     dual_fund: bool = False
+    zero_conf: bool = False
 
 
 def negotiated(ours: Features, theirs: Features) -> Negotiated:
@@ -37,6 +38,7 @@ def negotiated(ours: Features, theirs: Features) -> Negotiated:
         shutdown_anysegwit=both(Feature.OPTION_SHUTDOWN_ANYSEGWIT),
         simple_close=both(Feature.OPTION_SIMPLE_CLOSE),
         dual_fund=both(Feature.OPTION_DUAL_FUND),
+        zero_conf=both(Feature.OPTION_ZEROCONF),
     )
 
 
@@ -87,6 +89,7 @@ class Terms(Struct, frozen=True, kw_only=True):
     features: Negotiated
     alias: int  # random, of no other channel (BOLT 2, channel_ready)
     height: int  # of the chain, now
+    allows_zero_conf: bool = False  # whoever funds it is trusted not to double-spend the funding
 
 
 class OpenRequest(Struct, frozen=True, kw_only=True):
@@ -101,6 +104,7 @@ class OpenRequest(Struct, frozen=True, kw_only=True):
     type: ChannelType | None = None  # None: the best that both sides know
     max_to_self_delay: int | None = None  # that the peer may ask of us; None: as the policy says
     memo: str = ""
+    zero_conf: bool = False  # the peer must accept it with a minimum_depth of 0
 
 
 class Policy(Struct, frozen=True, kw_only=True):

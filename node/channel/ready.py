@@ -52,19 +52,21 @@ def _if_both(ch: Channel) -> tuple[Channel, Effects]:
 
 
 def receive_ready(ch: Channel, message: ChannelReady) -> tuple[Channel, Effects]:
-    if ch.phase in OPENING:
+    # a zero-conf peer sends it right after its funding_signed, which waits while others of a batch have not signed
+    if ch.phase in OPENING and ch.phase is not Phase.FUNDING_SIGNED:
         raise PeerFault("channel_ready before the funding is signed")
     if message.short_channel_id is not None:
         ch = replace(ch, remote_alias=message.short_channel_id)
+    stored: Effects = () if ch.phase in OPENING else (Store(),)
     if ch.ready_received:
         # bolt2.channel_reestablish.ready
-        return ch, (Store(),)  # BOLT 2: redundant ones count for their alias only
+        return ch, stored  # BOLT 2: redundant ones count for their alias only
     if not secp.is_valid_point(message.second_per_commitment_point):
         raise PeerFault("second_per_commitment_point is no point")
     after, effects = _if_both(
         replace(ch, ready_received=True, remote_next_point=message.second_per_commitment_point)
     )
-    return after, (Store(), *effects)
+    return after, (*stored, *effects)
 
 
 def _may_announce(ch: Channel, policy: Policy) -> bool:

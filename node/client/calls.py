@@ -108,6 +108,7 @@ class Calls:
         key: str = "",
         min_confirmations: int = 0,
         options: dict[str, Any] | None = None,
+        zero_conf: bool = False,
     ) -> r.Opened:
         """Open a channel with a connected peer."""
 

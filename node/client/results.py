@@ -110,7 +110,13 @@ class Connected(Struct, frozen=True):
     session: str
 
 
-class Channel(Struct, frozen=True):
+class _LaterChannelFields(Struct, frozen=True, kw_only=True):
+    """By keyword, so that `ChannelEvent` can add required fields."""
+
+    zero_conf: bool = False
+
+
+class Channel(_LaterChannelFields, frozen=True):
     """A channel. `usable` says whether it can carry a payment now; `offered` and `received` count pending HTLCs."""
 
     channel_id: str

@@ -173,6 +173,9 @@ def open_channel(
     sat_per_vbyte: SatPerVbyte = None,
     coin: Coins = None,
     yes: Yes = False,
+    zero_conf: Annotated[
+        bool, typer.Option("--zero-conf", help="Use it before it confirms. The peer must trust this node.")
+    ] = False,
 ) -> None:
     """Open one or more channels, connecting to the peers if needed."""
     wanted = peers_and_amounts(channels)
@@ -180,7 +183,10 @@ def open_channel(
     names = " and ".join(f"{sat:,} sat with {peer.partition('@')[0]}" for peer, sat in wanted)
     ask_first(f"Open {many} of {names}?", yes=yes)
     asked = connected(node, wanted, private=private)
-    print_opened(node("openmany", answer_s=OPEN_ANSWER_S, channels=asked, **spending(sat_per_vbyte, coin)))
+    if zero_conf:  # else not sent, which an older node would refuse
+        asked = [each | {"zero_conf": True} for each in asked]
+    made = node("openmany", answer_s=OPEN_ANSWER_S, channels=asked, **spending(sat_per_vbyte, coin))
+    print_opened(made, zero_conf=zero_conf)
 
 
 def connected(node: Node, wanted: list[tuple[str, int]], *, private: bool) -> list[dict[str, Any]]:
@@ -195,9 +201,10 @@ def connected(node: Node, wanted: list[tuple[str, int]], *, private: bool) -> li
     ]
 
 
-def print_opened(made: dict[str, Any]) -> None:
+def print_opened(made: dict[str, Any], *, zero_conf: bool = False) -> None:
     typer.echo("\n".join(f"channel {channel_id}" for channel_id in made["channel_ids"]))
-    typer.echo(f"funded by {made['funding_txid']}; usable once it has enough confirmations")
+    when = "now" if zero_conf else "once it has enough confirmations"
+    typer.echo(f"funded by {made['funding_txid']}; usable {when}")
 
 
 def peers_and_amounts(words: list[str]) -> list[tuple[str, int]]:

@@ -153,6 +153,7 @@ class UpdateAddHtlc(ChannelMessage, frozen=True):
     accountable: Annotated[Remainder | None, Tlv(ACCOUNTABLE_TYPE)] = (
         None  # one byte; any other length is ignored
     )
+    extra_fee: Annotated[U64 | None, Tlv(65_537)] = None  # bLIP 25: msat less than the onion says
 
 
 @message(130)

@@ -94,19 +94,18 @@ class ChannelType(msgspec.Struct, frozen=True):
 
     anchors: bool
     scid_alias: bool = False
+    zero_conf: bool = False
 
     def to_bytes(self) -> bytes:
         bits = 1 << Feature.OPTION_STATIC_REMOTEKEY
         bits |= (1 << Feature.OPTION_ANCHORS) * self.anchors
         bits |= (1 << Feature.OPTION_SCID_ALIAS) * self.scid_alias
+        bits |= (1 << Feature.OPTION_ZEROCONF) * self.zero_conf
         return Features(bits).to_bytes()
 
     @classmethod
     def from_bytes(cls, data: bytes) -> Self | None:
         """The type that these bits name, or None where we know no such type."""
-        for anchors in (False, True):
-            for scid_alias in (False, True):
-                candidate = cls(anchors, scid_alias)
-                if candidate.to_bytes() == data.lstrip(b"\0"):
-                    return candidate
-        return None
+        has = Features.from_bytes(data).requires
+        named = cls(has(Feature.OPTION_ANCHORS), has(Feature.OPTION_SCID_ALIAS), has(Feature.OPTION_ZEROCONF))
+        return named if named.to_bytes() == data.lstrip(b"\0") else None

@@ -167,7 +167,7 @@ def _classes(module) -> list[type]:
     found = [
         each
         for each in vars(module).values()
-        if isinstance(each, type) and each.__module__ == module.__name__
+        if isinstance(each, type) and each.__module__ == module.__name__ and not each.__name__.startswith("_")
     ]
     assert {each.__name__ for each in found} <= set(vars(client)), "export it in node/client/__init__.py"
     return found

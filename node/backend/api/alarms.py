@@ -1,6 +1,6 @@
 """What an operator has to see to now, each with its remedy. Prometheus knows more: what grows, and for how long."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from node.backend.api.bitcoinds import bitcoind_troubles
 from node.backend.api.members import troubles
@@ -8,7 +8,7 @@ from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.api.wallet_alarms import reserve_remedy, wallet_troubles
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
-from node.channel.model import ENDED, Phase
+from node.channel.model import ENDED, SAT, Phase
 
 LATE_BLOCKS = 12  # two hours: enough to pay more, little enough to wake somebody
 MAX_NAMED = 5  # channels in one alarm
@@ -21,6 +21,7 @@ def alarms(node: Node) -> Iterator[View]:
     yield from _blind_spots(node)
     yield from _wallet(node)
     yield from _closes(node)
+    yield from _zero_conf(node)
     for node_id in node.switchboard.link_resets.persistent:
         yield _alarm(
             f"peer {node_id.hex()} keeps sending errors for a channel that it has not closed",
@@ -38,6 +39,29 @@ def alarms(node: Node) -> Iterator[View]:
             "fix `channel_backup.file` or `channel_backup.command`",
             urgent=False,
         )
+
+
+def _zero_conf(node: Node) -> Iterator[View]:
+    channels = (record.channel for record in node.channels.by_id.values())
+    late = [ch for ch in channels if ch.unconfirmed_blocks >= LATE_BLOCKS and ch.is_zero_conf]
+    if ours := [ch for ch in late if ch.is_opener]:
+        yield _alarm(
+            f"our funding of {len(ours)} zero-conf channels is unconfirmed after {LATE_BLOCKS} blocks: "
+            + _named([ch.channel_id for ch in ours]),
+            "`lnnode bump-tx` speeds it up by CPFP; never replace it",
+            urgent=False,
+        )
+    if theirs := [ch for ch in late if not ch.is_opener and ch.local_msat]:
+        yield _alarm(
+            f"{sum(ch.local_msat for ch in theirs) // SAT:,} sat of ours are in zero-conf channels whose funding is "
+            f"unconfirmed after {LATE_BLOCKS} blocks, and may be double-spent: "
+            + _named([ch.channel_id for ch in theirs]),
+            "spend the balance over these channels, and take their peers out of channels.zero_conf_peers",
+        )
+
+
+def _named(ids: Sequence[bytes]) -> str:
+    return ", ".join(each.hex() for each in ids[:MAX_NAMED]) + (", ..." if len(ids) > MAX_NAMED else "")
 
 
 def _stale(node: Node) -> Iterator[View]:
@@ -96,10 +120,9 @@ def _blind_spots(node: Node) -> Iterator[View]:
         )
     if (unread := node.chain.unread) is not None:
         ids = sorted({key[1] for key in unread.keys if isinstance(key, tuple) and isinstance(key[1], bytes)})
-        named = ", ".join(each.hex() for each in ids[:MAX_NAMED]) + (", ..." if len(ids) > MAX_NAMED else "")
         yield _alarm(
             f"blocks between {unread.lowest_height} and {unread.highest_height} can't be read ({unread.error}), "
-            f"and may hold the funding or the close of {len(ids)} channels, whose funds are at risk: {named}",
+            f"and may hold the funding or the close of {len(ids)} channels, whose funds are at risk: {_named(ids)}",
             "point bitcoind.url at a bitcoind that is not pruned, or fetch the blocks with `bitcoin-cli "
             "getblockfrompeer`, or restart bitcoind with -prune=0 -reindex; the node retries by itself",
         )

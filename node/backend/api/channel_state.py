@@ -35,7 +35,9 @@ def _closing(ch: Channel) -> str:
 def _opening(ch: Channel) -> str:
     if ch.phase in OPENING:
         return "negotiating open"
-    if not ch.depth:
+    if ch.is_funding_overdue:
+        return "funding overdue"
+    if not ch.depth and not ch.is_zero_conf:
         return "opening"
     if ch.depth < ch.minimum_depth:
         return f"opening, {ch.depth}/{ch.minimum_depth} blocks"

@@ -54,6 +54,7 @@ def channel(record: Record, channels: Channels) -> View:
         "announce": ch.announce,
         "type": ch.form.name,
         "scid_alias": ch.type.scid_alias,
+        "zero_conf": ch.is_zero_conf,
         "capacity_sat": ch.funding_sat,
         "local_msat": ch.local_msat,
         "remote_msat": ch.remote_msat,

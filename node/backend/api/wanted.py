@@ -62,6 +62,7 @@ class Wanted(Struct, frozen=True, forbid_unknown_fields=True):
     channel_type: str | None = None
     scid_alias: bool = False
     options: Options | None = None
+    zero_conf: bool = False
 
     @property
     def identity(self) -> dict[str, object]:

@@ -104,6 +104,10 @@ class Delivery(Protocol):
         ...
 
     def ready(self, record: Record) -> None: ...
+    def funding_moved(self, record: Record) -> None:
+        """Of a channel in use: a block holds it now, or no more."""
+        ...
+
     def announced(self, record: Record, effect: fx.Announce) -> None: ...
     def closed(self, record: Record, reason: str) -> None: ...
 
@@ -232,7 +236,8 @@ class Channels:
 
     def has_real(self, node_id: NodeId) -> bool:
         """Whether a peer has a channel that somebody paid for: anybody can claim to have funded one."""
-        return any(r.channel.is_opener or r.channel.depth for r in self.of_peer(node_id))
+        channels = (record.channel for record in self.of_peer(node_id))
+        return any(ch.is_opener or ch.depth or ch.is_zero_conf for ch in channels)
 
     def is_quiet(self, node_id: NodeId) -> bool:
         """Whether nothing is uncommitted in any of a peer's channels."""
@@ -267,6 +272,8 @@ class Channels:
         )
         if is_moved and after.channel_id in self.by_id:  # who has left stays away, whatever it still hears
             self._sort(record)
+            if before.funding is not after.funding and before.phase is after.phase is Phase.NORMAL:
+                self.tell(partial(self.delivery.funding_moved, record))
         if before.phase is not record.channel.phase:
             log.info("phase", channel=record.channel.channel_id.hex(), phase=record.channel.phase.value)
             self.tell(partial(self.delivery.phase_changed, record))

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.channels.batch import Batch, Purse
+from node.backend.channels.batch import Batch, Purse, Wants
 from node.backend.channels.channels import Channels, Record
 from node.backend.channels.external_funding import ExternalFundings
 from node.backend.channels.places import Chain, Places
@@ -50,6 +50,7 @@ class Choices(Struct, frozen=True, kw_only=True):
     fees: Setting = Setting()
     memo: str = ""
     lnd_defaults: bool = False
+    zero_conf: bool = False
 
     def applied(self, params: LocalParams, funding_sat: int) -> LocalParams:
         if self.lnd_defaults:
@@ -113,6 +114,7 @@ class Openings:
         self.external = ExternalFundings(runtime, journal, channels, OPEN_TIMEOUT_S)
         self._chain_hash = chain_hash
         self._minimum_depth = minimum_depth
+        self._zero_conf_peers = frozenset(map(bytes.fromhex, config.zero_conf_peers))
 
     # theirs
 
@@ -180,9 +182,16 @@ class Openings:
             type=kind,
             max_to_self_delay=choices.max_to_self_delay,
             memo=choices.memo,
+            zero_conf=choices.zero_conf,
         )
         terms = self._terms(session, funding_sat)
         terms = replace(terms, params=choices.applied(terms.params, funding_sat))
+        if not batch.is_timed:  # it waits for an external wallet
+            if choices.zero_conf:
+                raise Refused(
+                    "zero_conf: an external wallet could replace the funding; use the node's wallet"
+                )
+            terms = replace(terms, allows_zero_conf=False)
         key_index, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
         channel, effects = open_outgoing(request, terms, keys, self._channels.policy)
         if channel is None:
@@ -211,7 +220,7 @@ class Openings:
 
     def batch(self, count: int, purse: Purse) -> Batch:
         """For so many channels that one transaction is to fund."""
-        return Batch(self._channels, count, lambda wants: self._chain().fund(wants, purse))
+        return Batch(self._channels, count, lambda wants: self._chain().fund(wants, _safe(purse, wants)))
 
     def fund(self, record: Record, effect: fx.Fund) -> None:
         """The peer has accepted: the wallet is asked once that is so with all of the same transaction."""
@@ -264,7 +273,15 @@ class Openings:
             # bolt2.channel_ready.our_alias_drawn, bolt2.channel_ready.our_alias_alone
             alias=FIRST_ALIAS + int.from_bytes(self._runtime.entropy(8), "big") % ALIASES,
             height=self._chain().height,
+            allows_zero_conf=session.node_id in self._zero_conf_peers,
         )
+
+
+def _safe(purse: Purse, wants: Wants) -> Purse:
+    """Whoever replaced the parent of a zero-conf funding would void the channel. The wallet selects no such UTXO itself."""
+    if purse.coins and any(not record.channel.minimum_depth for record, _ in wants):
+        return replace(purse, min_confirmations=max(1, purse.min_confirmations))
+    return purse
 
 
 def _check(reply: fx.Reply) -> fx.Reply:

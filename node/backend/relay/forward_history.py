@@ -79,7 +79,7 @@ class ForwardHistory:
 
     def _named(self, channel_id: ChannelId | None) -> int:
         record = None if channel_id is None else self._channels.by_id.get(channel_id)
-        return 0 if record is None else record.channel.short_channel_id or 0
+        return 0 if record is None else record.channel.short_channel_id or record.channel.alias
 
 
 def _ids(circuit: forward.Forward) -> tuple[int, int]:

@@ -245,5 +245,6 @@ def learn(ch: Channel, preimages: Collection[bytes]) -> tuple[Channel, Effects]:
         if ch.phase in ENDED or htlc.state <= State.COMMITTED:
             # else the peer's failure is half way through the commitments, and both sides must go on counting with it
             offered[htlc.id] = replace(htlc, resolution=resolution)
+            ch = replace(ch, withheld_msat=ch.withheld_msat + htlc.extra_fee_msat)
         told.append(HtlcFulfilled(htlc.id, resolution.preimage))
     return (replace(ch, offered=offered), (Store(), *told)) if told else (ch, ())

@@ -41,6 +41,9 @@ class FeeConfig(Section, frozen=True):
     ] = 80
 
 
+NodeIdText = Annotated[str, Meta(pattern="^0[23][0-9a-fA-F]{64}$")]
+
+
 class ChannelConfig(Section, frozen=True):
     minimum_depth: Annotated[
         Annotated[int, Meta(ge=1, le=144)] | None,
@@ -87,6 +90,13 @@ class ChannelConfig(Section, frozen=True):
             le=100_000,
         ),
     ] = 10_000
+    zero_conf_peers: Annotated[
+        tuple[NodeIdText, ...],
+        about(
+            "Node ids of peers whose channels are used before they confirm. Such a peer can take back what it "
+            "paid us by double-spending the funding."
+        ),
+    ] = ()
 
 
 class TlsConfig(Section, frozen=True):

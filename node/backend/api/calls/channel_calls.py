@@ -83,19 +83,23 @@ class ChannelCalls(Calls):
         key: str = "",
         min_confirmations: int = 0,
         options: Options | None = None,
+        zero_conf: bool = False,
     ) -> View:
         """Open a channel with a connected peer. It becomes usable once the funding transaction has confirmed.
 
         With `funding_sat: null`, it gets all that the wallet has beyond the anchor reserve, up to the largest channel
         allowed. `feerate_per_kw` is the funding feerate. `coins` restricts the inputs to these UTXOs (TXID:OUTPUT),
-        and `min_confirmations` to confirmed ones. `key` is an idempotency key.
+        and `min_confirmations` to confirmed ones. `key` is an idempotency key. With `zero_conf`, the channel is
+        usable at once; the peer must trust this node for that, or it refuses.
 
         `options` replace the configured values for this channel. Its limits, delay and reserve bind the peer;
         `max_to_self_delay` is the longest delay that we accept in return. `close_address` is the only address that a
         cooperative close can pay us to. `base_msat` and `ppm` are the channel's forwarding fees. With `lnd_defaults`,
         the delay, the in-flight limit and the smallest forward are LND's defaults where those are stricter.
         """
-        wanted = Wanted(node_id, funding_sat or 0, push_msat, announce, channel_type, scid_alias, options)
+        wanted = Wanted(
+            node_id, funding_sat or 0, push_msat, announce, channel_type, scid_alias, options, zero_conf
+        )
         purse = purse_of(feerate_per_kw, coins, min_confirmations)
         work = partial(self._open, wanted, await self._choices(wanted), purse, is_all=funding_sat is None)
         return await self._node.once.run(key, "open", (node_id, funding_sat, push_msat), work)
@@ -113,7 +117,8 @@ class ChannelCalls(Calls):
         options = wanted.options or Options()
         script = await self._node.wallet.script_of(options.close_address) if options.close_address else b""
         setting = self._node.announcer.own_terms.setting
-        return options.choices(script, setting(given.node_id(wanted.node_id)), setting(None))
+        choices = options.choices(script, setting(given.node_id(wanted.node_id)), setting(None))
+        return replace(choices, zero_conf=wanted.zero_conf)
 
     async def _largest(self, wanted: Wanted, purse: Purse) -> tuple[Wanted, Purse]:
         """The largest channel that the wallet can fund, with the inputs and the feerate at which that holds."""
