@@ -13,6 +13,7 @@ FEATURES = Features.of(
         Feature.OPTION_SUPPORT_LARGE_CHANNEL,
         Feature.OPTION_ANCHORS,
         Feature.OPTION_SHUTDOWN_ANYSEGWIT,
+        Feature.OPTION_ONION_MESSAGES,
         Feature.OPTION_PROVIDE_STORAGE,
         Feature.OPTION_CHANNEL_TYPE,
         Feature.OPTION_SCID_ALIAS,
