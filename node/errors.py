@@ -57,6 +57,10 @@ class ErrorCode(StrEnum):
     ALREADY_PAID = "already_paid", "A payment with this hash succeeded. This is not a failure."
     PAYMENT_IN_FLIGHT = "payment_in_flight", "A payment with this hash is in flight. This is not a failure."
     ALLOWANCE_EXCEEDED = "allowance_exceeded", "The payment exceeds the spending limit of this password."
+    OFFER_EXPIRED = "offer_expired", "The BOLT 12 offer or refund has expired."
+    NO_INVOICE = "no_invoice", "The offer's issuer was unreachable or did not answer. Nothing was paid."
+    INVOICE_REFUSED = "invoice_refused", "The other node answered with a BOLT 12 `invoice_error`."
+    INVOICE_MISMATCH = "invoice_mismatch", "The invoice was invalid or not as requested. Nothing was paid."
 
     # payment failures; the first two are API errors too
     NO_ROUTE = "no_route", "No route was found within the limits for fee, CLTV and MPP parts."

@@ -94,13 +94,19 @@ def peer_text(text: str, field: str = "node_id") -> str:
     return bare
 
 
+def unwrapped(text: str, field: str, keys: tuple[str, ...] = ("lightning", "lno")) -> tuple[str, int]:
+    """The bare request, and the msat that a URI around it asks for, or 0. Of a URI's `keys`, the first counts."""
+    bare = _SCHEME.sub("", _cleaned(text, field))
+    if not bare.lower().startswith("bitcoin:"):
+        return bare, 0
+    address, parameters = _split_uri(bare, field)
+    bare = next(filter(None, map(parameters.get, keys)), address)
+    return _SCHEME.sub("", bare), _amount_msat(parameters, field)
+
+
 def _unwrap(text: str, field: str) -> tuple[str, int]:
-    """The invoice's text, and the msat that a URI around it asks for, or 0."""
-    bare, asked_msat = _SCHEME.sub("", _cleaned(text, field)), 0
-    if bare.lower().startswith("bitcoin:"):
-        address, parameters = _split_uri(bare, field)
-        bare = _SCHEME.sub("", parameters.get("lightning") or parameters.get("lno") or address)
-        asked_msat = _amount_msat(parameters, field)
+    """As `unwrapped`, for a BOLT 11 invoice alone."""
+    bare, asked_msat = unwrapped(text, field)
     bare = bare.lower()
     if _INVOICE.fullmatch(bare):
         return bare, asked_msat

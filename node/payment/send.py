@@ -130,6 +130,8 @@ class Payment(Struct, frozen=True, kw_only=True):
         False  # with `route`: after a part has failed, the caller may still add another
     )
     is_deleted: bool = False  # from the lists; what remains is for the accounts, and against paying twice
+    offer_id: bytes = b""  # of the BOLT 12 offer that it pays
+    bolt12: str = ""  # that offer's invoice
 
     @property
     def ended_s(self) -> float | None:
@@ -348,6 +350,7 @@ def erased(payment: Payment) -> Payment:
         route=(),
         route_hints=(),
         bolt11="",
+        bolt12="",
         custom_records=(),
         excluded_channels=(),
         excluded_nodes=(),

@@ -22,6 +22,9 @@ MAX_KEY = 128  # characters
 DIGEST_SIZE = 8  # bytes; it tells calls apart that have nothing against each other
 
 Answer = dict[str, Any]
+Work = Callable[[], Awaitable[Answer]]
+Resume = Callable[[str], Awaitable[Answer]]
+NOTED = "noted"  # the one field of an answer that is not known yet
 
 
 class Once:
@@ -30,13 +33,16 @@ class Once:
         self._journal = journal
         self._store = store
         self._running: dict[str, tuple[str, asyncio.Task[Answer]]] = {}  # with the call that it is for
+        self._begun: dict[str, AskedRow] = {}
 
     async def run(
-        self, key: str, name: str, asked: tuple[object, ...], work: Callable[[], Awaitable[Answer]]
+        self, key: str, name: str, asked: tuple[object, ...], work: Work, *, resume: Resume | None = None
     ) -> Answer:
         """The answer of `work`, or that of an earlier call with this key. Raises Refused, also again.
 
         `asked`: what makes it the same call, whatever limits it has. Others may have chosen the key for another.
+        With `resume`, `work` calls `note` as it takes effect. If the node stops before the answer, a repeated call
+        gets that of `resume`; and without a note nothing was done, so `work` runs again.
         """
         if not key:
             return await work()
@@ -44,39 +50,50 @@ class Once:
             raise Invalid(f"key: has {len(key)} characters; use at most {MAX_KEY}")
         call = f"{name} {sha256(msgspec.json.encode(asked))[:DIGEST_SIZE].hex()}"
         if key not in self._running:  # goes on when the caller has gone
-            asking = asyncio.get_running_loop().create_task(self._ask(key, call, work))
+            asking = asyncio.get_running_loop().create_task(self._ask(key, call, work, resume))
             self._running[key] = call, asking
             asking.add_done_callback(lambda _: self._running.pop(key))
         begun_for, asking = self._running[key]
         _check_call(begun_for, call)
         return await asyncio.shield(asking)
 
-    async def _ask(self, key: str, call: str, work: Callable[[], Awaitable[Answer]]) -> Answer:
+    def note(self, key: str, progress: str) -> None:
+        """What `resume` will be given. Call it in the turn that stores the work's effect."""
+        if key:
+            noted = self._begun[key]._replace(answer=msgspec.json.encode({NOTED: progress}))
+            self._journal.write(ASKED.put, *noted)
+
+    async def _ask(self, key: str, call: str, work: Work, resume: Resume | None) -> Answer:
         query = partial(ASKED_OF_KEY.read, self._store, key)
         known = only(await self._runtime.run_blocking("store", query))
         if known is not None:
-            return _repeated(known, call)
+            _check_call(known.call, call)
+            if known.answer or resume is None:
+                return await _repeated(known, resume)
         begun_s = int(self._runtime.now())
         self._journal.write(DELETE_ASKED, begun_s - KEPT_S)
-        self._journal.write(ASKED.put, *AskedRow(key, begun_s, call, b""))
-        await self._journal.stored()
+        self._begun[key] = AskedRow(key, begun_s, call, b"")
+        self._journal.write(ASKED.put, *self._begun[key])
         try:
+            await self._journal.stored()
             answer = await work()
         except Refused as error:
             answer = {"error": str(error), "done": isinstance(error, Already), "code": error.error_code}
+        finally:
+            del self._begun[key]
         self._journal.write(ASKED.put, *AskedRow(key, begun_s, call, msgspec.json.encode(answer)))
         await self._journal.stored()
         return _said(answer)
 
 
-def _repeated(known: AskedRow, call: str) -> Answer:
-    _check_call(known.call, call)
+async def _repeated(known: AskedRow, resume: Resume | None) -> Answer:
     if not known.answer:
         raise Already(
             "key: the node stopped during this request, and it may have been done; check before you retry with a new key",
             error_code=ErrorCode.OUTCOME_UNKNOWN,
         )
-    return _said(msgspec.json.decode(known.answer, type=Answer))
+    answer = msgspec.json.decode(known.answer, type=Answer)
+    return await resume(answer[NOTED]) if resume is not None and NOTED in answer else _said(answer)
 
 
 def _check_call(known: str, call: str) -> None:
