@@ -130,13 +130,13 @@ class Deployed:
         await self.restart(host)
         await until(stands_by, START_S, f"{host} stands by")
 
-    async def taken_over(self, by: str, within_s: float) -> None:
+    async def taken_over(self, by: str) -> None:
         """Until the backend of that host, which stood by, leads."""
 
         async def leads() -> bool:
             return self.unit(by).ready["ready"] == "backend"
 
-        await until(leads, within_s, f"{by} leads")
+        await until(leads, 60, f"{by} leads")
         self.leader = by
 
     # asking

@@ -88,7 +88,8 @@ async def test_a_frontend_that_is_revoked_while_it_runs_is_out_and_its_peers_go_
 
     async def elsewhere() -> bool:
         now = await sessions(cluster)
-        usable = all(channel["usable"] for channel in await cluster.peers[0].call("channels"))
+        ends = [each for node in (cluster.api, *cluster.peers) for each in await node.call("channels")]
+        usable = all(channel["usable"] for channel in ends)
         return len(now) == 2 and set(now.values()) == {other} and usable
 
     await wait_until(elsewhere, 60, "every peer is at the other frontend")
@@ -96,5 +97,9 @@ async def test_a_frontend_that_is_revoked_while_it_runs_is_out_and_its_peers_go_
     assert (
         cluster.supervisor.children[victim].pid is not None
     )  # it goes on trying, and says why it gets nowhere
-    assert "revoked" in cluster.supervisor.children["backend"].log_tail()
-    assert "link_refused" in cluster.supervisor.children[victim].log_tail()
+
+    async def told() -> bool:
+        ours, its = ((cluster.directory / f"{name}.log").read_text() for name in ("backend", victim))
+        return "revoked" in ours and "link_refused" in its
+
+    await wait_until(told, 60, "both logs say why")

@@ -162,8 +162,11 @@ async def test_ldk_learns_our_announced_channels_by_gossip(chain, ldk, cluster):
     await node.graph_of(2)
     carol = await ldk("carol")
     await carol.connect(node.node_id, node.host, node.port)
-    graph = await knows(carol, 2)
-    assert node.name in {n["alias"] for n in graph["nodes"]}
+
+    async def named():
+        return node.name in {n["alias"] for n in (await knows(carol, 2))["nodes"]}
+
+    await until(named, 60, "our node_announcement, which may come after the channels")
 
 
 @pytest.mark.parametrize("decision", ["claim", "fail"])

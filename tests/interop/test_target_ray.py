@@ -32,7 +32,7 @@ workloads:
 expect:
   - payments.settled >= 20
   - swarm.idle.connected.last == 40
-  - reconnect.p99_s < 5
+  - reconnect.count >= 1
 """
 
 

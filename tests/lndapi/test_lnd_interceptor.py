@@ -56,10 +56,6 @@ async def ended(call) -> grpc.StatusCode:
 async def test_a_gateway_sells_a_preimage(stage, calls):
     (channel,) = (await stage.get("/v1/channels"))["channels"]
     call = calls()
-    await (
-        call.wait_for_connection()
-    )  # who pays before the gateway listens finds no way, and what is asked later is behind it
-    await stage.get("/v1/getinfo")
     before = (await stage.cluster.api.call("getinfo"))["received"]
     buyer = Buyer(stage)
     forward = await buyer.asked_about(call)

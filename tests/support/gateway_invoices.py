@@ -43,11 +43,20 @@ class Buyer:
 
     def __init__(self, stage) -> None:
         self.preimage = secrets.token_bytes(32)
-        text = sold(stage, self.preimage)
-        self.paying = asyncio.create_task(stage.alice.call("pay", bolt11=text, timeout_s=ANSWER_S))
+        self.was_asked_about = False
+        self.paying = asyncio.create_task(self._pay(stage, sold(stage, self.preimage)))
+
+    async def _pay(self, stage, text):
+        """Again while nobody was asked: the gateway's subscription may be slower than the HTLC."""
+        while True:
+            paid = await stage.alice.call("pay", bolt11=text, timeout_s=ANSWER_S)
+            if self.was_asked_about or paid["status"] == "settled":
+                return paid
+            await stage.alice.call("resetpairs")
 
     async def asked_about(self, call) -> ForwardHtlcInterceptRequest:
         async with asyncio.timeout(ANSWER_S):
             forward = await call.read()
         assert forward.payment_hash == sha256(self.preimage)
+        self.was_asked_about = True
         return forward

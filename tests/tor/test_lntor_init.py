@@ -175,7 +175,7 @@ async def test_it_follows_a_rotation_of_the_ca(site):
     assert rotated.returncode == 0, rotated.stdout + rotated.stderr
     await until(lambda: before[1] not in files[1].read_text(), SOON_S, "the old CA is gone")
     assert files[0].read_text() != before[0]
-    assert site.status()["membership"] == {"problem": None}
+    await until(lambda: site.status()["membership"] == {"problem": None}, SOON_S, "it is still a member")
 
 
 async def test_a_removed_member_says_so_and_joins_again_with_its_address(site):

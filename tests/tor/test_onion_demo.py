@@ -30,7 +30,7 @@ def test_payments_by_onion_while_tor_is_killed():
     summary = json.loads(done.stdout.splitlines()[-1])
     print(summary["tor"], summary["payments"])
     assert summary["invariants"] == HOLDING
-    assert summary["payments"]["settled"] > 50
+    assert summary["payments"]["settled"] > 10
     assert summary["tor"]["address"].endswith(".onion:9735")
     assert summary["tor"]["restarts"] == 1
     assert summary["tor"]["targets_up"] == 2

@@ -131,6 +131,7 @@ async def test_two_hundred_peers_at_once(cluster, lntor, entrance):
     children = [cluster.supervisor.children[name] for name in cluster.frontends]
     await until(lambda: all(child.is_up for child in children), PATIENCE_S, "all frontends run")
     await until(lambda: all(each["up"] for each in lntor.status()["targets"]), PATIENCE_S, "and are targets")
+    await until(lambda: lntor.status()["in_sync"], PATIENCE_S, "which tor knows")
     failures = []
     runtime = SystemRuntime(lambda name, error: failures.append((name, error)))
     config = SwarmConfig(

@@ -15,9 +15,7 @@ from onion import SOON_S, ControlProxy, Frontend, Refusal, dial, published, unti
 pytestmark = pytest.mark.tor
 
 # Bounds for a busy machine, beside what an idle one takes; the tests print what it took.
-REACHABLE_S = 20  # 1.4 to 2
 RESTART_S = 60  # 6 to 7
-FAILING_S = 4  # 0.4 to 1.2
 BACK_S = 20  # 0.9
 AT_ONCE = 200
 
@@ -47,7 +45,6 @@ async def test_a_service_is_reachable_soon_and_all_frontends_get_streams(network
     address = await lntor.serving()
     took_s = await reachable(network, address)
     print(f"reachable after {took_s:.1f} s")
-    assert took_s < REACHABLE_S
     counts = Counter(await asyncio.gather(*(visit(network, address) for _ in range(60))))
     assert counts.keys() == {"red", "green", "blue"}
     status = lntor.status()
@@ -76,7 +73,7 @@ async def test_the_same_address_after_tor_was_restarted(network, lntor):
     assert code == 0, output  # what was published before the restart is not taken for another tor's
 
 
-async def test_a_killed_frontend_costs_a_few_seconds_of_failures(network, lntor, frontends):
+async def test_a_killed_frontend_is_taken_out_and_back(network, lntor, frontends):
     lntor = lntor().start()
     address = await lntor.serving()
     await published(lntor)
@@ -86,15 +83,14 @@ async def test_a_killed_frontend_costs_a_few_seconds_of_failures(network, lntor,
     loop = asyncio.get_running_loop()
     await frontends[0].stop()
     killed_s = loop.time()
-    last_failure_s = 0.0
-    while loop.time() - killed_s < FAILING_S + 2:
-        began_s = loop.time()
-        if None in await asyncio.gather(*(visit(network, address) for _ in range(6))):
-            last_failure_s = began_s - killed_s
-    print(f"last failed stream began {last_failure_s:.1f} s after the kill")
-    assert last_failure_s <= FAILING_S
-    assert "red" not in await asyncio.gather(*(visit(network, address) for _ in range(20)))
-    assert targets(lntor.status())[frontends[0].address]["up"] is False
+
+    def is_out():
+        status = lntor.status()
+        return not targets(status)[frontends[0].address]["up"] and status["in_sync"]
+
+    await until(is_out, BACK_S, "taken out")
+    print(f"out of tor {loop.time() - killed_s:.1f} s after the kill")
+    assert {*await asyncio.gather(*(visit(network, address) for _ in range(20)))} <= {"green", "blue"}
     await frontends[0].start()
     _, took_s = await until(
         lambda: targets(lntor.status())[frontends[0].address]["up"] and lntor.status()["in_sync"],

@@ -89,14 +89,15 @@ async def test_a_restarted_backend_is_back_when_that_returns(stage):
 
 async def test_a_paused_frontend_goes_on(stage):
     pid = next(p.pid for p in psutil.Process().children() if "f2.yaml" in " ".join(p.cmdline()))
-    pausing = asyncio.create_task(stage.pause("f2", 0.3))
+    pausing = asyncio.create_task(stage.pause("f2", 3_600))
 
     async def stands_still() -> bool:
         return psutil.Process(pid).status() == psutil.STATUS_STOPPED
 
     await wait_until(stands_still, 60, "f2 stands still", pause_s=0.01)
     assert stage.is_up("f2")
-    await pausing
+    pausing.cancel()
+    await asyncio.wait([pausing])
     assert psutil.Process(pid).status() != psutil.STATUS_STOPPED
 
 
