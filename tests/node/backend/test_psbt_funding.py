@@ -2,9 +2,11 @@
 
 import asyncio
 import base64
+import json
 
 import pytest
 from backend_bench import ask
+from in_process_cli import lnnode
 from msgspec.structs import replace
 
 from node.backend.api.wanted import Wanted
@@ -13,6 +15,7 @@ from node.bitcoin.transaction import parse
 from node.channel import effects as fx
 from node.channel.model import Phase
 from node.errors import Invalid, Missing, Refused
+from node.operations import psbt as commands
 from node.wire import bolt2
 
 SAT = 700_000
@@ -266,3 +269,23 @@ async def test_the_addresses_of_an_open_that_a_restart_ended_are_still_refused(r
     with pytest.raises(Refused, match=f"pays the open {ended['open_id']}"):
         await ask(bench, "broadcast", tx=tx)
     assert ledger.rpc("getrawmempool") == [(await ask(bench, "broadcast", tx=good))["txid"]]
+
+
+@pytest.mark.parametrize("form", ["json", "binary"])
+async def test_the_commands_open_list_cancel_and_fund(rig, bench, ledger, tmp_path, form):
+    async def typed_ask(name, **given):
+        if "channels" in given:
+            given["channels"] = [Wanted(**each) for each in given["channels"]]
+        return await rig.ask(name, **given)
+
+    wanted, file = [bench.peers[0].node_id.hex(), "700k"], tmp_path / "signed"
+    assert "DO NOT BROADCAST" in await lnnode(typed_ask, commands.open_channels.__wrapped__, wanted)
+    (first,) = await rig.ask("psbtopens")
+    assert first["outputs"][0]["address"] in await lnnode(rig.ask, commands.list_opens.__wrapped__)
+    await lnnode(rig.ask, commands.cancel.__wrapped__, first["open_id"])
+    opened = json.loads(await lnnode(typed_ask, commands.open_channels.__wrapped__, wanted, as_json=True))
+    answer = ledger.rpc("walletprocesspsbt", unsigned(ledger, opened))
+    file.write_bytes(json.dumps(answer).encode() if form == "json" else base64.b64decode(answer["psbt"]))
+    printed = await lnnode(rig.ask, commands.fund.__wrapped__, opened["open_id"], file)
+    (name,) = ledger.rpc("getrawmempool")
+    assert name in printed

@@ -5,12 +5,13 @@ import shutil
 from itertools import count
 
 import pytest
-from backend_bench import Crash
+from backend_bench import Bench, Crash
 from chain_rig import Rig
 from crash_story import DoomedStore
+from databases import PostgresPlace
 from in_process_cli import exported, lnnode, total, wallet_sat
 from ledgers import EmbeddedLedger
-from wallets import Watcher, answer
+from wallets import Watcher, answer, setting
 
 from node.backend.api.wanted import Options
 from node.channel import events as ev
@@ -279,3 +280,18 @@ async def killed(rig, commit, before) -> bool:
     assert len(await rig.ask("coins")) == 2, "no transfer was made twice"
     await bench.drop()
     return bool(failures)
+
+
+@EMBEDDED
+async def test_a_move_on_postgresql_goes_on_after_a_restart(ledger, tmp_path, postgres):
+    place = PostgresPlace(url := postgres.database())
+    bench = Bench(tmp_path, ledger, database=url, **setting("bitcoind"))
+    rig = Rig(await bench.start(place.open()))
+    await rig.meet(rig.alice)
+    await with_channel(rig, 30_000, 470_000)
+    await lnnode(rig.ask, migrate_wallet, wait=False, yes=True)
+    await bench.drop()
+    await bench.start(place.open())
+    await move(rig)
+    await assert_moved(rig, 500_000)
+    await bench.drop()
