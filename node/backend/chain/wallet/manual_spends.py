@@ -23,6 +23,7 @@ from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.replacement import Replacement
 from node.backend.chain.wallet.reserve import Reserve
 from node.backend.channels.channels import Channels
+from node.bitcoin.block import parse_transaction
 from node.bitcoin.scripts import is_anchor_or_htlc
 from node.bitcoin.transaction import Output, Transaction, parse, txid
 from node.channel.onchain.claim_fees import BARE_WEIGHT, BUDGET_PERCENT, INCREMENT_PER_KW
@@ -133,7 +134,10 @@ class ManualSpends:
             raise Refused(f"coin: {named(outpoint)} is confirmed, or not in the mempool; CPFP cannot help it")
         self._check_not_sweep(outpoint, parent)
         output = parse(parent).outputs[outpoint[1]]
-        utxo = Utxo(outpoint, output.sat, output.script, entry.ancestor_weight, entry.ancestor_fee_sat)
+        ancestors = entry.ancestor_weight, entry.ancestor_fee_sat
+        if not self._client.is_trusted:  # a fallback could make ancestors up; the parent's weight is known
+            ancestors = parse_transaction(parent).weight, entry.fee_sat
+        utxo = Utxo(outpoint, output.sat, output.script, *ancestors)
         chosen = _selected(utxo, feerate_per_kw, max_fee_sat, replaced)
         (details,) = await self._wallet.wallet_details([parent], self._wallets.network)
         if coin.is_trusted or len(details.our_inputs) == len(

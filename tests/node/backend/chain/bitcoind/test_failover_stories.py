@@ -218,3 +218,12 @@ async def test_a_fallback_that_overstates_ancestors_does_not_raise_the_fee_of_an
     child = await withdraw(coins=[f"{parent}:{change['output']}"])
     rig.ledger.second.lies["getmempoolentry"] = lambda found, _: found and found | {"ancestorsize": 10_000}
     assert (await rig.ask("rbf", txid=child, feerate_per_kw=5_000))["fee_sat"] < MAX_FEES_SAT
+
+
+async def test_a_fallback_that_overstates_ancestors_does_not_raise_the_fee_of_a_cpfp(rig):
+    await fail_over(rig)
+    sent = await rig.ask("withdraw", address=rig.ledger.rpc("getnewaddress"), amount_sat=50_000)
+    change = max((c for c in await rig.ask("coins") if c["txid"] == sent["txid"]), key=lambda c: c["sat"])
+    rig.ledger.second.lies["getmempoolentry"] = lambda found, _: found and found | {"ancestorsize": 2_000}
+    child = await rig.ask("cpfp", coin=f"{sent['txid']}:{change['output']}", feerate_per_kw=5_000)
+    assert child["fee_sat"] < MAX_FEES_SAT
