@@ -317,4 +317,5 @@ async def decode_pay_req(node: Node, request: ln.PayReqString) -> ln.PayReq:
         route_hints=terms.shown_hints(invoice.route_hints),
         payment_addr=invoice.payment_secret,
         features=feature_map(invoice.features.bits),
+        blinded_paths=map(terms.shown_path, invoice.blinded_paths),
     )

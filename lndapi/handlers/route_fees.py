@@ -50,6 +50,10 @@ async def _probe_invoice(node: Node, invoice: Invoice, timeout_s: int) -> router
     """A private payee may be asleep behind its LSP, so then the probe ends there. The dearest LSP counts."""
     if not (amount_msat := invoice.amount_msat):
         raise wrong("payment request amount must be greater than 0")
+    if invoice.blinded_paths:
+        raise wrong(
+            "payment_request: has blinded paths, which cannot be probed; DecodePayReq shows their fees"
+        )
     blocks = invoice.min_final_cltv_expiry_delta
     if not (hints := await _from_lsps(node, invoice)):
         return await _probe(node, invoice.node_id, amount_msat, blocks, invoice.route_hints, timeout_s)

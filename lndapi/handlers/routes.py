@@ -22,7 +22,7 @@ NO_ROUTE: dict[str, str] = {
 SMALL_MSAT, DEFAULT_FEE_PERCENT = 1_000_000, 5
 DERIVED_FIELDS = """route.total_fees route.total_amt route.total_fees_msat route.first_hop_amount_msat
 route.hops.chan_capacity route.hops.amt_to_forward route.hops.fee route.hops.fee_msat route.hops.tlv_payload"""
-NOT_BLINDED = "the node does not pay blinded paths"
+NOT_BLINDED = "blinded paths are paid only as part of an invoice, with SendPaymentV2"
 
 
 @serve(

@@ -4,9 +4,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 
 from lndapi.errors import wrong
+from lndapi.features import feature_map
 from lndapi.node import SAT, View
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import Invalid
+from node.payment.blinded import PaymentPath
 from node.payment.custom_records import FIRST_CUSTOM_TYPE, KEYSEND_PREIMAGE
 from node.payment.invoice import MAX_AMOUNT_MSAT, HintHop, Invoice
 from node.payment.order import BLOCK_MARGIN, FINAL_BLOCKS
@@ -115,6 +117,25 @@ def _hint_hop(hop: ln.HopHint) -> View:
 
 def shown_hints(hints: Iterable[Iterable[HintHop]]) -> list[ln.RouteHint]:
     return [ln.RouteHint(hop_hints=map(_shown_hint_hop, hint)) for hint in hints]
+
+
+def shown_path(found: PaymentPath) -> ln.BlindedPaymentPath:
+    path, info = found.path, found.info
+    hops = [
+        ln.BlindedHop(blinded_node=hop.blinded_node_id, encrypted_data=hop.encrypted_recipient_data)
+        for hop in path.hops
+    ]
+    return ln.BlindedPaymentPath(
+        blinded_path=ln.BlindedPath(
+            introduction_node=path.first_node_id, blinding_point=path.first_path_key, blinded_hops=hops
+        ),
+        base_fee_msat=info.fee_base_msat,
+        proportional_fee_rate=info.fee_proportional_millionths,
+        total_cltv_delta=info.cltv_expiry_delta,
+        htlc_min_msat=info.htlc_minimum_msat,
+        htlc_max_msat=info.htlc_maximum_msat,
+        features=map(ln.FeatureBit.ValueType, feature_map(int.from_bytes(info.features, "big"))),
+    )
 
 
 def _shown_hint_hop(hop: HintHop) -> ln.HopHint:

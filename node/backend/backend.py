@@ -60,6 +60,7 @@ from node.crypto.signmessage import sign_text
 from node.errors import Ended, Refused
 from node.gossip.graph import Graph
 from node.link.messages import Limits
+from node.payment.blinded_order import with_usable_paths
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 from node.runtime.handshakes import Handshakes
@@ -295,6 +296,7 @@ class Backend:
             self.pathfinding,
             announcer.channel_of,
             announcer.short_channel_id,
+            lambda payment: with_usable_paths(payment, self._secret, self.messenger.ways),
         )
         return htlcs, receiving, sending
 

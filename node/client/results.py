@@ -216,7 +216,7 @@ class Invoice(Struct, frozen=True):
 
 
 class DecodedInvoice(Struct, frozen=True):
-    """The fields of a BOLT 11 invoice. `route_hints` is their count."""
+    """The fields of a BOLT 11 invoice. `route_hints` and `blinded_paths` are their counts."""
 
     network: str
     amount_msat: int | None
@@ -227,6 +227,7 @@ class DecodedInvoice(Struct, frozen=True):
     expires_at_s: int
     min_final_cltv_expiry_delta: int
     route_hints: int
+    blinded_paths: int = 0
 
 
 class PaymentResult(Struct, frozen=True):

@@ -8,6 +8,8 @@ from msgspec import Struct
 
 from node.crypto import keys
 from node.errors import Invalid, MalformedMessage
+from node.payment.blinded import PaymentPath
+from node.payment.invoice_paths import decode_path, encode_path
 from node.wire.features import Feature, Features
 
 PAYMENT_HASH = 1
@@ -42,6 +44,7 @@ UNDERSTOOD = Features.of(
 )
 
 AMP_REQUIRED, BLINDED_PATHS_REQUIRED = 30, 262  # feature bits of LND
+OF_BLINDED_PATHS = Features(1 << BLINDED_PATHS_REQUIRED | 1 << Feature.OPTION_ROUTE_BLINDING)
 
 T = TypeVar("T")
 
@@ -67,7 +70,7 @@ class Fields(Struct, frozen=True, kw_only=True):
     """What the tagged fields say, but for the node id."""
 
     payment_hash: bytes
-    payment_secret: bytes
+    payment_secret: bytes  # empty with blinded paths
     description: str | None = None
     description_hash: bytes | None = None
     expiry_s: int = 3600
@@ -76,6 +79,7 @@ class Fields(Struct, frozen=True, kw_only=True):
     route_hints: tuple[tuple[HintHop, ...], ...] = ()
     features: Features = Features()
     payment_metadata: bytes | None = None
+    blinded_paths: tuple[PaymentPath, ...] = ()
 
 
 def decode_fields(groups: list[int]) -> tuple[Fields, bytes | None]:
@@ -86,11 +90,18 @@ def decode_fields(groups: list[int]) -> tuple[Fields, bytes | None]:
     found: dict[int, list[list[int]]] = {}
     for tag, data in _split(groups):
         found.setdefault(tag, []).append(data)
-    _refuse_other_kinds(found)
+    bits = integer(found[FEATURES][0]) if FEATURES in found else 0
+    if bits >> AMP_REQUIRED & 1:
+        raise MalformedMessage(
+            "is an AMP invoice, which this node cannot pay; ask the payee for one without AMP"
+        )
+    paths = _blinded_paths(found, bits)
     fields = Fields(
         payment_hash=_required(_fixed(found, PAYMENT_HASH, HASH_SIZE), "payment hash"),
         # bolt11.reading.secret
-        payment_secret=_required(_fixed(found, PAYMENT_SECRET, HASH_SIZE), "payment secret"),
+        payment_secret=b""
+        if paths
+        else _required(_fixed(found, PAYMENT_SECRET, HASH_SIZE), "payment secret"),
         description=_description(found),
         description_hash=_fixed(found, DESCRIPTION_HASH, HASH_SIZE),
         expiry_s=_number(found, EXPIRY, default=3600),
@@ -98,8 +109,9 @@ def decode_fields(groups: list[int]) -> tuple[Fields, bytes | None]:
         min_final_cltv_expiry_delta=_number(found, MIN_FINAL_CLTV_EXPIRY_DELTA, default=18),
         fallbacks=tuple(f for data in found.get(FALLBACK, ()) if (f := _fallback(data)) is not None),
         route_hints=tuple(_route_hint(data) for data in found.get(ROUTE_HINT, ())),
-        features=_features(found),
+        features=_features(found, is_blinded=bool(paths)),
         payment_metadata=_first_bytes(found, PAYMENT_METADATA),
+        blinded_paths=paths,
     )
     # BOLT 11, tagged fields: exactly one of `d` and `h`
     if (fields.description is None) == (fields.description_hash is None):  # bolt11.reading.description
@@ -109,7 +121,7 @@ def decode_fields(groups: list[int]) -> tuple[Fields, bytes | None]:
 
 def encode_fields(fields: Fields) -> list[int]:
     """The groups of all fields; what has its default value is left out."""
-    out = _tagged(PAYMENT_SECRET, _groups(fields.payment_secret))
+    out = [] if fields.blinded_paths else _tagged(PAYMENT_SECRET, _groups(fields.payment_secret))
     out += _tagged(PAYMENT_HASH, _groups(fields.payment_hash))
     if fields.description is not None:
         out += _tagged(DESCRIPTION, _groups(fields.description.encode()))
@@ -125,22 +137,23 @@ def encode_fields(fields: Fields) -> list[int]:
         out += _tagged(FALLBACK, [fallback.version, *_groups(fallback.program)])
     for hint in fields.route_hints:
         out += _tagged(ROUTE_HINT, _groups(b"".join(_hint_hop_bytes(hop) for hop in hint)))
+    for path in fields.blinded_paths:
+        out += _tagged(BLINDED_PATH, _groups(encode_path(path)))
     if fields.features.bits:  # bolt11.fields.no_features
         out += _tagged(FEATURES, _minimal(fields.features.bits))
     return out
 
 
-def _refuse_other_kinds(found: dict[int, list[list[int]]]) -> None:
-    """Before anything else, since a blinded invoice would be refused for its missing payment secret."""
-    bits = integer(found[FEATURES][0]) if FEATURES in found else 0
-    if bits >> BLINDED_PATHS_REQUIRED & 1 or (BLINDED_PATH in found and PAYMENT_SECRET not in found):
-        raise MalformedMessage(
-            "is an invoice with blinded paths, which this node cannot pay; ask the payee for one without"
-        )
-    if bits >> AMP_REQUIRED & 1:
-        raise MalformedMessage(
-            "is an AMP invoice, which this node cannot pay; ask the payee for one without AMP"
-        )
+def _blinded_paths(found: dict[int, list[list[int]]], bits: int) -> tuple[PaymentPath, ...]:
+    """BLIP 39. In an invoice that can be paid without them, the field is skipped like any unknown one."""
+    is_required = bits >> BLINDED_PATHS_REQUIRED & 1
+    if not is_required and (PAYMENT_SECRET in found or BLINDED_PATH not in found):
+        return ()
+    if BLINDED_PATH not in found:
+        raise MalformedMessage("requires blinded paths, and has none; ask the payee for a new invoice")
+    if ROUTE_HINT in found:
+        raise MalformedMessage("has both blinded paths and route hints; ask the payee for a new invoice")
+    return tuple(decode_path(_bytes(data)) for data in found[BLINDED_PATH])
 
 
 def _split(groups: list[int]) -> Iterator[tuple[int, list[int]]]:
@@ -190,17 +203,17 @@ def _number(found: dict[int, list[list[int]]], tag: int, default: int) -> int:
     return integer(data)
 
 
-def _features(found: dict[int, list[list[int]]]) -> Features:
+def _features(found: dict[int, list[list[int]]], *, is_blinded: bool) -> Features:
     data = found[FEATURES][0] if FEATURES in found else []
     if data[:1] == [0]:  # bolt11.reading.minimal
         raise MalformedMessage("features are not minimal")
     features = Features(integer(data))
     # BOLT 11, `9`: unknown even bits and missing dependencies forbid the payment
-    unknown = features.unknown_even(UNDERSTOOD)
+    unknown = features.unknown_even(UNDERSTOOD | OF_BLINDED_PATHS if is_blinded else UNDERSTOOD)
     if unknown:
         # bolt11.reading.features
         raise MalformedMessage(f"requires feature {unknown[0]}, which we do not know")
-    if features.missing_dependencies():  # bolt11.reading.dependencies
+    if not is_blinded and features.missing_dependencies():  # bolt11.reading.dependencies
         raise MalformedMessage("has a feature without another that it depends on")
     return features
 

@@ -1,10 +1,13 @@
 """What a user asks to be paid, checked and turned into a Payment."""
 
+from collections.abc import Sequence
+
 from msgspec import Struct
 
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_FINAL_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Invalid, Refused
+from node.payment.blinded import PaymentPath
 from node.payment.invoice import HintHop, Invoice
 from node.payment.route import Route
 from node.payment.send import MAX_SENT_PARTS, Payment
@@ -15,6 +18,7 @@ BLOCK_MARGIN = 3  # blocks that may come while an HTLC is under way, or that the
 # What an invoice of ours may have as its min_final_cltv_expiry_delta; above it, we pay no invoice either.
 FINAL_BLOCKS = range(MIN_FINAL_BLOCKS, MAX_EXPIRY_BLOCKS - BLOCK_MARGIN + 1)
 KEYSEND_EXPIRY_DELTA = 40  # nobody told us the payee's: more than the defaults in use
+BLINDED_MARGIN = 1  # a blinded path has a latest expiry, and its payee includes a margin
 MAX_OVERPAYMENT = 2  # BOLT 4, failure messages: a payee refuses more than twice its amount
 
 
@@ -63,6 +67,7 @@ def pay_invoice(
     if not invoice.features.supports(Feature.BASIC_MPP):
         # bolt4.parts.single, bolt11.reading.single
         max_parts = 1  # BOLT 11, feature bits
+    paths = invoice.blinded_paths
     return Payment(
         payment_hash=invoice.payment_hash,
         source=source,
@@ -71,14 +76,53 @@ def pay_invoice(
         max_fee_msat=max_fee_msat,
         max_parts=max_parts,
         deadline_s=deadline_s,
-        final_expiry_delta=_expiry_delta(invoice.min_final_cltv_expiry_delta, extra_expiry_delta),
-        payment_secret=invoice.payment_secret,  # bolt4.payload.recipient, bolt11.reading.secret
+        # bLIP 39: the paths include the final delta, and LND's may leave no room for a block more
+        final_expiry_delta=0
+        if paths
+        else _expiry_delta(invoice.min_final_cltv_expiry_delta, extra_expiry_delta),
+        blinded_paths=paths,
+        payment_secret=invoice.payment_secret or None,  # bolt4.payload.recipient, bolt11.reading.secret
         payment_metadata=invoice.payment_metadata,  # bolt11.reading.metadata
         begun_s=now_s,
         route_hints=((last.hop,),) if last else invoice.route_hints,
         last_channel=last.channel_id if last else b"",
         first_channels=first_channels,
         description=invoice.description or "",
+    )
+
+
+def pay_blinded(
+    paths: Sequence[PaymentPath],
+    *,
+    source: bytes,
+    destination: bytes,
+    payment_hash: bytes,
+    amount_msat: int,
+    max_fee_msat: int,
+    max_parts: int,
+    now_s: float,
+    deadline_s: float,
+    description: str = "",
+) -> Payment:
+    """A payment over blinded paths; `destination` is only shown. Raises Refused.
+
+    Which paths can be used is decided when it begins (`blinded_order`).
+    """
+    _check_positive(amount_msat)
+    if not paths:
+        raise Invalid("invoice: has no blinded path; ask the payee for a new one")
+    return Payment(
+        payment_hash=payment_hash,
+        source=source,
+        destination=destination,
+        amount_msat=amount_msat,
+        max_fee_msat=max_fee_msat,
+        max_parts=max_parts,
+        deadline_s=deadline_s,
+        final_expiry_delta=BLINDED_MARGIN,
+        begun_s=now_s,
+        description=description,
+        blinded_paths=tuple(paths),
     )
 
 

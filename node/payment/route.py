@@ -20,6 +20,7 @@ __all__ = [
     "build_onion",
     "direction",
     "fee_msat",
+    "forwarding_payloads",
     "session_key",
 ]
 
@@ -63,12 +64,12 @@ def build_onion(
 ) -> Onion:
     """Raises Refused where the payloads do not fit into an onion."""
     last = encode_final(_final(route[-1], height, final), final.custom_records)
-    payloads = [*map(encode_tlvs, _forwarding(route, height)), last]
+    payloads = [*map(encode_tlvs, forwarding_payloads(route, height)), last]
     hops = [(hop.node_id, payload) for hop, payload in zip(route, payloads, strict=True)]
     return Onion(*sphinx.build(session_key, hops, payment_hash))
 
 
-def _forwarding(route: Sequence[Hop], height: int) -> list[HopPayload]:
+def forwarding_payloads(route: Sequence[Hop], height: int) -> list[HopPayload]:
     """Every hop but the last reads of the HTLC that it is to offer."""
     return [
         HopPayload(

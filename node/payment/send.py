@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Refused
-from node.payment import blame, route
+from node.payment import blame, blinded, blinded_blame, route
 from node.payment.attempts import MAX_FAILURE_BYTES, UNREADABLE, Attempt, AttemptFailure, with_attempt
 from node.payment.blame import ChannelDirection, Observation, OnionFailure, Verdict
 from node.payment.custom_records import CustomRecords
@@ -132,6 +132,7 @@ class Payment(Struct, frozen=True, kw_only=True):
     is_deleted: bool = False  # from the lists; what remains is for the accounts, and against paying twice
     offer_id: bytes = b""  # of the BOLT 12 offer that it pays
     bolt12: str = ""  # that offer's invoice
+    blinded_paths: tuple[blinded.PaymentPath, ...] = ()  # the only ways to the payee
 
     @property
     def ended_s(self) -> float | None:
@@ -349,6 +350,7 @@ def erased(payment: Payment) -> Payment:
         attempts=(),
         route=(),
         route_hints=(),
+        blinded_paths=(),
         bolt11="",
         bolt12="",
         custom_records=(),
@@ -383,12 +385,12 @@ def _find_routes(payment: Payment, max_parts: int) -> FindRoutes:
     amount_msat = min(payment.missing_msat, payment.constraints.max_part_msat or payment.missing_msat)
     later_parts = (payment.missing_msat - 1) // amount_msat
     return FindRoutes(
-        destination=payment.destination,
+        destination=blinded.PAYEE if payment.blinded_paths else payment.destination,
         amount_msat=amount_msat,  # bolt4.parts.enough
         max_fee_msat=payment.max_fee_msat - payment.fee_msat,
         max_parts=max(1, max_parts - later_parts),
         final_expiry_delta=payment.final_expiry_delta,
-        route_hints=payment.route_hints,
+        route_hints=(*payment.route_hints, *map(_as_hint, payment.blinded_paths)),
         excluded_channels=payment.excluded_channels,
         excluded_nodes=payment.excluded_nodes,
         shortfalls=payment.shortfalls,
@@ -396,6 +398,12 @@ def _find_routes(payment: Payment, max_parts: int) -> FindRoutes:
         route=payment.route,
         constraints=payment.constraints,
     )
+
+
+def _as_hint(found: blinded.PaymentPath) -> tuple[HintHop]:
+    info = found.info
+    fees = info.fee_base_msat, info.fee_proportional_millionths
+    return (HintHop(found.path.first_node_id, found.short_channel_id, *fees, info.cltv_expiry_delta),)
 
 
 def _send(payment: Payment, event: RoutesFound) -> Step:
@@ -495,7 +503,12 @@ def _add_part(payment: Payment, found: Route, event: RoutesFound | AddPart) -> t
     part_id = payment.sent_parts
     final = _final_payload(payment)
     session_key = route.session_key(event.entropy, part_id)
-    onion = route.build_onion(found, event.height, payment.payment_hash, final, session_key)
+    if paths := payment.blinded_paths:
+        onion = blinded.build_onion(
+            found, paths, event.height, payment.payment_hash, final.total_msat, session_key
+        )
+    else:
+        onion = route.build_onion(found, event.height, payment.payment_hash, final, session_key)
     first_channel = event.short_channel_ids.get(found[0].short_channel_id, 0)
     part = Part(part_id, found, onion.shared_secrets, event.height, event.now_s, first_channel)
     send = SendPart(
@@ -589,6 +602,8 @@ def _record(payment: Payment, attempt: Attempt) -> Payment:
 
 def _judge(payment: Payment, part: Part, event: PartFailed) -> Verdict:
     match event.failure:
+        case ReturnPacket(reason=packet) if blinded.is_blinded(part.route):
+            return blinded_blame.judge(part.route, payment.source, part.shared_secrets, packet)
         case ReturnPacket(reason=packet):
             return blame.judge(part.route, payment.source, part.shared_secrets, packet)
         case MalformedOnion(failure_code=code):

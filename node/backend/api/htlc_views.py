@@ -1,11 +1,14 @@
 """What the API shows of the single HTLCs of payments, invoices and forwards."""
 
+from msgspec.structs import replace
+
 from node.backend.api import views
 from node.backend.api.views import View
 from node.backend.books.htlc_events import HtlcEvent
 from node.backend.channels.channels import Channels
 from node.payment import send
 from node.payment.attempts import Attempt
+from node.payment.blinded import is_blinded
 from node.payment.route import Route, fee_msat
 from node.wire.ids import ChannelId
 
@@ -18,7 +21,7 @@ def route(value: Route, height: int) -> View:
         "hops": [
             {
                 "node_id": hop.node_id.hex(),
-                "short_channel_id": views.short_channel_id(hop.short_channel_id),
+                "short_channel_id": views.short_channel_id(hop.short_channel_id or None),
                 "amount_msat": hop.amount_msat,
                 "cltv_expiry": height + hop.expiry_delta,
                 "fee_msat": hop.amount_msat - next_msat,
@@ -50,11 +53,18 @@ def _attempt(payment: send.Payment, attempt: Attempt, status: str) -> View:
         "status": status,
         "begun_s": attempt.begun_s,
         "ended_s": None if status == "running" else attempt.ended_s,
-        **route(attempt.route, attempt.height),
+        **route(_shown(payment, attempt.route), attempt.height),
         "onion_failure": None if failure is None else failure.name,
         "failed_hop": None if failure is None else failure.hop,
         "failure_message": None if failure is None else failure.message.hex(),
     }
+
+
+def _shown(payment: send.Payment, value: Route) -> Route:
+    """A blinded path is one hop to the payee, without a channel."""
+    if not is_blinded(value):
+        return value
+    return (*value[:-1], replace(value[-1], node_id=payment.destination, short_channel_id=0))
 
 
 def htlc_event(event: HtlcEvent, channels: Channels) -> View:

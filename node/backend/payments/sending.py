@@ -115,6 +115,7 @@ class Sending:
         pathfinder: Pathfinder,
         channel_of: Callable[[int], ChannelId | None],
         short_channel_id: Callable[[int], int] = lambda alias: alias,
+        with_usable_paths: Callable[[send.Payment], send.Payment] = lambda payment: payment,
     ) -> None:
         """`channel_of`: the channel behind a short_channel_id or an alias. `short_channel_id`: that of an alias."""
         self._runtime = runtime
@@ -125,6 +126,7 @@ class Sending:
         self._pathfinder = pathfinder
         self._channel_of = channel_of
         self._short_channel_id = short_channel_id
+        self._with_usable_paths = with_usable_paths
         self._running: dict[bytes, Outgoing] = {}
         self._ended: dict[bytes, send.Payment] = {}
         self._asked: dict[bytes, asyncio.Event] = {}  # hashes about to begin; set once that is decided
@@ -194,6 +196,8 @@ class Sending:
                 f"{MAX_RUNNING} payments are in flight, which is the limit; retry when some have ended",
                 error_code=ErrorCode.LIMIT_REACHED,
             )
+        if payment.blinded_paths:
+            payment = self._with_usable_paths(payment)
         if failed is not None:
             payment = msgspec.structs.replace(payment, closed_parts=failed.closed_parts)
         payment = msgspec.structs.replace(payment, index=self._books.numbers.draw())

@@ -10,16 +10,16 @@ from node.backend.store.journal import Journal
 from node.errors import ErrorCode, MalformedMessage, Refused
 from node.link import frames
 from node.link.messages import ONIONS
-from node.payment.blinded_path import next_path_key, open_hop, unblind
+from node.payment.blinded_path import unblind
 from node.payment.onion_messages import (
     Delivered,
     Onward,
     build_message,
     extended,
-    next_hop,
     open_message,
     path_over,
 )
+from node.payment.path_entry import MAX_OWN_HOPS, entered
 from node.runtime import logs
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.onion_budget import OnionBudget, PeerRates
@@ -31,8 +31,7 @@ from node.wire.ids import NodeId
 
 MAX_WAITING = 512  # messages that are not opened yet: 32 MB at most
 PER_TURN = 2  # opened in one turn of the loop: under a millisecond
-MAX_OWN_HOPS = 4  # in a row: each costs us as much as a message
-MAX_REPLY_HOPS = 20  # of a stranger's path: likewise
+MAX_REPLY_HOPS = 20  # of a stranger's path: each costs us as much as a message
 MAX_AHEAD_BYTES = 128 * 1024  # unwritten, to a frontend or a peer
 RETURN_POLL_S = 0.1
 CAUSES = (
@@ -67,7 +66,7 @@ class Messenger:
         self._journal = journal
         self._secret = node_secret
         self._node_id = node_id
-        self._ways = ways
+        self.ways = ways
         self._handlers: dict[int, Handler] = {}
         self._waiting = deque[tuple[bytes, bytes]]()  # from whom, what
         per_peer = limits.onion_messages_per_s_per_peer
@@ -87,7 +86,7 @@ class Messenger:
         """At least one. They name nodes only, so they outlive sessions, frontends and this backend."""
         return tuple(
             path_over(self._runtime.entropy(32), list(dict.fromkeys((first, self._node_id))), path_id)
-            for first in self._ways.introduction_nodes(count, lasting=lasting)
+            for first in self.ways.introduction_nodes(count, lasting=lasting)
         )
 
     def blinded_secret(self, path_key: bytes) -> bytes:
@@ -115,7 +114,7 @@ class Messenger:
         """
         path = to if isinstance(to, BlindedPath) else self._path_to(to)
         path = self._after_us(path)
-        first, ways = path.first_node_id, self._ways
+        first, ways = path.first_node_id, self.ways
         while ways.is_expected(first):  # noqa: ASYNC110 - for seconds at most, after its frontend was lost
             await asyncio.sleep(RETURN_POLL_S)
         is_direct = self._is_at_hand(first) and (attempt == 0 or ways.has_channel(first))
@@ -142,7 +141,7 @@ class Messenger:
         if len(path.hops) > MAX_REPLY_HOPS:
             raise Refused(f"the reply path has more than {MAX_REPLY_HOPS} hops")
         path = self._after_us(path)  # bolt4.messages.reply
-        first, ways = path.first_node_id, self._ways
+        first, ways = path.first_node_id, self.ways
         relays = () if self._is_at_hand(first) else ways.relays_to(first, is_reply=True)
         if relays is not None:
             self._start(relays, path, number, content, reply_path)
@@ -166,27 +165,10 @@ class Messenger:
             raise Refused(f"{node_id.hex()} is not a node id", error_code=ErrorCode.NO_ROUTE) from None
 
     def _after_us(self, path: BlindedPath) -> BlindedPath:
-        """The path from its first node that is not us, given by its id; or our last hop. Raises Refused."""
-        named = path.first_channel
-        first = path.first_node_id if named is None else self._ways.end_of(*named)
-        for _ in range(MAX_OWN_HOPS):
-            if first is None:
-                break
-            if first != self._node_id or len(path.hops) == 1:
-                return BlindedPath(first, path.first_path_key, path.hops)
-            try:
-                unblinded = unblind(self._secret, path.first_path_key)
-                data = open_hop(unblinded, path.hops[0].encrypted_recipient_data)
-                first = self._node_behind(next_hop(data))
-            except MalformedMessage as error:
-                raise Refused(
-                    f"the blinded path is invalid: {error}", error_code=ErrorCode.NO_ROUTE
-                ) from error
-            path = BlindedPath(self._node_id, next_path_key(unblinded, data), path.hops[1:])
-        raise Refused("the blinded path leads to no known node or channel", error_code=ErrorCode.NO_ROUTE)
+        return entered(path, self._node_id, self._secret, self.ways)[0]
 
     def _is_at_hand(self, node_id: bytes) -> bool:
-        return node_id == self._node_id or self._ways.session_of(node_id) is not None
+        return node_id == self._node_id or self.ways.session_of(node_id) is not None
 
     def _start(
         self,
@@ -201,7 +183,7 @@ class Messenger:
         message = build_message(entropy(32), whole, number, content, reply_path)
         if whole.first_node_id == self._node_id:
             self._enqueue(self._node_id, encode(message))
-        elif (session := self._ways.session_of(whole.first_node_id)) is None:
+        elif (session := self.ways.session_of(whole.first_node_id)) is None:
             raise Refused(f"peer {whole.first_node_id.hex()} has disconnected", error_code=ErrorCode.NO_ROUTE)
         elif not self._write(session, message):
             return
@@ -223,7 +205,7 @@ class Messenger:
     def receive(self, session: Session, raw: bytes) -> None:
         cause = ""
         if ONIONS not in session.link.capabilities:
-            is_stranger = not self._ways.has_channel(session.node_id)
+            is_stranger = not self.ways.has_channel(session.node_id)
             now_s = self._runtime.monotonic()
             cause = self._budget.refusal(session.node_id, len(raw), now_s, is_stranger=is_stranger)
         if cause:
@@ -274,19 +256,17 @@ class Messenger:
         self.handled["received"] += 1
 
     def _relay(self, sender: bytes, onward: Onward) -> None:
-        peer = self._node_behind(onward.next_hop)
+        hop = onward.next_hop
+        peer = hop if isinstance(hop, bytes) else self.ways.peer_behind(hop)
         size = len(onward.message.onion_message_packet)
         if peer == sender:  # one message could bounce between two nodes hundreds of times
             self._drop("echo")
-        elif peer is None or (session := self._ways.session_of(peer)) is None:
+        elif peer is None or (session := self.ways.session_of(peer)) is None:
             self._drop("no_next_peer")
         elif self._onward.spend(peer, size, self._runtime.monotonic()) is None:
             self._drop("next_peer_rate")
         elif self._write(session, onward.message):  # bolt4.messages.forward
             self.handled["relayed"] += 1
-
-    def _node_behind(self, hop: bytes | int) -> bytes | None:
-        return hop if isinstance(hop, bytes) else self._ways.peer_behind(hop)
 
     def _drop(self, cause: str, error: Exception | None = None) -> None:
         self.dropped[cause] += 1

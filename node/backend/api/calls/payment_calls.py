@@ -245,6 +245,7 @@ class PaymentCalls(Calls):
             "expires_at_s": invoice.expires_at_s,
             "min_final_cltv_expiry_delta": invoice.min_final_cltv_expiry_delta,
             "route_hints": len(invoice.route_hints),
+            "blinded_paths": len(invoice.blinded_paths),
         }
 
     async def graph(self) -> View:

@@ -1,0 +1,30 @@
+"""What a failed part over a blinded path teaches. Inside the path, all failures look alike."""
+
+from node.crypto.failures import unwrap_failure
+from node.payment import blame
+from node.payment.blame import Observation, OnionFailure, Verdict
+from node.payment.route import Route
+from node.wire.bolt4 import FAILURES, InvalidOnionBlinding
+
+
+def judge(route: Route, source: bytes, shared_secrets: tuple[bytes, ...], packet: bytes) -> Verdict:
+    """A path may have lacked only the balance: it is tried once more, for less."""
+    public = route[:-1]
+    found = unwrap_failure(shared_secrets, packet)
+    if found is None or found[0] < len(public) - 1:
+        return blame.judge(route, source, shared_secrets[: len(public)], packet)
+    code = int.from_bytes(found[1][:2], "big")
+    if len(shared_secrets) == len(public) and code != InvalidOnionBlinding.number:
+        return blame.judge(public, source, shared_secrets, packet)  # the introduction node is the payee
+    *before, path = blame.channels_of(route, source)
+    passed = (
+        Observation(each, hop.amount_msat, succeeded=True) for each, hop in zip(before, public, strict=True)
+    )
+    name = FAILURES[code].name if code in FAILURES else "unknown"
+    return Verdict(
+        reason=f"blinded path from {public[-1].node_id.hex()}: {name}",
+        suspect=path,
+        observations=(*passed, Observation(path, route[-1].amount_msat, succeeded=False)),
+        onion_failure=OnionFailure(name, len(public)),
+        message=found[1],
+    )
