@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 
+from node.crypto.keys import public_key
 from node.peer.connection import NoiseConnection
 from node.peer.handshake import Initiator
 from node.runtime.addresses import split_address
@@ -16,7 +17,9 @@ class PeerSocket:
     """`open` it, then `greet`."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, node_id: bytes) -> None:
-        self.noise = NoiseConnection(Initiator(secrets.token_bytes(32), secrets.token_bytes(32), node_id))
+        secret = secrets.token_bytes(32)
+        self.own_id = public_key(secret)
+        self.noise = NoiseConnection(Initiator(secret, secrets.token_bytes(32), node_id))
         self._reader = reader
         self._writer = writer
 
@@ -38,7 +41,10 @@ class PeerSocket:
         return messages[0]
 
     def send(self, message: Message) -> None:
-        self.noise.send([encode(message)])
+        self.send_raw([encode(message)])
+
+    def send_raw(self, messages: list[bytes]) -> None:
+        self.noise.send(messages)
         self._writer.write(self.noise.data_to_send())
 
     async def read(self) -> bytes:

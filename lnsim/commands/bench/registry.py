@@ -12,6 +12,7 @@ from lnsim.commands.bench import (
     forwards,
     frontend,
     link,
+    onion_flood,
     onion_replay,
     primitives,
     relay,
@@ -98,6 +99,12 @@ BENCHMARKS = {
             "payments through the cluster, by number in flight",
             forwards.run,
             (Goal(("1", "p50_ms"), at_most=40.0), Goal(("100", "backend_cpu_ms"), at_most=1.5)),
+        ),
+        Benchmark(
+            "onion_flood",
+            "forwards during a flood of onion messages, against none",
+            onion_flood.run,
+            (Goal(("slowdown",), at_most=0.1),),
         ),
         Benchmark(
             "onion_replay",

@@ -163,6 +163,15 @@ def test_tls_against_unix_sockets(plan, monkeypatch):
 
 
 @pytest.mark.e2e
+def test_forwards_under_a_flood_of_onion_messages(plan, monkeypatch):
+    monkeypatch.setattr("lnsim.commands.bench.onion_flood.TURNS", 1)
+    monkeypatch.setattr("lnsim.commands.bench.onion_flood.IN_FLIGHT", 3)
+    figures = BENCHMARKS["onion_flood"].run(replace(plan, seconds=1.0))
+    assert figures["offered_per_s"] >= figures["relayed_per_s"] > 0
+    assert figures["slowdown"] == pytest.approx(1 - figures["flooded_per_s"] / figures["quiet_per_s"])
+
+
+@pytest.mark.e2e
 def test_relay(plan):
     figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.2, loads=(Load(1, 1), Load(2, 21))))
     assert figures.keys() == {"lnsim"}
@@ -217,6 +226,7 @@ def test_every_benchmark_is_tested():
         "crowd",
         "forwards",
         "history",
+        "onion_flood",
         "onion_replay",
         "relay",
         "store",
