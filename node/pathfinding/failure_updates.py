@@ -8,6 +8,7 @@ from node.gossip import raw as gossip
 from node.gossip.graph import Graph
 from node.gossip.validation import is_signed_by
 from node.pathfinding.topology import Topology
+from node.pathfinding.work import Work
 
 MAX_CLAIMS = 1_000  # any node on a route can make one for each attempt of ours
 
@@ -37,15 +38,17 @@ class Claims:
             del self._updates[next(iter(self._updates))]
         self._topology.update(raw)  # bolt4.blame.update
 
-    def refresh(self, now_s: float) -> None:
+    def refreshing(self, now_s: float) -> Work[None]:
         """Before a search: a topology that was rebuilt knows of the graph alone."""
-        self._topology.refresh(now_s)
+        yield from self._topology.refreshing(now_s)
         if self._topology.version == self._written_in:
             return
         self._written_in = self._topology.version
-        for key, raw in self._updates.items():
+        for key, raw in list(self._updates.items()):
+            yield 40
             channel = self._graph.channels.get(key[0])
-            if channel is not None and self._is_news(key, raw, channel.node_id(key[1])):
+            is_current = self._updates.get(key) is raw
+            if channel is not None and is_current and self._is_news(key, raw, channel.node_id(key[1])):
                 self._topology.update(raw)
 
     def terms(self, short_channel_id: int, node_id: bytes, target: bytes) -> gossip.UpdateFields | None:

@@ -1,112 +1,217 @@
-"""What past payments showed about channels' balances: bounds per direction, fading with time.
+"""The scorer: what past payments showed about balances and nodes, and the chance that an HTLC passes.
 
-A payment that passed says "at least so much", one that failed says "less than that". Both fade by half every few
-hours, towards knowing nothing but the capacity.
+A balance is drawn from a prior that favours the two ends of a channel, and is cut to what was seen: an HTLC that passed
+is a lower bound, one that failed an upper bound, and one that settled has moved the balance. All of it fades.
 """
+
+from collections.abc import Iterable, Sequence
+from math import inf
+from typing import NamedTuple, assert_never
 
 import numpy as np
 
+from node.pathfinding.observations import HoldTime, Lesson, NodeFailure, Observation, Outage, Settlement
+from node.pathfinding.records import Records
 from node.pathfinding.topology import MAX_ID, Floats, Ints, Topology
 
-HALF_LIFE_S = 6 * 3600.0
-MAX_ENTRIES = 50_000  # about half the edges of the public network; the oldest half makes room for more
+HALF_LIFE_S = 3600.0
+MAX_ENTRIES = 20_000  # directions of channels
+MAX_NODES = 5_000
+
+UNIFORM_SHARE = 0.5  # of the prior; the rest is bimodal
+STUCK_SHARE = 0.01  # of channels, which fail for any amount
+TRUST = 0.995  # in an upper bound that was just seen
+MIN_CHANCE = 1e-4  # nothing that we remember rules a channel out: it may be the only way
+
+OFFLINE = 0.05  # the chance for a node of which nothing is known
+OFFLINE_IF_SEEN = 0.002
+OFFLINE_AT_MOST = 0.99  # its neighbours may lie
+BROKEN = 0.01  # the chance of unknown_next_peer for a channel to a node that is online
+HOLD_WEIGHT = 0.3  # of the newest hold time in a node's average
+
+_KEY = np.dtype([("id", ">u8"), ("direction", "u1")])
+
+
+class _Balance(NamedTuple):
+    lower_msat: float = 0.0
+    moved_msat: float = 0.0  # by our payments, out of this side; the prior is of the balance before that
+    seen_s: float = 0.0  # of these two
+    upper_msat: float = inf
+    failed_s: float = 0.0  # of the upper bound
+
+
+class _Node(NamedTuple):
+    offline: float = OFFLINE
+    hold_s: float = 0.0
+    seen_s: float = 0.0
 
 
 class Liquidity:
-    """Bounds by (short_channel_id, direction), kept as arrays since every search looks at all of them."""
+    """Mutable. `balances` and `nodes` are all that it knows, so whoever stores them can restore it."""
 
     def __init__(self) -> None:
-        # short_channel_ids come from invoices too, and the hashes of ints are not seeded: keys are bytes
-        self._entry: dict[bytes, int] = {}
-        self._ids: Ints = np.zeros(64, np.int64)
-        self._directions: Ints = np.zeros(64, np.int64)
-        self._lower_msat: Floats = np.zeros(64)
-        self._upper_msat: Floats = np.full(64, np.inf)
-        self._seen_s: Floats = np.zeros(64)
-        self._positions: Ints = np.zeros(0, np.int64)
-        self._positions_of: tuple[Topology, int, int] | None = None
+        self.balances = Records(_Balance(), MAX_ENTRIES, _edges)
+        self.nodes = Records(_Node(), MAX_NODES, _nodes)
 
     def __len__(self) -> int:
-        return len(self._entry)
+        return len(self.balances)
+
+    def learn(self, topology: Topology, lessons: Iterable[Lesson], now_s: float) -> None:
+        for lesson in lessons:
+            match lesson:
+                case Observation(channel, amount_msat, True):
+                    self._passed(topology, channel.short_channel_id, channel.direction, amount_msat, now_s)
+                case Observation():
+                    self._lacked(topology, lesson, now_s)
+                case Settlement(channel, amount_msat):
+                    self._passed(topology, channel.short_channel_id, channel.direction, amount_msat, now_s)
+                    self._move(channel.short_channel_id, channel.direction, amount_msat, now_s)
+                    self._move(channel.short_channel_id, 1 - channel.direction, -amount_msat, now_s)
+                case Outage(channel, unreachable):
+                    self.observe(channel.short_channel_id, channel.direction, 1, now_s, succeeded=False)
+                    if unreachable is not None:
+                        self._missed(unreachable, now_s)
+                case NodeFailure(node_id):
+                    self.nodes.put(node_id, self._node(node_id, now_s)._replace(offline=OFFLINE_AT_MOST))
+                case HoldTime(node_id, hold_s):
+                    node = self._node(node_id, now_s)
+                    self.nodes.put(
+                        node_id, node._replace(hold_s=node.hold_s + HOLD_WEIGHT * (hold_s - node.hold_s))
+                    )
+                case _:
+                    assert_never(lesson)
 
     def observe(
         self, short_channel_id: int, direction: int, amount_msat: int, now_s: float, *, succeeded: bool
     ) -> None:
-        """A part of this amount went through this channel, or failed there for lack of balance."""
-        self._bound(short_channel_id, direction, amount_msat, now_s, succeeded)
+        """An HTLC of this amount went through this channel, or failed there for lack of balance."""
+        key = _key(short_channel_id, direction)
+        lower, moved, _, upper, failed_s = self._balance(key, now_s)
         if succeeded:
-            # what passed lies on the other side now
-            self._bound(short_channel_id, 1 - direction, amount_msat, now_s, True)
+            lower = max(lower, amount_msat)
+            upper = upper if upper >= lower else inf
+        else:
+            if amount_msat <= upper or _weight(now_s - failed_s) < 0.5:
+                upper, failed_s = amount_msat - 1, now_s
+            lower = lower if lower <= upper else 0.0  # others have used the channel since
+        self.balances.put(key, (lower, moved, now_s, upper, failed_s))
 
     def believe(
         self, short_channel_id: int, direction: int, bounds_msat: tuple[float, float], at_s: float
     ) -> None:
         """Replace what is known with the bounds that somebody else saw at that time."""
-        entry = self._entry_of(short_channel_id, direction)
-        (self._lower_msat[entry], self._upper_msat[entry]), self._seen_s[entry] = bounds_msat, at_s
+        self.balances.put(
+            _key(short_channel_id, direction), (bounds_msat[0], 0.0, at_s, bounds_msat[1], at_s)
+        )
 
-    def bounds(self, topology: Topology, now_s: float) -> tuple[Floats, Floats]:
-        """(at least, at most) msat that each edge of the topology can forward, as believed now."""
-        lower, upper = np.zeros(len(topology.source)), topology.capacity_msat.copy()
-        count = len(self._entry)
-        positions = self._positions_in(topology)
-        here = positions >= 0
-        at = positions[here]
-        weight = 0.5 ** ((now_s - self._seen_s[:count][here]) / HALF_LIFE_S)
-        capacity = topology.capacity_msat[at]
-        lower[at] = np.minimum(self._lower_msat[:count][here] * weight, capacity)
-        known = np.minimum(self._upper_msat[:count][here], capacity)
-        upper[at] = np.maximum(capacity - (capacity - known) * weight, lower[at])  # bolt4.blame.restored
-        return lower, upper
+    def edge_rows(self, topology: Topology) -> Ints:
+        """For `chances`; 0 where nothing is known."""
+        return self.balances.rows_in(topology, len(topology.source))
 
-    def _bound(
-        self, short_channel_id: int, direction: int, amount_msat: int, now_s: float, succeeded: bool
+    def row(self, short_channel_id: int, direction: int) -> int:
+        return self.balances.row(_key(short_channel_id, direction))
+
+    def carried_msat(self, row: int) -> float:
+        """What a channel is known to have carried, which it must be larger than."""
+        lower, moved, *_ = self.balances.values[row].tolist()
+        return float(lower + abs(moved))
+
+    def chances(
+        self, rows: Ints, capacity_msat: Floats, held_msat: Floats, amount_msat: Floats | float, now_s: float
+    ) -> Floats:
+        """That channels have the balance for an amount, besides what HTLCs hold in them. The arguments broadcast."""
+        values = self.balances.values[rows]
+        lower, moved, seen_s, upper, failed_s = (
+            values[..., column] for column in range(len(_Balance._fields))
+        )
+        weight = 0.5 ** (np.maximum(now_s - seen_s, 0.0) / HALF_LIFE_S)  # bolt4.blame.restored
+        trust = TRUST * 0.5 ** (np.maximum(now_s - failed_s, 0.0) / HALF_LIFE_S)
+        moved, capacity = moved * weight, np.maximum(capacity_msat, 1.0)
+        lower, needed = np.maximum(lower * weight, held_msat), held_msat + amount_msat
+        above_lower = prior((lower + moved) / capacity) + STUCK_SHARE * (lower + moved == 0)
+        above_needed, above_upper = prior((needed + moved) / capacity), prior((upper + moved) / capacity)
+        bounded = np.maximum(above_needed - above_upper, 0.0) / np.maximum(above_lower - above_upper, 1e-12)
+        unbounded = above_needed / np.maximum(above_lower, 1e-12)
+        chances = np.where(needed <= lower, 1.0, trust * bounded + (1 - trust) * unbounded)
+        found: Floats = np.minimum(np.maximum(chances, MIN_CHANCE), 1.0)
+        return found
+
+    def node_outlook(self, topology: Topology, now_s: float) -> tuple[Floats, Floats]:
+        """For each node the chance that it is online, and the seconds that it is expected to hold an HTLC."""
+        rows = self.nodes.rows_in(topology, len(topology.node_ids))
+        offline, hold_s, seen_s = self.nodes.values[: len(self.nodes) + 1].T
+        weight = 0.5 ** (np.maximum(now_s - seen_s, 0.0) / HALF_LIFE_S)
+        return (1 - OFFLINE - (offline - OFFLINE) * weight)[rows], (hold_s * weight)[rows]
+
+    def online(self, node_id: bytes, now_s: float) -> float:
+        return 1 - self._node(node_id, now_s).offline
+
+    def _passed(
+        self, topology: Topology, short_channel_id: int, direction: int, amount_msat: int, now_s: float
     ) -> None:
-        entry = self._entry_of(short_channel_id, direction)
-        age_s = now_s - self._seen_s[entry]
-        lower = self._lower_msat[entry] * 0.5 ** (age_s / HALF_LIFE_S)
-        upper = self._upper_msat[entry] if age_s < 2 * HALF_LIFE_S else np.inf
-        if succeeded:
-            lower = max(lower, amount_msat)
-            upper = upper if upper >= lower else np.inf
-        else:
-            upper = min(upper, amount_msat - 1)
-            lower = min(lower, upper)
-        self._lower_msat[entry], self._upper_msat[entry], self._seen_s[entry] = lower, upper, now_s
+        self.observe(short_channel_id, direction, amount_msat, now_s, succeeded=True)
+        if edges := topology.edges_of(short_channel_id):
+            edge, key = edges[direction], _key(short_channel_id, direction)
+            node_id = topology.node_ids[topology.target[edge]]
+            self.nodes.put(node_id, self._node(node_id, now_s)._replace(offline=OFFLINE_IF_SEEN))
+            known = self._balance(key, now_s)
+            if known.moved_msat + amount_msat > topology.capacity_msat[edge]:  # it was refilled
+                self.balances.put(key, known._replace(moved_msat=0.0))
 
-    def _entry_of(self, short_channel_id: int, direction: int) -> int:
-        key = (short_channel_id << 1 | direction).to_bytes(9, "big")
-        if key not in self._entry:
-            if len(self._entry) >= MAX_ENTRIES:
-                self._forget_oldest_half()
-            entry = len(self._entry)
-            if entry == len(self._ids):
-                self._resize(2 * entry)
-            self._entry[key] = entry
-            # an alias may be larger than what the array holds; it is in no topology anyway
-            self._ids[entry] = short_channel_id if short_channel_id <= MAX_ID else -1
-            self._directions[entry] = direction
-            self._lower_msat[entry], self._upper_msat[entry], self._seen_s[entry] = 0, np.inf, 0
-        return self._entry[key]
+    def _lacked(self, topology: Topology, seen: Observation, now_s: float) -> None:
+        """BOLT 4, non-strict forwarding: the node would have used a parallel channel that asks no more."""
+        short_channel_id, direction = seen.channel.short_channel_id, seen.channel.direction
+        self.observe(short_channel_id, direction, seen.amount_msat + seen.held_msat, now_s, succeeded=False)
+        if edges := topology.edges_of(short_channel_id):
+            for edge in topology.substitutes(edges[direction], seen.amount_msat):
+                other = int(topology.short_channel_id[edge])
+                self.observe(other, direction, seen.amount_msat + seen.parallel_msat, now_s, succeeded=False)
 
-    def _resize(self, size: int) -> None:
-        for name in ("_ids", "_directions", "_lower_msat", "_upper_msat", "_seen_s"):
-            setattr(self, name, np.resize(getattr(self, name), size))
+    def _move(self, short_channel_id: int, direction: int, amount_msat: int, now_s: float) -> None:
+        key = _key(short_channel_id, direction)
+        lower, moved, _, upper, failed_s = self._balance(key, now_s)
+        self.balances.put(
+            key, (lower - amount_msat, moved + amount_msat, now_s, upper - amount_msat, failed_s)
+        )
 
-    def _forget_oldest_half(self) -> None:
-        count = len(self._entry)
-        kept = np.sort(np.argsort(self._seen_s[:count])[count // 2 :])
-        keys = list(self._entry)
-        self._entry = {keys[old]: new for new, old in enumerate(kept.tolist())}
-        for name in ("_ids", "_directions", "_lower_msat", "_upper_msat", "_seen_s"):
-            column = getattr(self, name)
-            column[: len(kept)] = column[kept]
-        self._positions_of = None
+    def _missed(self, node_id: bytes, now_s: float) -> None:
+        """Bayes: the node is offline, or this one channel is broken."""
+        node = self._node(node_id, now_s)
+        offline = node.offline / (node.offline + (1 - node.offline) * BROKEN)
+        self.nodes.put(node_id, node._replace(offline=min(offline, OFFLINE_AT_MOST)))
 
-    def _positions_in(self, topology: Topology) -> Ints:
-        count = len(self._entry)
-        wanted = (topology, topology.version, count)
-        if self._positions_of != wanted:
-            self._positions = topology.positions(self._ids[:count], self._directions[:count])
-            self._positions_of = wanted
-        return self._positions
+    def _balance(self, key: bytes, now_s: float) -> _Balance:
+        lower, moved, seen_s, upper, failed_s = self.balances.get(key)
+        weight = _weight(now_s - seen_s)
+        return _Balance(lower * weight, moved * weight, now_s, upper, failed_s)
+
+    def _node(self, node_id: bytes, now_s: float) -> _Node:
+        offline, hold_s, seen_s = self.nodes.get(node_id)
+        weight = _weight(now_s - seen_s)
+        return _Node(OFFLINE + (offline - OFFLINE) * weight, hold_s * weight, now_s)
+
+
+def prior(share: Floats) -> Floats:
+    """The chance that a channel of which nothing is known has more than this share of its capacity on one side."""
+    centred = np.minimum(np.maximum(2 * share - 1, -1.0), 1.0)
+    square = centred * centred
+    return (1 - STUCK_SHARE) / 2 * (1 - centred * (UNIFORM_SHARE + (1 - UNIFORM_SHARE) * square * square))
+
+
+def _weight(age_s: float) -> float:
+    return float(0.5 ** (max(age_s, 0.0) / HALF_LIFE_S))
+
+
+def _key(short_channel_id: int, direction: int) -> bytes:
+    return (short_channel_id << 8 | direction).to_bytes(_KEY.itemsize, "big")
+
+
+def _edges(topology: Topology, keys: Sequence[bytes]) -> Ints:
+    fields = np.frombuffer(b"".join(keys), _KEY)
+    # an alias may be larger than what the arrays hold; it is in no topology anyway
+    ids = np.minimum(fields["id"], MAX_ID).astype(np.int64)
+    return topology.positions(ids, fields["direction"].astype(np.int64))
+
+
+def _nodes(topology: Topology, keys: Sequence[bytes]) -> Ints:
+    return np.array([topology.index.get(key, -1) for key in keys], np.int64)

@@ -1,20 +1,27 @@
-"""The search proper: costs of all edges as arrays, Dijkstra in C from the payee, the best path read back."""
+"""The search proper: costs of edges as arrays, Dijkstra in C from the payee, the best path read back."""
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import cast
+from copy import copy
+from typing import NamedTuple
 
 import numpy as np
 from msgspec import Struct
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import dijkstra
 
+from node.pathfinding.liquidity import MIN_CHANCE, Liquidity, prior
 from node.pathfinding.topology import Floats, Ints, Topology
+from node.pathfinding.work import Work
 
 MAX_HOPS = 20  # BOLT 4: an onion of 1,300 bytes has room for some twenty
-RISK_PER_BLOCK = 15e-9  # what a msat locked up for a block costs: 0.08 percent a year
-MAX_ATTEMPTS = (
-    100.0  # expected failures counted for an edge: what surely fails is tried only as a last resort
-)
+RISK_PER_BLOCK = 2e-9  # what a msat locked up for a block costs, in the few payments that get stuck
+ATTEMPT_MSAT, ATTEMPT_SHARE = 50_000, 0.0005  # what a failed attempt costs us
+PROMPT_HOLD_S = 1.0  # any node may hold an HTLC so long
+HOLD_PER_ATTEMPT_S = 10.0  # so much longer is as bad as a failed attempt
+HINT_CAPACITY = 10  # times what we ask of it: a route hint does not tell its channel's size
+STEP_US = 100  # what a few dozen calls of numpy take, however small the arrays
+
+Channel = tuple[int, int]  # short_channel_id, direction
 
 
 class Profile(Struct, frozen=True):
@@ -25,21 +32,27 @@ class Profile(Struct, frozen=True):
     hop_msat: float
 
 
+def attempt_msat(amount_msat: int, time_preference: float) -> float:
+    """`time_preference`, from -1 to 1, makes a failed attempt cost up to 19 times less or more."""
+    impatience = (1 + 0.9 * time_preference) / (1 - 0.9 * time_preference)
+    fixed_msat = min(ATTEMPT_MSAT, ATTEMPT_MSAT / 10 + amount_msat / 100)  # in proportion to small amounts
+    return (fixed_msat + amount_msat * ATTEMPT_SHARE) * impatience
+
+
 def profiles(
-    amount_msat: int, max_fee_msat: int, max_expiry_delta: int, time_preference: float = 0.0
+    amount_msat: int, max_fee_msat: int, max_expiry_delta: int, attempt_msat: float
 ) -> tuple[Profile, ...]:
-    """In the order to be tried: well balanced; cheap, where the fee was too high; and within all limits at once.
+    """In the order to be tried: well balanced; twice cheaper, where the fee was too high; and within all limits at once.
 
     The last one scales blocks and hops so that a path which uses up one limit costs as much as one that uses up the
-    fee: what it finds has the best chance to keep them all. `time_preference`, from -1 to 1, makes a failed
-    attempt cost up to 19 times less or more in the first one.
+    fee: what it finds has the best chance to keep them all.
     """
     risk_msat = amount_msat * RISK_PER_BLOCK
-    impatience = (1 + 0.9 * time_preference) / (1 - 0.9 * time_preference)
     return (
-        Profile((5_000 + amount_msat * 0.0005) * impatience, risk_msat, 500),
-        Profile(10 + amount_msat * 0.000001, risk_msat / 100, 1),
-        Profile(10, max_fee_msat / max(max_expiry_delta, 1), max_fee_msat / MAX_HOPS + 1),
+        Profile(attempt_msat, risk_msat, 1),
+        Profile(min(attempt_msat, max_fee_msat) / 10, risk_msat, 1),
+        Profile(max_fee_msat * MIN_CHANCE / 10, risk_msat / 100, 1),
+        Profile(0, max_fee_msat / max(max_expiry_delta, 1), max_fee_msat / MAX_HOPS + 1),
     )
 
 
@@ -56,193 +69,268 @@ class Step(Struct, frozen=True):
     ppm: int = 0
     expiry_delta: int = 0
     edge: int = -1
+    direction: int = 0
+
+    @property
+    def channel(self) -> Channel:
+        return self.short_channel_id, self.direction
 
     def fee_msat(self, amount_msat: int) -> int:
         """BOLT 7, HTLC fees."""
         return self.base_msat + amount_msat * self.ppm // 1_000_000
 
 
-class Fault(Struct, frozen=True):
-    """Why a proposed route will not do; `edge` where another try without it may."""
-
-    reason: str
-    edge: int | None = None
-
-
 Tail = tuple[bytes, tuple[Step, ...]]
+Ends = dict[bytes, tuple[float, tuple[Step, ...]]]
+
+
+class _Priced(NamedTuple):
+    """The edges that take an amount, as rows of a sparse matrix."""
+
+    amount_msat: int
+    profile: Profile
+    edges: Ints
+    costs: Floats
+    sources: Ints
+    row_starts: Ints
 
 
 class Search:
-    """All searches for one payee, at what is believed of balances when it begins."""
+    """All searches for one payee. It keeps the topology that it began with, even if that is rebuilt meanwhile."""
 
     def __init__(
-        self, topology: Topology, bounds: tuple[Floats, Floats], destination: bytes, tails: Sequence[Tail]
+        self,
+        topology: Topology,
+        liquidity: Liquidity,
+        now_s: float,
+        payment: tuple[bytes, int],
+        tails: Sequence[Tail],
     ) -> None:
-        self._topology = topology
-        self._lower_msat, self._upper_msat = bounds
-        self._capacity_msat = topology.capacity_msat
-        self._usable = topology.enabled
-        self._destination = destination
+        """`payment`: the payee and the amount."""
+        self.topology = topology = copy(topology)
+        self._liquidity, self._now_s = liquidity, now_s
+        self._destination, self._amount_msat = payment
         self._tails = tails
-        self._hinted_msat: dict[
-            int, int
-        ] = {}  # the most that a channel of a route hint carries, where that is known
+        self._online, hold_s = liquidity.node_outlook(topology, now_s)
+        self._delay = np.maximum(hold_s - PROMPT_HOLD_S, 0.0) / HOLD_PER_ATTEMPT_S
+        if (payee := topology.index.get(self._destination)) is not None:
+            self._online[payee], self._delay[payee] = 1.0, 0.0  # the same for every route
+        self._usable = topology.enabled
+        self._limits_msat: Mapping[Channel, int] = {}
+        self._reserved_msat: dict[Channel, int] = {}  # by this payment
+        self._busy_msat: Mapping[Channel, int] = {}  # by all of ours
+        self._in_use: dict[Channel, int] = {}  # the edge of each public channel in those three
+        self._priced: _Priced | None = None
 
-    def exclude(self, source: bytes, nodes: Collection[bytes], channels: Collection[tuple[int, int]]) -> None:
-        """Leave out our own public channels, which the caller knows better, and what failed before."""
-        topology, usable = self._topology, self._usable.copy()
-        for node_id in (source, *nodes):
-            index = topology.index.get(node_id)
-            if index is not None:
-                usable &= topology.source != index
-                if node_id == source:
-                    usable &= topology.target != index
+    def exclude(
+        self, peers: Collection[bytes], nodes: Collection[bytes], channels: Collection[Channel]
+    ) -> None:
+        """Leave out these nodes and channels, and nodes with a single neighbour unless they are our peers."""
+        topology, index = self.topology, self.topology.index
+        may_forward = np.diff(topology.indptr) > 1
+        may_forward[[index[node_id] for node_id in peers if node_id in index]] = True
+        may_forward[[index[node_id] for node_id in nodes if node_id in index]] = False
+        self._usable = topology.enabled & may_forward[topology.source]
         for short_channel_id, direction in channels:
             if edges := topology.edges_of(short_channel_id):
-                usable[edges[direction]] = False
-        self._usable = usable
+                self._usable[edges[direction]] = False
 
-    def exclude_pairs(self, pairs: Collection[tuple[bytes, bytes]], last_hop: bytes | None) -> None:
+    def exclude_pairs(self, pairs: Collection[tuple[bytes, bytes]], last_hop: bytes | None) -> Work[None]:
         """After `exclude`: leave out the channels from one node to another, and those to the payee but `last_hop`'s."""
-        topology, index = self._topology, self._topology.index
+        topology, index = self.topology, self.topology.index
         for source, target in pairs:
             if source in index and target in index:
                 self._usable[list(topology.pair(index[source], index[target]))] = False
+            yield 10
         if last_hop is not None and self._destination in index:
             is_last = topology.target == index[self._destination]
             self._usable &= ~is_last | (topology.source == index.get(last_hop, -1))
 
-    def limit(self, limits_msat: Mapping[tuple[int, int], int]) -> None:
-        """Ask no more of these channels: a payment that was refused is not tried again, a smaller part of it is."""
-        self._capacity_msat = self._capacity_msat.copy()
-        for (short_channel_id, direction), most_msat in limits_msat.items():
-            if edges := self._topology.edges_of(short_channel_id):
-                edge = edges[direction]
-                self._capacity_msat[edge] = min(self._capacity_msat[edge], most_msat)
-            else:
-                self._hinted_msat[short_channel_id] = most_msat
+    def limit(self, limits_msat: Mapping[Channel, int], busy_msat: Mapping[Channel, int]) -> Work[None]:
+        """What channels may carry of this payment at most, and what HTLCs of any of ours hold in them."""
+        self._limits_msat, self._busy_msat = limits_msat, busy_msat
+        for channel in (*limits_msat, *busy_msat):
+            self._note(channel)
+            yield 5
 
-    def reserve(self, steps: Sequence[Step], amounts_msat: Sequence[int]) -> None:
-        """A part will use this path: the next parts find so much less in it."""
-        self._capacity_msat = self._capacity_msat.copy()
-        for step, amount_msat in zip(steps, amounts_msat, strict=True):
+    def reserve(self, channel: Channel, amount_msat: int) -> None:
+        """A part uses this channel, so that the next parts find so much less in it; a negative amount undoes that."""
+        self._reserved_msat[channel] = self._reserved_msat.get(channel, 0) + amount_msat
+        self._note(channel)
+
+    def _note(self, channel: Channel) -> None:
+        if channel not in self._in_use and (edges := self.topology.edges_of(channel[0])):
+            self._in_use[channel] = edges[channel[1]]
+
+    def room_msat(self, step: Step) -> float:
+        """What further parts may send over a channel in all."""
+        return self._room_msat(step.channel, step.edge)
+
+    def _room_msat(self, channel: Channel, edge: int) -> float:
+        capacity_msat = float(self.topology.capacity_msat[edge]) if edge >= 0 else np.inf
+        limit_msat = min(capacity_msat, self._limits_msat.get(channel, capacity_msat))
+        return limit_msat - self._reserved_msat.get(channel, 0)
+
+    def _held_msat(self, channel: Channel) -> int:
+        return max(self._reserved_msat.get(channel, 0), self._busy_msat.get(channel, 0))
+
+    def htlc_range_msat(self, step: Step) -> tuple[float, float]:
+        if step.edge < 0:
+            return 0.0, np.inf
+        # bolt7.channel_update.route
+        return float(self.topology.minimum_msat[step.edge]), float(self.topology.maximum_msat[step.edge])
+
+    def chances(self, steps: Sequence[Step], amounts_msat: Floats) -> Floats:
+        """For each channel of others and each amount in its row: that it has the balance and its far end is online."""
+        topology, liquidity, columns = self.topology, self._liquidity, []
+        for step in steps:
+            row, held_msat = liquidity.row(*step.channel), self._held_msat(step.channel)
             if step.edge >= 0:
-                self._capacity_msat[step.edge] -= amount_msat
-                self._upper_msat[step.edge] -= amount_msat
-                self._lower_msat[step.edge] = max(0.0, self._lower_msat[step.edge] - amount_msat)
-            elif step.short_channel_id in self._hinted_msat:
-                self._hinted_msat[step.short_channel_id] -= amount_msat
-
-    def fits(self, step: Step, amount_msat: int) -> bool:
-        """Whether an edge takes exactly this amount; for those of route hints that was asked before the search."""
-        topology, edge = self._topology, step.edge
-        if edge < 0:
-            return True
-        most_msat = min(topology.maximum_msat[edge], self._capacity_msat[edge])  # bolt7.channel_update.route
-        return bool(topology.minimum_msat[edge] <= amount_msat <= most_msat)
+                capacity_msat = topology.capacity_msat[step.edge]
+            else:
+                capacity_msat = HINT_CAPACITY * (self._amount_msat + held_msat + liquidity.carried_msat(row))
+            online = 1.0 if step.node_id == self._destination else liquidity.online(step.node_id, self._now_s)
+            columns.append((row, capacity_msat, held_msat, online))
+        rows, capacities, held, onlines = np.array(columns, np.float64).reshape(-1, 4).T[..., None]
+        return liquidity.chances(rows.astype(np.int64), capacities, held, amounts_msat, self._now_s) * onlines
 
     def best(
         self, amount_msat: int, profile: Profile, starts: Sequence[Step], banned: Collection[int]
-    ) -> list[Step] | None:
+    ) -> Work[list[Step] | None]:
         """The cheapest path that begins with one of `starts`, costs being taken at `amount_msat`."""
-        costs = self._costs(amount_msat, profile, banned)
-        ends = self._ends(amount_msat, profile)
-        distances, following = self._distances(costs, ends)
+        priced = self._priced
+        if priced is None or (priced.amount_msat, priced.profile) != (amount_msat, profile):
+            priced = self._priced = yield from self._price(amount_msat, profile)
+        costs, ends = self._costs_now(priced, banned), self._ends(amount_msat, profile)
+        yield STEP_US + 10 * len(self._in_use) + STEP_US * len(self._tails) + len(costs) // 200
+        distances, following = self._distances(priced, costs, ends)
+        yield STEP_US + len(costs) // 20
         nearest, first, first_tail = float("inf"), None, None
         for start in starts:
-            index = self._topology.index.get(start.node_id)
+            index = self.topology.index.get(start.node_id)
             distance = float("inf") if index is None else float(distances[index])
             tail = ends.get(start.node_id)
             if tail is not None and tail[0] < distance:
                 distance = tail[0]
             else:
                 tail = None
+            if index is not None:
+                distance += self._delay[index] * profile.attempt_msat
             if distance < nearest:
                 nearest, first, first_tail = distance, start, tail
         if first is None:
             return None
         if first_tail is not None:
             return [first, *first_tail[1]]
-        return self._path(first, costs, following, ends)
+        return self._path(first, priced, costs, following, ends)
 
-    def _costs(self, amount_msat: int, profile: Profile, banned: Collection[int]) -> Floats:
-        """For every edge what it is expected to cost us to send this amount over it, in msat; inf: impossible."""
-        topology, amount = self._topology, float(amount_msat)
-        costs = topology.ppm * (amount / 1e6)
-        costs += topology.base_msat
-        costs += topology.delta * profile.block_msat
-        # a balance as likely anywhere between the bounds: 1 / probability - 1 failures are expected
-        failures = (amount - self._lower_msat) / np.maximum(self._upper_msat - amount, 1.0)
-        np.clip(failures, 0.0, MAX_ATTEMPTS, out=failures)
-        failures *= profile.attempt_msat
-        costs += failures
-        costs += profile.hop_msat
-        usable = self._usable & (topology.minimum_msat <= amount)
-        usable &= np.minimum(topology.maximum_msat, self._capacity_msat) >= amount
-        costs[~usable] = np.inf
-        costs[[edge for edge in banned if edge >= 0]] = np.inf
+    def _price(self, amount_msat: int, profile: Profile) -> Work[_Priced]:
+        topology, amount = self.topology, float(amount_msat)
+        takes = self._usable & (topology.minimum_msat <= amount)
+        takes &= (topology.maximum_msat >= amount) & (topology.capacity_msat >= amount)
+        edges = np.flatnonzero(takes)
+        capacity_msat = topology.capacity_msat[edges]
+        chances = np.maximum(prior(amount / capacity_msat), MIN_CHANCE)
+        yield STEP_US // 2 + len(takes) // 100
+        rows = self._liquidity.edge_rows(topology)[edges]
+        known = np.flatnonzero(rows)
+        yield len(self._liquidity) // 10
+        if len(known):
+            free = np.zeros(len(known))
+            chances[known] = self._liquidity.chances(
+                rows[known], capacity_msat[known], free, amount, self._now_s
+            )
+            yield STEP_US // 2 + len(known) // 10
+        costs = self._costs(edges, chances, amount, profile)
+        row_starts = np.searchsorted(topology.target[edges], np.arange(len(topology.node_ids) + 1))
+        yield STEP_US // 2 + len(edges) // 50
+        return _Priced(amount_msat, profile, edges, costs, topology.source[edges], row_starts)
+
+    def _costs(self, edges: Ints, chances: Floats, amount_msat: float, profile: Profile) -> Floats:
+        """In msat: the fee, the time lock, and the 1 / chance - 1 attempts that are expected to fail."""
+        topology = self.topology
+        targets = topology.target[edges]
+        failures = 1 / (chances * self._online[targets]) - 1 + self._delay[targets]
+        costs = topology.ppm[edges] * (amount_msat / 1e6) + topology.base_msat[edges]
+        costs += (
+            topology.delta[edges] * profile.block_msat + failures * profile.attempt_msat + profile.hop_msat
+        )
         return costs
 
-    def _ends(self, amount_msat: int, profile: Profile) -> dict[bytes, tuple[float, tuple[Step, ...]]]:
+    def _costs_now(self, priced: _Priced, banned: Collection[int]) -> Floats:
+        """With what parts have taken since the edges were priced; inf: impossible."""
+        if not len(priced.edges) or not (self._in_use or banned):
+            return priced.costs
+        topology, amount_msat = self.topology, priced.amount_msat
+        edges = np.array([*self._in_use.values(), *(edge for edge in banned if edge >= 0)], np.int64)
+        held_msat, is_full = np.zeros(len(edges)), np.ones(len(edges), np.bool_)
+        for at, (channel, edge) in enumerate(self._in_use.items()):
+            held_msat[at] = self._held_msat(channel)
+            is_full[at] = edge in banned or self._room_msat(channel, edge) < amount_msat
+        rows = self._liquidity.edge_rows(topology)[edges]
+        chances = self._liquidity.chances(
+            rows, topology.capacity_msat[edges], held_msat, amount_msat, self._now_s
+        )
+        changed = np.where(is_full, np.inf, self._costs(edges, chances, amount_msat, priced.profile))
+        places = np.minimum(np.searchsorted(priced.edges, edges), len(priced.edges) - 1)
+        is_priced = priced.edges[places] == edges
+        costs = priced.costs.copy()
+        costs[places[is_priced]] = changed[is_priced]
+        return costs
+
+    def _ends(self, amount_msat: int, profile: Profile) -> Ends:
         """Where the search starts: the payee, and the beginnings of route hints with the cost of what follows."""
-        ends: dict[bytes, tuple[float, tuple[Step, ...]]] = {self._destination: (0.0, ())}
+        ends: Ends = {self._destination: (0.0, ())}
         for node_id, steps in self._tails:
-            amount, cost = amount_msat, 0.0
+            amount, cost, amounts = amount_msat, 0.0, []
             for step in reversed(steps):
-                if amount > self._hinted_msat.get(step.short_channel_id, amount):
+                if amount > self.room_msat(step):
                     cost = float("inf")
+                amounts.append([float(amount)])
                 cost += profile.hop_msat + profile.block_msat * step.expiry_delta
                 amount += step.fee_msat(amount)
-            cost += amount - amount_msat
+            failures = float((1 / self.chances(steps[::-1], np.array(amounts)) - 1).sum())
+            cost += amount - amount_msat + failures * profile.attempt_msat
             if node_id not in ends or cost < ends[node_id][0]:
                 ends[node_id] = (cost, steps)
         return ends
 
-    def _distances(
-        self, costs: Floats, ends: Mapping[bytes, tuple[float, tuple[Step, ...]]]
-    ) -> tuple[Floats, Ints]:
+    def _distances(self, priced: _Priced, costs: Floats, ends: Ends) -> tuple[Floats, Ints]:
         """For each node its distance from the payee and the node that follows, by one more node behind all ends."""
-        topology = self._topology
-        count = len(topology.node_ids)
-        cheapest = np.minimum.reduceat(costs, topology.group_start) if len(costs) else costs
-        last = sorted(
-            (topology.index[node], cost) for node, (cost, _) in ends.items() if node in topology.index
-        )
+        index, count = self.topology.index, len(self.topology.node_ids)
+        last = sorted((index[node], cost) for node, (cost, _) in ends.items() if node in index)
         matrix = csr_array(
             (
-                np.append(cheapest, [cost for _, cost in last]),
-                np.append(topology.indices, np.array([index for index, _ in last], np.int32)),
-                np.append(topology.indptr, np.int32(len(cheapest) + len(last))),
+                np.concatenate((costs, [cost for _, cost in last])),
+                np.concatenate((priced.sources, np.array([at for at, _ in last], np.int32)), dtype=np.int32),
+                np.concatenate((priced.row_starts, [len(costs) + len(last)]), dtype=np.int32),
             ),
             shape=(count + 1, count + 1),
         )
-        found = dijkstra(matrix, directed=True, indices=count, return_predecessors=True)  # type: ignore[call-overload]  # the stubs do not know that csr_array is sparse
-        return cast(tuple[Floats, Ints], found)
+        found: tuple[Floats, Ints] = dijkstra(matrix, directed=True, indices=count, return_predecessors=True)  # type: ignore[call-overload]  # the stubs do not know that csr_array is sparse
+        return found
 
-    def _path(
-        self,
-        first: Step,
-        costs: Floats,
-        following: Ints,
-        ends: Mapping[bytes, tuple[float, tuple[Step, ...]]],
-    ) -> list[Step]:
-        topology, steps = self._topology, [first]
+    def _path(self, first: Step, priced: _Priced, costs: Floats, following: Ints, ends: Ends) -> list[Step]:
+        topology, steps = self.topology, [first]
         node = topology.index[first.node_id]
         behind = len(topology.node_ids)
         while (after := int(following[node])) != behind:
-            edge = min(topology.pair(node, after), key=costs.__getitem__)
-            steps.append(self._step(edge))
+            start, end = priced.row_starts[after : after + 2]
+            low, high = start + np.searchsorted(priced.sources[start:end], (node, node + 1))
+            steps.append(self._step(int(priced.edges[low + costs[low:high].argmin()])))
             node = after
         steps.extend(ends[topology.node_ids[node]][1])
         return steps
 
     def _step(self, edge: int) -> Step:
-        topology = self._topology
+        topology = self.topology
+        source, target = topology.node_ids[topology.source[edge]], topology.node_ids[topology.target[edge]]
         return Step(
-            topology.node_ids[topology.target[edge]],
+            target,
             int(topology.short_channel_id[edge]),
             int(topology.base_msat[edge]),
             int(topology.ppm[edge]),
             int(topology.delta[edge]),
             edge,
+            int(source > target),
         )

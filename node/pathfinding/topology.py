@@ -1,10 +1,12 @@
 """The graph as arrays for route finding: every channel as two edges, sorted so that a search can start at the payee.
 
 Edges are grouped by the node they lead to and then by where they come from, so parallel channels lie side by side.
-A changed channel_update is written in place; new channels wait for the next rebuild, which takes some 0.1 s and
-is done at most every few seconds.
+A changed channel_update is written in place; new channels wait for the next rebuild, which takes some 0.1 s in
+slices and is done at most every few seconds. A rebuild replaces the arrays, so a shallow copy stays consistent.
 """
 
+from copy import copy
+from functools import lru_cache
 from itertools import chain
 
 import numpy as np
@@ -19,12 +21,16 @@ from node.gossip.graph import (
     ChannelUpdated,
     Delta,
     Graph,
+    KnownChannel,
+    KnownNode,
     NodeAnnounced,
 )
+from node.pathfinding.work import Work, batches, finish
 from node.wire.features import Feature, Features
 
 REBUILD_INTERVAL_S = 10.0
 CHANNELS_PER_S = 5_000  # so a small graph follows every change at once, the public one every ten seconds
+BATCH = 1_000  # channels or nodes that a rebuild reads in about a millisecond
 
 Floats = NDArray[np.float64]
 Ints = NDArray[np.int64]
@@ -56,10 +62,14 @@ class Topology:
         self._rebuilt_s = float("-inf")
         self._is_stale = True
         self.version = 0  # of the edges' positions
-        self._build()
+        self._rebuild: Work[None] | None = None  # the one under way,
+        self._missed: list[Delta] = []  # and what has changed since it began
+        finish(self._rebuilding())
 
     def apply(self, delta: Delta) -> None:
         """Follow a change that the graph has just taken over."""
+        if self._rebuild is not None:
+            self._missed.append(delta)
         match delta:
             case ChannelUpdated(update):
                 self.update(update)
@@ -82,11 +92,15 @@ class Topology:
         self._write(np.array([edges[gossip.update_direction(raw)]]), raw[_POLICY_START:_POLICY_END])
 
     def refresh(self, now_s: float) -> None:
+        finish(self.refreshing(now_s))
+
+    def refreshing(self, now_s: float) -> Work[None]:
         """Rebuild where channels came or went; the larger the graph, the longer they wait for each other."""
         interval_s = min(REBUILD_INTERVAL_S, len(self._graph.channels) / CHANNELS_PER_S)
-        if self._is_stale and now_s - self._rebuilt_s >= interval_s:
-            self._build()
-            self._rebuilt_s = now_s
+        if self._rebuild is None and self._is_stale and now_s - self._rebuilt_s >= interval_s:
+            self._rebuild, self._rebuilt_s = self._rebuilding(), now_s
+        while self._rebuild is not None:  # whoever asks meanwhile helps to finish it
+            yield next(self._rebuild, 0)
 
     def edges_of(self, short_channel_id: int) -> tuple[int, int] | tuple[()]:
         """The positions of a channel's two edges, direction 0 first; an alias has none."""
@@ -123,35 +137,99 @@ class Topology:
         last = self.group_start[group + 1] if group + 1 < len(self.group_start) else len(self.source)
         return range(int(self.group_start[group]), int(last))
 
-    def _build(self) -> None:
-        graph = self._graph
-        self.version += 1
+    def substitutes(self, edge: int, amount_msat: int) -> list[int]:
+        """Parallel edges whose terms an HTLC meets if it was made for this one."""
+
+        def fee_msat(edge: int) -> float:
+            return float(self.base_msat[edge] + amount_msat * self.ppm[edge] // 1_000_000)
+
+        return [
+            other
+            for other in self.pair(int(self.source[edge]), int(self.target[edge]))
+            if other != edge
+            and self.enabled[other]
+            and self.minimum_msat[other] <= amount_msat <= self.maximum_msat[other]
+            and fee_msat(other) <= fee_msat(edge)
+            and self.delta[other] <= self.delta[edge]
+        ]
+
+    def _rebuilding(self) -> Work[None]:
+        """Until its last step, the old arrays stay in use."""
         self._is_stale = False
-        channels = [graph.channels[i] for i in graph.after(-1, len(graph.channels)) if i not in graph.spent]
-        self.node_ids = list(graph.nodes)
-        self.index = {node_id: index for index, node_id in enumerate(self.node_ids)}
-        index, count = self.index, len(channels)
-        one = np.fromiter((index[c.node_id_1] for c in channels), np.int64, count)
-        two = np.fromiter((index[c.node_id_2] for c in channels), np.int64, count)
-        self._ids = np.fromiter((c.short_channel_id for c in channels), np.int64, count)
-        capacity = np.fromiter((c.capacity_sat for c in channels), np.float64, count) * 1000
-        # direction 0 of channel i is row 2i, direction 1 row 2i + 1, until the rows are sorted
+        graph, built = self._graph, copy(self)
+        channels, nodes, spent = list(graph.channels.values()), list(graph.nodes.values()), set(graph.spent)
+        yield len(channels) // 20
+        yield from built._build(channels, nodes, spent)  # noqa: SLF001 - a copy of this one
+        missed, is_stale, rebuilt_s = self._missed, self._is_stale, self._rebuilt_s
+        vars(self).update(vars(built))
+        self._rebuild, self._missed, self._is_stale, self._rebuilt_s = None, [], is_stale, rebuilt_s
+        self.version += 1
+        for delta in missed:
+            self.apply(delta)
+
+    def _build(self, channels: list[KnownChannel], nodes: list[KnownNode], spent: set[int]) -> Work[None]:
+        """BOLT 7: channels and nodes with compulsory features that we do not know are barred."""
+        is_unknown = lru_cache(maxsize=None)(needs_unknown)
+        self.node_ids: list[bytes] = []
+        self.index: dict[bytes, int] = {}
+        barred_nodes = []
+        for some in batches(nodes, BATCH):
+            for node in some:
+                self.index[node.node_id] = len(self.node_ids)
+                self.node_ids.append(node.node_id)
+                raw = node.announcement
+                barred_nodes.append(raw is not None and is_unknown(gossip.node_features(raw)))
+            yield len(some)
+        fields, policies, count = np.empty((5, len(channels)), np.int64), bytearray(), 0
+        for batch in batches((c for c in channels if c.short_channel_id not in spent), BATCH):
+            fields[:, count : count + len(batch)] = (
+                [c.short_channel_id for c in batch],
+                [self.index[c.node_id_1] for c in batch],
+                [self.index[c.node_id_2] for c in batch],
+                [c.capacity_sat for c in batch],
+                [is_unknown(gossip.channel_features(c.announcement)) for c in batch],
+            )
+            updates = chain.from_iterable((c.update_1, c.update_2) for c in batch)
+            policies += b"".join(
+                [_NO_POLICY if raw is None else raw[_POLICY_START:_POLICY_END] for raw in updates]
+            )
+            count += len(batch)
+            yield 2 * len(batch)
+        yield from self._arrange(fields[:, :count], np.array(barred_nodes, np.bool_), policies)
+
+    def _arrange(self, fields: Ints, barred_nodes: Bools, policies: bytearray) -> Work[None]:
+        """Direction 0 of channel i is row 2i, direction 1 row 2i + 1, until the rows are sorted."""
+        ids, one, two, capacity_sat, is_barred = fields
+        count, step_us = 2 * len(ids), len(ids) // 20
         source, target = _interleave(one, two), _interleave(two, one)
-        order = np.lexsort((source, target))
-        self._position = np.empty(2 * count, np.int64)
-        self._position[order] = np.arange(2 * count)
+        by_id = np.argsort(ids)
+        rows = _interleave(2 * by_id, 2 * by_id + 1)
+        yield step_us
+        order = rows
+        for column in (source, target):
+            # a stable sort; with the rank packed into the key it is several times faster than argsort
+            order = order[np.sort(column[order] << 32 | np.arange(count)) & 0xFFFFFFFF]
+            yield step_us
+        position = np.empty(count, np.int64)
+        position[order] = np.arange(count)
+        self._ids, self._position = ids[by_id], position[rows]
         self.source, self.target = source[order], target[order]
-        self.short_channel_id = np.repeat(self._ids, 2)[order]
-        self.capacity_msat = np.repeat(capacity, 2)[order]
+        yield step_us
+        self.short_channel_id = ids[order >> 1]
+        self.capacity_msat = capacity_sat[order >> 1] * 1000.0
         self._is_assumed = self.capacity_msat >= UNKNOWN_CAPACITY_SAT * 1000
+        # bolt7.channel_announcement.features, bolt7.node_announcement.route
+        self._barred = barred_nodes[self.source] | (is_barred[order >> 1] > 0)
         for name in ("delta", "minimum_msat", "maximum_msat", "base_msat", "ppm"):
-            setattr(self, name, np.zeros(2 * count))
-        self.enabled = np.zeros(2 * count, np.bool_)
-        self._barred = self._find_barred(order, [gossip.channel_features(c.announcement) for c in channels])
-        rows = chain.from_iterable((c.update_1, c.update_2) for c in channels)
-        policies = [_NO_POLICY if raw is None else raw[_POLICY_START:_POLICY_END] for raw in rows]
-        self._write(self._position, b"".join(policies))
+            yield step_us // 2
+            setattr(self, name, np.full(count, 0.0))
+        self.enabled = np.zeros(count, np.bool_)
+        for start in range(0, count, 10 * BATCH):
+            edges = position[start : start + 10 * BATCH]
+            self._write(edges, policies[start * _POLICY.itemsize : (start + len(edges)) * _POLICY.itemsize])
+            yield len(edges) // 10
         self._group()
+        yield step_us
 
     delta: Floats
     minimum_msat: Floats
@@ -159,26 +237,7 @@ class Topology:
     base_msat: Floats
     ppm: Floats
 
-    def _find_barred(self, order: Ints, channel_features: list[bytes]) -> Bools:
-        """BOLT 7: no payment through channels or nodes with compulsory features that we do not know."""
-        known: dict[bytes, bool] = {b"": False}
-
-        def is_unknown(features: bytes) -> bool:
-            if features not in known:
-                known[features] = needs_unknown(features)
-            return known[features]
-
-        announcements = (node.announcement for node in self._graph.nodes.values())
-        nodes = np.fromiter(
-            (raw is not None and is_unknown(gossip.node_features(raw)) for raw in announcements),
-            np.bool_,
-            len(self.node_ids),
-        )
-        channels = np.fromiter(map(is_unknown, channel_features), np.bool_, len(channel_features))
-        # bolt7.channel_announcement.features, bolt7.node_announcement.route
-        return nodes[self.source] | np.repeat(channels, 2)[order]
-
-    def _write(self, edges: Ints, policies: bytes) -> None:
+    def _write(self, edges: Ints, policies: bytes | bytearray) -> None:
         rows = np.frombuffer(policies, _POLICY)
         self.delta[edges] = rows["delta"]
         self.minimum_msat[edges] = rows["minimum"]

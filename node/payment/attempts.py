@@ -8,6 +8,7 @@ from node.wire import bolt4
 
 MAX_FAILED_ATTEMPTS = 20  # kept of one payment, the newest; its row is rewritten at every change
 MAX_FAILURE_BYTES = 256  # of a failure message: BOLT 4's longest fits, with its channel_update
+MAX_MISSES = 5  # of one node in a row, each by another channel; then a payment takes it to be offline
 UNREADABLE = "unreadable"  # no node of the route has signed the failure
 
 # The sender asks for other terms, which the next route will offer: its channel is not to blame.
@@ -38,6 +39,28 @@ def with_attempt(attempts: tuple[Attempt, ...], attempt: Attempt) -> tuple[Attem
     failed = [each for each in attempts if each.failure is not None]
     is_full = attempt.failure is not None and len(failed) >= MAX_FAILED_ATTEMPTS
     return (*(each for each in attempts if not is_full or each is not failed[0]), attempt)
+
+
+def unreachable(attempts: tuple[Attempt, ...]) -> bytes | None:
+    """The node that the newest attempt could not reach, if that has happened too often since an HTLC last did."""
+    node_id, misses = _missed(attempts[-1]), 0
+    for attempt in reversed(attempts if node_id else ()):
+        reached = attempt.route if attempt.failure is None else attempt.route[: attempt.failure.hop]
+        if any(hop.node_id == node_id for hop in reached):
+            break
+        misses += _missed(attempt) == node_id
+    return node_id if misses >= MAX_MISSES else None
+
+
+def _missed(attempt: Attempt) -> bytes | None:
+    failure = attempt.failure
+    if (
+        failure is None
+        or failure.name != bolt4.UnknownNextPeer.name
+        or not 0 < failure.hop < len(attempt.route)
+    ):
+        return None
+    return attempt.route[failure.hop].node_id
 
 
 def remember(history: PairHistory, source: bytes, attempt: Attempt) -> None:

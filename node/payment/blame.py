@@ -3,10 +3,19 @@
 Everything in a return packet is hostile: only the index, which the HMACs prove, and the code's flags are used.
 """
 
+from collections.abc import Iterable
+from itertools import pairwise
+
 from msgspec import Struct
+from msgspec.structs import replace
 
 from node.crypto.failures import unwrap_failure
 from node.errors import ErrorCode, MalformedMessage
+from node.pathfinding.observations import (
+    ChannelDirection as ChannelDirection,  # noqa: PLC0414 - released under this module's name
+)
+from node.pathfinding.observations import Lesson, NodeFailure, Outage, Settlement
+from node.pathfinding.observations import Observation as Observation  # noqa: PLC0414 - likewise
 from node.payment.route import Route, direction
 from node.wire.bolt4 import (
     BADONION,
@@ -24,24 +33,12 @@ from node.wire.bolt4 import (
     IncorrectCltvExpiry,
     IncorrectOrUnknownPaymentDetails,
     TemporaryChannelFailure,
+    UnknownNextPeer,
     decode_failure,
 )
 from node.wire.codec import Unknown
 
 _CODE_SIZE = 2
-
-
-class ChannelDirection(Struct, frozen=True):
-    short_channel_id: int
-    direction: int  # 0: sent by the lesser node id
-
-
-class Observation(Struct, frozen=True):
-    """That a channel passed an amount on, or could not."""
-
-    channel: ChannelDirection
-    amount_msat: int
-    succeeded: bool
 
 
 class OnionFailure(Struct, frozen=True):
@@ -59,7 +56,7 @@ class Verdict(Struct, frozen=True, kw_only=True):
     node: bytes | None = None  # to be avoided
     channels: tuple[ChannelDirection, ...] = ()  # to be avoided
     suspect: ChannelDirection | None = None  # to be avoided when it fails once more
-    observations: tuple[Observation, ...] = ()
+    observations: tuple[Lesson, ...] = ()
     channel_update: bytes = b""  # as the failing node claims it, unchecked
     claimed_by: bytes = b""  # that node
     failure_code: ErrorCode = ErrorCode.ROUTE_FAILED
@@ -75,8 +72,11 @@ def channels_of(route: Route, source: bytes) -> tuple[ChannelDirection, ...]:
     )
 
 
-def judge_success(route: Route, source: bytes) -> tuple[Observation, ...]:
-    return _passed(route, channels_of(route, source), len(route))
+def judge_success(route: Route, source: bytes) -> tuple[Lesson, ...]:
+    return tuple(
+        Settlement(channel, hop.amount_msat)
+        for channel, hop in zip(channels_of(route, source), route, strict=True)
+    )
 
 
 def judge_local(route: Route, source: bytes, reason: str) -> Verdict:
@@ -102,6 +102,19 @@ def judge(route: Route, source: bytes, shared_secrets: tuple[bytes, ...], packet
     return _judge_hop(route, channels, index, message)
 
 
+def beside(lacked: Observation, route: Route, others: Iterable[Route]) -> Observation:
+    """With what other HTLCs held between the two nodes at which this route failed."""
+    short_channel_id = lacked.channel.short_channel_id
+    ends = {
+        (one.node_id, two.node_id) for one, two in pairwise(route) if two.short_channel_id == short_channel_id
+    }
+    held = [two for other in others for one, two in pairwise(other) if (one.node_id, two.node_id) in ends]
+    held_msat = sum(hop.amount_msat for hop in held if hop.short_channel_id == short_channel_id)
+    return replace(
+        lacked, held_msat=held_msat, parallel_msat=sum(hop.amount_msat for hop in held) - held_msat
+    )
+
+
 def _judge_payee(route: Route, channels: tuple[ChannelDirection, ...], code: int, message: bytes) -> Verdict:
     # BOLT 4, receiving failure codes: permanent from the final node ends the payment, all else may be tried again
     last = channels[-1]
@@ -124,9 +137,14 @@ def _judge_hop(route: Route, channels: tuple[ChannelDirection, ...], index: int,
     code = int.from_bytes(message[:_CODE_SIZE], "big")
     blamed = channels[index + 1]
     transient = bool(code & UPDATE) and not code & (PERM | NODE | BADONION) and code != ChannelDisabled.number
-    observations = _passed(route, channels, index + 1)
+    observations: tuple[Lesson, ...] = _passed(route, channels, index + 1)
     if code == TemporaryChannelFailure.number:
         observations = (*observations, Observation(blamed, route[index + 1].amount_msat, succeeded=False))
+    elif code & NODE:
+        observations = (*observations, NodeFailure(route[index].node_id))
+    elif not transient:
+        unreachable = route[index + 1].node_id if code == UnknownNextPeer.number else None
+        observations = (*observations, Outage(blamed, unreachable))
     return Verdict(
         reason=f"hop {index + 1}: {_describe(message)}",
         node=route[index].node_id if code & NODE else None,  # bolt4.blame.node

@@ -14,16 +14,24 @@ from msgspec.structs import replace
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Refused
+from node.pathfinding.observations import Lesson
 from node.payment import blame, blinded, blinded_blame, route
-from node.payment.attempts import MAX_FAILURE_BYTES, UNREADABLE, Attempt, AttemptFailure, with_attempt
+from node.payment.attempts import (
+    MAX_FAILURE_BYTES,
+    UNREADABLE,
+    Attempt,
+    AttemptFailure,
+    unreachable,
+    with_attempt,
+)
 from node.payment.blame import ChannelDirection, Observation, OnionFailure, Verdict
 from node.payment.custom_records import CustomRecords
 from node.payment.htlc import HtlcKey
 from node.payment.invoice import HintHop
 from node.payment.route import FinalPayload, Route
-from node.wire.bolt4 import FAILURES, TemporaryChannelFailure, UnknownNextPeer
+from node.wire.bolt4 import FAILURES, MppTimeout, TemporaryChannelFailure, UnknownNextPeer
 
-MAX_SHORTFALLS = 4  # of one channel, each for less than the one before; then it is avoided
+MAX_SHORTFALLS = 12  # of one channel, each for less than the one before; then it is avoided
 MAX_SENT_PARTS = 60  # over a payment's life: bounds retries whatever failures say
 
 
@@ -75,6 +83,13 @@ class ClosedPart(Struct, frozen=True):
     amount_msat: int
     fee_msat: int
     attempt: Attempt | None = None
+
+
+class NoRoute(Struct, frozen=True):
+    """The other answer to FindRoutes."""
+
+    reason: str
+    failure_code: ErrorCode = ErrorCode.NO_ROUTE
 
 
 class Payment(Struct, frozen=True, kw_only=True):
@@ -133,6 +148,7 @@ class Payment(Struct, frozen=True, kw_only=True):
     offer_id: bytes = b""  # of the BOLT 12 offer that it pays
     bolt12: str = ""  # that offer's invoice
     blinded_paths: tuple[blinded.PaymentPath, ...] = ()  # the only ways to the payee
+    stuck: NoRoute | None = None  # why the last search found nothing, while parts were pending
 
     @property
     def ended_s(self) -> float | None:
@@ -187,13 +203,6 @@ class AddPart(Struct, frozen=True, kw_only=True):
 
 class Cancel(Struct, frozen=True):
     """Add no more parts. Pending ones may still settle."""
-
-
-class NoRoute(Struct, frozen=True):
-    """The other answer to FindRoutes."""
-
-    reason: str
-    failure_code: ErrorCode = ErrorCode.NO_ROUTE
 
 
 class PartFulfilled(Struct, frozen=True):
@@ -259,6 +268,7 @@ class FindRoutes(Struct, frozen=True, kw_only=True):
     first_channels: tuple[int, ...] = ()
     route: Route = ()
     constraints: Constraints = Constraints()
+    pending: tuple[Route, ...] = ()  # of the parts in flight
 
 
 class SendPart(Struct, frozen=True, kw_only=True):
@@ -273,9 +283,9 @@ class SendPart(Struct, frozen=True, kw_only=True):
 
 
 class Learn(Struct, frozen=True):
-    """What the attempt showed about balances on the way."""
+    """What the attempt showed about channels and nodes on the way."""
 
-    observations: tuple[Observation, ...]
+    observations: tuple[Lesson, ...]
 
 
 class UpdateChannel(Struct, frozen=True):
@@ -326,7 +336,11 @@ def step(payment: Payment, event: Event) -> Step:
         case Start(now_s=now_s):
             return _go_on(replace(payment, searching=False), now_s)
         case RoutesFound():
-            return _send(replace(payment, searching=False), event)
+            return _send(replace(payment, searching=False, stuck=None), event)
+        case NoRoute() if (
+            payment.parts
+        ):  # one that fails frees its place, its fee and what it holds of channels
+            return replace(payment, searching=False, stuck=event), ()
         case NoRoute(reason=reason, failure_code=code):
             return _end(_give_up(replace(payment, searching=False), reason, code))
         case Cancel():
@@ -397,6 +411,7 @@ def _find_routes(payment: Payment, max_parts: int) -> FindRoutes:
         first_channels=payment.first_channels,
         route=payment.route,
         constraints=payment.constraints,
+        pending=tuple(part.route for part in payment.parts),
     )
 
 
@@ -566,7 +581,7 @@ def _failed(payment: Payment, event: PartFailed) -> Step:
     payment, part = _take(payment, event.part_id)
     if part is None:
         return payment, ()
-    verdict = _judge(payment, part, event)
+    verdict = _with_held(_judge(payment, part, event), payment, part)
     attempt = part.attempt(event.now_s, _attempt_failure(event, verdict))
     payment = _record(payment, attempt)
     if isinstance(event.failure, LocalRefusal) and event.failure.closed_htlc is not None:
@@ -614,6 +629,23 @@ def _judge(payment: Payment, part: Part, event: PartFailed) -> Verdict:
             assert_never(event.failure)
 
 
+def _with_held(verdict: Verdict, payment: Payment, part: Part) -> Verdict:
+    """A channel that lacked the balance for this part may have been holding earlier ones."""
+    ahead = [each.route for each in payment.parts if each.part_id < part.part_id]
+    ahead += (
+        each.route[: each.failure.hop]
+        for each in payment.attempts
+        if each.failure is not None and each.part_id < part.part_id and each.ended_s > part.begun_s
+    )
+    lessons = (
+        blame.beside(seen, part.route, ahead)
+        if isinstance(seen, Observation) and not seen.succeeded
+        else seen
+        for seen in verdict.observations
+    )
+    return replace(verdict, observations=tuple(lessons)) if ahead else verdict
+
+
 def _heed(payment: Payment, verdict: Verdict) -> Payment:
     """Avoid what failed; what may have failed for this amount or policy only, when it does so twice."""
     channels, suspects = verdict.channels, payment.suspects
@@ -622,10 +654,13 @@ def _heed(payment: Payment, verdict: Verdict) -> Payment:
             channels = (*channels, verdict.suspect)
         else:
             suspects = (*suspects, verdict.suspect)
-    short = tuple(seen for seen in verdict.observations if not seen.succeeded)
+    short = tuple(
+        seen for seen in verdict.observations if isinstance(seen, Observation) and not seen.succeeded
+    )
     shortfalls = (*payment.shortfalls, *short)
     failed = [seen.channel for seen in shortfalls]
     channels = (*channels, *(seen.channel for seen in short if failed.count(seen.channel) >= MAX_SHORTFALLS))
+    offline = unreachable(payment.attempts)
     heeded = replace(
         payment,
         shortfalls=shortfalls,
@@ -634,11 +669,14 @@ def _heed(payment: Payment, verdict: Verdict) -> Payment:
         onion_failure=verdict.onion_failure,
         suspects=suspects,
         excluded_channels=(*payment.excluded_channels, *channels),
-        excluded_nodes=payment.excluded_nodes
-        if verdict.node is None
-        else (*payment.excluded_nodes, verdict.node),
+        excluded_nodes=(*payment.excluded_nodes, *filter(None, (verdict.node, offline))),
     )
-    return _give_up(heeded, verdict.reason, verdict.failure_code) if verdict.is_final else heeded
+    if verdict.is_final:
+        return _give_up(heeded, verdict.reason, verdict.failure_code)
+    if offline == payment.destination:
+        return _give_up(heeded, "the payee seems to be offline", ErrorCode.NO_ROUTE)
+    is_given_back = verdict.onion_failure is not None and verdict.onion_failure.name == MppTimeout.name
+    return _time_out(heeded) if is_given_back and payment.stuck is not None else heeded
 
 
 def _take(payment: Payment, part_id: int) -> tuple[Payment, Part | None]:
@@ -648,6 +686,8 @@ def _take(payment: Payment, part_id: int) -> tuple[Payment, Part | None]:
 
 
 def _time_out(payment: Payment) -> Payment:
+    if payment.stuck is not None:
+        return _give_up(payment, payment.stuck.reason, payment.stuck.failure_code)
     return _give_up(payment, "timed out", ErrorCode.TIMEOUT)
 
 

@@ -46,6 +46,9 @@ class FakeChannel:
     def __init__(self, slots):
         self.slots = slots
         self.offers = []
+        self.in_flight = 0
+        self.search_us = 1
+        self.has_route = True
         self.height = self.late_height = 100
 
     def tell(self, news):
@@ -59,12 +62,22 @@ class FakeChannel:
     def free_slots(self):
         return [self.slots]
 
-    def find(self, request):
-        if not self.slots:
+    def is_any_full(self):
+        yield 1
+        return not self.slots
+
+    def track(self, route, *, is_in_flight):
+        self.in_flight += 1 if is_in_flight else -1
+
+    def search(self, request):
+        slots = self.slots
+        yield self.search_us
+        if not slots or not self.has_route:
             return "no route"
         return ((Hop(PEER, 1, request.amount_msat, 18),),)
 
     def failure_code(self, request):
+        yield 1
         return ErrorCode.NO_ROUTE
 
 
@@ -74,6 +87,9 @@ class FakeRuntime:
 
     def now(self):
         return self.now_s
+
+    def spawn(self, work, name):
+        self.task = asyncio.create_task(work, name=name)
 
     def entropy(self, size):
         return bytes(range(size))

@@ -1,6 +1,8 @@
 """Routes for our own payments: our channels as they stand now, the graph, and what past attempts taught."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from copy import copy
+from itertools import pairwise
 
 import numpy as np
 from msgspec.structs import replace
@@ -13,13 +15,18 @@ from node.pathfinding import routes
 from node.pathfinding.along import enabled_edges, least_along, route_along
 from node.pathfinding.failure_updates import Claims
 from node.pathfinding.liquidity import Liquidity
+from node.pathfinding.observations import Lesson
 from node.pathfinding.pair_history import Pair, PairResult
+from node.pathfinding.search import Channel
 from node.pathfinding.topology import Topology
+from node.pathfinding.work import Work, batches, finish
 from node.payment import send
 from node.payment.blame import Observation
 from node.payment.invoice_fields import HintHop
 from node.payment.route import Route, direction
 from node.wire.ids import NodeId
+
+BATCH, CHANNEL_US = 50, 20  # channels of ours that are read between two pauses, and what each takes
 
 
 class Pathfinding:
@@ -30,6 +37,7 @@ class Pathfinding:
         self._topology = Topology(graph)
         self._claims = Claims(graph, self._topology)
         self._liquidity = Liquidity()
+        self._busy_msat: dict[Channel, int] = {}
         self._channels = channels
         self._node_id = node_id
         self._now = now
@@ -49,17 +57,34 @@ class Pathfinding:
         """How many HTLCs more each usable channel of ours takes."""
         return [free_slots(r.channel) for r in self._channels.by_id.values() if r.channel.is_usable]
 
+    def is_any_full(self) -> Work[bool]:
+        """Whether a usable channel of ours has no HTLC slot left."""
+        for number, batch in enumerate(batches(list(self._channels.by_id.values()), CHANNEL_US * BATCH)):
+            if number:
+                yield len(batch)
+            if any(each.channel.is_usable and not free_slots(each.channel) for each in batch):
+                return True
+        return False
+
     def find(
         self, request: send.FindRoutes, *, source: bytes | None = None, by_fee_alone: bool = False
     ) -> tuple[Route, ...] | str:
-        """`source`: another node to start from, by its public channels."""
+        """`search` without a pause, which on a large graph holds up the event loop."""
+        return finish(self.search(request, source=source, by_fee_alone=by_fee_alone))
+
+    def search(
+        self, request: send.FindRoutes, *, source: bytes | None = None, by_fee_alone: bool = False
+    ) -> Work[tuple[Route, ...] | str]:
+        """Routes, or why there are none. `source`: another node to start from, by its public channels."""
         if request.route:
             return (request.route,)
-        local = self._first_hops(request) if source is None else self._public_channels(source)
+        yield from self.refreshing()
+        local = yield from _read(
+            self._first_hops(request) if source is None else self._public_channels(source)
+        )
         if not local:
             return "no usable channel"
-        self._claims.refresh(self._now())
-        found = routes.find_routes(
+        found = yield from routes.finding_routes(
             self._topology,
             self._liquidity,
             routes.Request(
@@ -68,7 +93,7 @@ class Pathfinding:
                 amount_msat=request.amount_msat,
                 max_fee_msat=request.max_fee_msat,
                 final_expiry_delta=request.final_expiry_delta,
-                channels=local,
+                channels=tuple(local),
                 max_parts=request.max_parts,
                 route_hints=[self._hint(hint, request.destination) for hint in request.route_hints],
                 excluded_channels=frozenset(
@@ -81,6 +106,8 @@ class Pathfinding:
                 last_hop=request.constraints.last_hop,
                 time_preference=request.constraints.time_preference,
                 by_fee_alone=by_fee_alone,
+                pending=request.pending,
+                busy_msat=self._busy_msat,
             ),
             self._now(),
         )
@@ -91,21 +118,25 @@ class Pathfinding:
             return "no route"
         return found
 
-    def failure_code(self, request: send.FindRoutes) -> ErrorCode:
-        """Why `find` found nothing."""
-        most_msat = sum(each.spendable_msat for each in self._local_channels(request.first_channels, set()))
+    def refreshing(self) -> Work[None]:
+        """Take in the channels that came or went. `along`, `believe` and `probability` do not wait for that."""
+        return self._claims.refreshing(self._now())
+
+    def failure_code(self, request: send.FindRoutes) -> Work[ErrorCode]:
+        """Why `search` found nothing."""
+        local = yield from _read(self._local_channels(request.first_channels, set()))
+        most_msat = sum(each.spendable_msat for each in local)
         return ErrorCode.INSUFFICIENT_BALANCE if request.amount_msat > most_msat else ErrorCode.NO_ROUTE
 
-    def _first_hops(self, request: send.FindRoutes) -> tuple[routes.LocalChannel, ...]:
+    def _first_hops(self, request: send.FindRoutes) -> Iterable[routes.LocalChannel]:
         is_only_way_back = request.destination == self._node_id and len(request.route_hints) == 1
         last = {request.route_hints[0][0].short_channel_id} if is_only_way_back else set[int]()
         return self._local_channels(request.first_channels, last)
 
-    def _public_channels(self, source: bytes) -> tuple[routes.LocalChannel, ...]:
-        topology = self._topology
-        topology.refresh(self._now())
+    def _public_channels(self, source: bytes) -> Iterable[routes.LocalChannel]:
+        topology = copy(self._topology)
         edges = np.flatnonzero(topology.enabled & (topology.source == topology.index.get(source, -1)))
-        return tuple(
+        return (
             routes.LocalChannel(
                 topology.node_ids[topology.target[edge]],
                 int(topology.short_channel_id[edge]),
@@ -127,16 +158,14 @@ class Pathfinding:
 
         `first`: the channels that it may leave by, none for all. `last`: the one to come back to us by.
         """
-        local = self._local_channels(first, set())
-        self._topology.refresh(self._now())
-        self._claims.refresh(self._now())
+        local = tuple(self._local_channels(first, set()))
         amount_msat = amount_msat or least_along(self._topology, local, nodes)
         return route_along(self._topology, local, nodes, amount_msat, final_expiry_delta, last)
 
-    def _local_channels(self, wanted: tuple[int, ...], last: set[int]) -> tuple[routes.LocalChannel, ...]:
+    def _local_channels(self, wanted: tuple[int, ...], last: set[int]) -> Iterable[routes.LocalChannel]:
         """Those that may be used, by their aliases; none named: all but the `last`, by which a payment is to come back."""
         policy = self._channels.policy
-        return tuple(
+        return (
             routes.LocalChannel(
                 record.node_id,
                 record.channel.alias,
@@ -144,19 +173,24 @@ class Pathfinding:
                 record.channel.remote.htlc_minimum_msat,
                 (record.channel.short_channel_id, record.channel.remote_alias),
             )
-            for record in self._channels.by_id.values()
+            for record in list(self._channels.by_id.values())
             if record.channel.is_usable
             and (not wanted or record.channel.alias in wanted)
             and last.isdisjoint((record.channel.short_channel_id, record.channel.remote_alias))
         )
 
-    def learn(self, observations: tuple[Observation, ...]) -> None:
-        now_s = self._now()
-        for seen in observations:
-            channel = seen.channel
-            self._liquidity.observe(
-                channel.short_channel_id, channel.direction, seen.amount_msat, now_s, succeeded=seen.succeeded
+    def learn(self, observations: tuple[Lesson, ...]) -> None:
+        self._liquidity.learn(self._topology, observations, self._now())
+
+    def track(self, route: Route, *, is_in_flight: bool) -> None:
+        """An HTLC of ours has begun or ended: until it ends, other payments find so much less on its route."""
+        for before, hop in pairwise(route):
+            channel = hop.short_channel_id, direction(before.node_id, hop.node_id)
+            busy_msat = self._busy_msat.pop(channel, 0) + (
+                hop.amount_msat if is_in_flight else -hop.amount_msat
             )
+            if busy_msat > 0:
+                self._busy_msat[channel] = busy_msat
 
     def forget(self) -> None:
         """All that was learned about balances."""
@@ -164,7 +198,6 @@ class Pathfinding:
 
     def believe(self, pair: Pair, result: PairResult) -> None:
         """Take this for the balance of each public channel from one node to the other."""
-        self._topology.refresh(self._now())
         most_msat = max(0, result.failure_msat - 1) if result.failure_s else float("inf")
         seen_s = min(self._now(), max(result.success_s, result.failure_s))
         for edge in enabled_edges(self._topology, *pair):
@@ -174,14 +207,16 @@ class Pathfinding:
 
     def probability(self, pair: Pair, amount_msat: int) -> float | None:
         """That the best public channel from one node to the other passes this amount; None without such a channel."""
-        self._topology.refresh(self._now())
-        lower, upper = self._liquidity.bounds(self._topology, self._now())
-        # a balance is as likely anywhere between its bounds
-        chances = (
-            float((upper[edge] + 1 - amount_msat) / (upper[edge] + 1 - lower[edge]))
-            for edge in enabled_edges(self._topology, *pair)
+        topology, liquidity, now_s = self._topology, self._liquidity, self._now()
+        edges = enabled_edges(topology, *pair)
+        if not edges:
+            return None
+        rows = np.array(
+            [liquidity.row(int(topology.short_channel_id[edge]), direction(*pair)) for edge in edges]
         )
-        return max((min(1.0, max(0.0, chance)) for chance in chances), default=None)
+        capacity_msat = topology.capacity_msat[edges]
+        chances = liquidity.chances(rows, capacity_msat, np.zeros(len(edges)), amount_msat, now_s)
+        return float((chances * (capacity_msat >= amount_msat)).max()) * liquidity.online(pair[1], now_s)
 
     def channel_update(self, raw: bytes, node_id: bytes) -> None:
         self._claims.hear(raw, node_id)
@@ -203,9 +238,18 @@ class Pathfinding:
         )
 
 
+def _read(channels: Iterable[routes.LocalChannel]) -> Work[list[routes.LocalChannel]]:
+    found: list[routes.LocalChannel] = []
+    for batch in batches(channels, BATCH):
+        found += batch
+        yield CHANNEL_US * len(batch)
+    return found
+
+
 def _limits(shortfalls: tuple[Observation, ...]) -> dict[tuple[int, int], int]:
     limits_msat: dict[tuple[int, int], int] = {}
     for seen in shortfalls:
         key = seen.channel.short_channel_id, seen.channel.direction
-        limits_msat[key] = min(limits_msat.get(key, seen.amount_msat), seen.amount_msat - 1)
+        most_msat = seen.amount_msat + seen.held_msat - 1
+        limits_msat[key] = min(limits_msat.get(key, most_msat), most_msat)
     return limits_msat

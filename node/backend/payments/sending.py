@@ -11,6 +11,7 @@ import msgspec
 from node.backend.books.books import Books
 from node.backend.books.htlc_events import Change, HtlcEvent
 from node.backend.channels.channels import Channels
+from node.backend.payments.searches import Searches
 from node.backend.relay.channel_htlcs import INTERNAL
 from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
@@ -31,10 +32,11 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Refused
+from node.pathfinding.observations import Lesson
 from node.pathfinding.pair_history import PairHistory
+from node.pathfinding.work import Work
 from node.payment import send
 from node.payment.attempts import remember
-from node.payment.blame import Observation
 from node.payment.htlc import HtlcKey
 from node.payment.route import Route
 from node.runtime import logs
@@ -44,6 +46,7 @@ from node.wire.ids import ChannelId
 
 MAX_RUNNING = 10_000  # payments under way at once
 MAX_ENDED_KEPT = 1_000  # of which it is known without a look into the database that they were paid
+ANSWER_US = 500  # to build and offer the HTLCs that a search has found
 
 log = logs.get("send")
 
@@ -69,9 +72,11 @@ class Pathfinder(Protocol):
         """Of each usable channel."""
         ...
 
-    def find(self, request: send.FindRoutes) -> tuple[Route, ...] | str: ...
-    def failure_code(self, request: send.FindRoutes) -> ErrorCode: ...
-    def learn(self, observations: tuple[Observation, ...]) -> None: ...
+    def search(self, request: send.FindRoutes) -> Work[tuple[Route, ...] | str]: ...
+    def failure_code(self, request: send.FindRoutes) -> Work[ErrorCode]: ...
+    def is_any_full(self) -> Work[bool]: ...
+    def learn(self, observations: tuple[Lesson, ...]) -> None: ...
+    def track(self, route: Route, *, is_in_flight: bool) -> None: ...
     def channel_update(self, raw: bytes, node_id: bytes) -> None: ...
 
 
@@ -135,6 +140,7 @@ class Sending:
         # searches that found nothing while a channel of ours had no slot: tried again once one is free
         self._waiting: deque[tuple[Outgoing, send.FindRoutes]] = deque()
         self.history = PairHistory()
+        self.searches = Searches(runtime)
         self.resting = False  # the backend stops: payments that run go on in its next life
         journal.after_commit(self._find_again)
 
@@ -143,6 +149,7 @@ class Sending:
         self._store = store
         for row in RUNNING_PAYMENTS.read(store):
             payment = _decode(row)
+            self._track((), payment.parts)
             self._running[payment.payment_hash] = Outgoing(
                 payment, self._runtime.now(), self._books.numbers.draw
             )
@@ -425,11 +432,19 @@ class Sending:
                 self._journal.reply(self._forget_oldest)  # not before the database has it
 
     def _note_progress(self, before: send.Payment, after: send.Payment) -> None:
+        if after.parts is not before.parts:
+            self._track(before.parts, after.parts)
         is_resolved = after.attempts is not before.attempts
         if is_resolved:
             remember(self.history, after.source, after.attempts[-1])
         if is_resolved or after.sent_parts != before.sent_parts or after.phase is not before.phase:
             self._books.events.tell("attempt", Progress(after))
+
+    def _track(self, before: tuple[send.Part, ...], after: tuple[send.Part, ...]) -> None:
+        for parts, others in ((before, after), (after, before)):
+            for part in parts:
+                if all(part.part_id != other.part_id for other in others):
+                    self._pathfinder.track(part.route, is_in_flight=parts is after)
 
     def _tell_htlc(
         self,
@@ -490,23 +505,41 @@ class Sending:
             if not any(self._pathfinder.free_slots()):
                 return
             outgoing, request = self._waiting.popleft()
-            payment = outgoing.payment
-            if payment.phase is send.Phase.RUNNING and not payment.giving_up:
+            if _wants_routes(outgoing.payment):
                 self._find(outgoing, request)
-                if self._waiting and self._waiting[-1][0] is outgoing:
+                if self.searches.is_busy or (self._waiting and self._waiting[-1][0] is outgoing):
                     return
 
     def _find(self, outgoing: Outgoing, request: send.FindRoutes) -> None:
-        if self.resting:
+        self.searches.submit(self._search(outgoing, request))
+
+    def _search(self, outgoing: Outgoing, request: send.FindRoutes) -> Work[None]:
+        """Between its slices, anything may happen to the payment and to our channels."""
+        if self.resting or not _wants_routes(outgoing.payment):
             return
-        found = self._pathfinder.find(request)
+        was_full = yield from self._pathfinder.is_any_full()
+        found = (
+            "" if _is_outdated(request, outgoing.payment) else (yield from self._pathfinder.search(request))
+        )
+        code, is_full = ErrorCode.NO_ROUTE, False
         if isinstance(found, str):
-            if 0 in self._pathfinder.free_slots():
-                self._waiting.append((outgoing, request))
-            else:
-                no_route = send.NoRoute(found, self._pathfinder.failure_code(request))
-                self._channels.tell(partial(self._advance, outgoing, no_route))
+            code = yield from self._pathfinder.failure_code(request)
+            is_full = yield from self._pathfinder.is_any_full()
+        if self.resting or not _wants_routes(outgoing.payment):
             return
+        if _is_outdated(request, outgoing.payment):
+            self._channels.tell(partial(self._advance, outgoing, send.Start(self._runtime.now())))
+        elif not isinstance(found, str):
+            self._found(outgoing, found)
+        elif is_full:
+            self._waiting.append((outgoing, request))
+        elif was_full:
+            self._find(outgoing, request)
+        else:
+            self._channels.tell(partial(self._advance, outgoing, send.NoRoute(found, code)))
+        yield ANSWER_US
+
+    def _found(self, outgoing: Outgoing, found: tuple[Route, ...]) -> None:
         answer = send.RoutesFound(
             routes=found,
             height=self._htlcs.late_height,
@@ -533,6 +566,15 @@ class Sending:
         self._tell_htlc("offered", outgoing, part.part_id, key.channel_id, key.htlc_id)
         row = PartRow(key.channel_id, key.htlc_id, part.payment_hash, part.part_id)
         self._journal.write(PARTS.put, *row)
+
+
+def _wants_routes(payment: send.Payment) -> bool:
+    return payment.phase is send.Phase.RUNNING and not payment.giving_up
+
+
+def _is_outdated(request: send.FindRoutes, payment: send.Payment) -> bool:
+    """A part has failed since: more is missing, and more is known."""
+    return len(request.pending) != len(payment.parts)
 
 
 def _check_not_settled(payment: send.Payment | None) -> None:

@@ -7,6 +7,7 @@ from node.gossip.graph import Graph
 from node.pathfinding import failure_updates
 from node.pathfinding.failure_updates import Claims
 from node.pathfinding.topology import Topology
+from node.pathfinding.work import finish
 
 SCID, PRIVATE = 600_000 << 40, 77
 
@@ -47,11 +48,11 @@ def test_it_outlives_the_topology_and_yields_to_newer_gossip(pen, graph, topolog
     heard = Claims(graph, topology)
     heard.hear(update(pen, timestamp=6, base_msat=2), pen.node("A"))
     topology.expire()
-    heard.refresh(0.0)
+    finish(heard.refreshing(0.0))
     assert fee(pen, topology) == 2
     graph.add_update(update(pen, timestamp=7, base_msat=3))
     topology.expire()
-    heard.refresh(1.0)
+    finish(heard.refreshing(1.0))
     assert fee(pen, topology) == 3
 
 

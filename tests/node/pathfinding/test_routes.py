@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from small_graph import CAPACITY_SAT, NOW_S, Net
+from small_graph import NOW_S, Net
 
 from lnsim.scenario.graph_generator import REGTEST, generate
 from node.gossip import raw as gossip
@@ -202,7 +202,9 @@ def test_what_was_too_much_for_channels_is_split(diamond):
     node, scids = diamond.pen.node, diamond.scids
     limits = {(scids[x + "C"], int(node(x) > node("C"))): 3_999_999 for x in "BD"}
     request = diamond.request("C", 5_000_000, "B", "D", max_parts=8, limits_msat=limits)
-    assert sorted(route[-1].amount_msat for route in diamond.find(request)) == [2_500_000] * 2
+    smaller, larger = sorted(route[-1].amount_msat for route in diamond.find(request))
+    assert smaller + larger == 5_000_000
+    assert larger < 4_000_000
     assert {route[0].node_id for route in diamond.find(request)} == {node("B"), node("D")}
 
 
@@ -246,42 +248,6 @@ def test_failures_steer_away_and_fade(diamond):  # bolt4.blame.restored
     liquidity.observe(scid, direction, 4_000_000, 1, succeeded=False)
     liquidity.observe(scid, direction, 6_000_000, 2, succeeded=True)
     assert not takes_d(3)
-
-
-def test_bounds_of_liquidity(diamond):
-    liquidity, topology, scid = Liquidity(), Topology(diamond.graph), diamond.scids["BC"]
-    forth, back = topology.edges_of(scid)
-    capacity = CAPACITY_SAT * 1000
-
-    def bounds(now_s):
-        lower, upper = liquidity.bounds(topology, now_s)
-        return [(lower[edge], upper[edge]) for edge in (forth, back)]
-
-    assert bounds(0) == [(0, capacity), (0, capacity)]
-    liquidity.observe(scid, 0, 6_000, 0, succeeded=True)
-    assert bounds(0) == [(6_000, capacity), (6_000, capacity)]
-    assert bounds(HALF_LIFE_S) == [(3_000, capacity), (3_000, capacity)]
-    liquidity.observe(scid, 0, 9_001, 0, succeeded=False)
-    assert bounds(0)[0] == (6_000, 9_000)
-    liquidity.observe(scid, 0, 5_001, 0, succeeded=False)
-    assert bounds(0)[0] == (5_000, 5_000)
-    lower, upper = bounds(HALF_LIFE_S)[0]
-    assert (lower, upper) == (2_500, (capacity + 5_000) / 2)
-    liquidity.observe((1 << 64) - 1, 0, 5, 0, succeeded=True)
-    assert bounds(0)[0] == (5_000, 5_000)
-
-
-def test_liquidity_is_bounded(diamond, monkeypatch):
-    monkeypatch.setattr("node.pathfinding.liquidity.MAX_ENTRIES", 100)
-    liquidity, topology, scid = Liquidity(), Topology(diamond.graph), diamond.scids["BC"]
-    for n in range(500):
-        liquidity.observe(n, n & 1, 5, n, succeeded=False)
-        assert len(liquidity) <= 100
-    liquidity.observe(scid, 0, 1_001, 500, succeeded=False)
-    for n in range(1000, 1060):
-        liquidity.observe(n, n & 1, 5, 501 + n, succeeded=False)
-    edge = topology.edges_of(scid)[0]
-    assert liquidity.bounds(topology, 500)[1][edge] == 1_000
 
 
 def test_a_large_payment_is_split_over_what_can_carry_it(diamond):  # bolt4.parts.ways

@@ -8,11 +8,14 @@ from sent_payment import BOB, CAROL, DAVE, PAYMENT, PREIMAGE, US, fails, found, 
 
 from node.crypto.hashes import sha256
 from node.errors import Refused
+from node.pathfinding.observations import NodeFailure, Outage, Settlement
+from node.payment.attempts import MAX_MISSES
 from node.payment.blame import ChannelDirection, Observation
 from node.payment.invoice import Invoice
 from node.payment.order import pay_invoice, pay_keysend
 from node.payment.route import Hop
 from node.payment.send import (
+    MAX_SHORTFALLS,
     Failed,
     FindRoutes,
     Learn,
@@ -57,9 +60,7 @@ def test_a_payment_in_one_part():
     assert (sent.part_id, sent.short_channel_id, sent.amount_msat, sent.cltv_expiry) == (0, 1, 1_020, 620)
     assert len(sent.onion) == 1366
     payment, (learn, report) = run(payment, PartFulfilled(0, PREIMAGE))
-    assert learn == Learn(
-        (Observation(ONE, 1_020, True), Observation(TWO, 1_010, True), Observation(THREE, 1_000, True))
-    )
+    assert learn == Learn((Settlement(ONE, 1_020), Settlement(TWO, 1_010), Settlement(THREE, 1_000)))
     assert report == Report(Settled(PREIMAGE, 20))
     assert payment.phase is Phase.SETTLED
     assert run(payment, PartFulfilled(0, PREIMAGE))[1] == ()
@@ -85,7 +86,7 @@ def test_a_failed_part_alone_is_replaced():  # bolt4.parts.retry, bolt4.blame.re
             (
                 Observation(on(9, US, BOB), 420, True),
                 Observation(TWO, 410, True),
-                Observation(THREE, 400, False),
+                Observation(THREE, 400, False, held_msat=600),
             )
         ),
         UpdateChannel(b"update", CAROL),
@@ -142,11 +143,37 @@ class TestBlame:
     def test_what_was_too_much_is_asked_for_less(self):
         """A channel without the balance stays in use for smaller parts, though not for ever."""
         failure = (0, bolt4.TemporaryChannelFailure(b""))
-        assert self.search_after(*[failure] * 3) == ((), ())
-        assert self.search_after(*[failure] * 4) == ((TWO,), ())
+        assert self.search_after(*[failure] * (MAX_SHORTFALLS - 1)) == ((), ())
+        assert self.search_after(*[failure] * MAX_SHORTFALLS) == ((TWO,), ())
         _, effects = fails(self.sent, failure)
         (search,) = (e for e in effects if isinstance(e, FindRoutes))
         assert search.shortfalls == (Observation(TWO, 1_010, False),)
+
+    @pytest.mark.parametrize(
+        ("failure", "lesson"),
+        [
+            (bolt4.UnknownNextPeer(), Outage(TWO, CAROL)),
+            (bolt4.ChannelDisabled(0, b""), Outage(TWO)),
+            (bolt4.TemporaryNodeFailure(), NodeFailure(BOB)),
+        ],
+    )
+    def test_later_payments_hear_of_outages(self, failure, lesson):
+        assert fails(self.sent, (0, failure))[1][0] == Learn((Observation(ONE, 1_020, True), lesson))
+
+    def test_a_node_that_nobody_reaches_is_avoided(self):
+        missed, passed = (0, bolt4.UnknownNextPeer()), (1, bolt4.TemporaryChannelFailure(b""))
+        assert self.search_after(*[missed] * (MAX_MISSES - 1))[1] == ()
+        assert self.search_after(*[missed] * MAX_MISSES)[1] == (CAROL,)
+        assert self.search_after(missed, passed, *[missed] * (MAX_MISSES - 1))[1] == ()
+
+    def test_a_payee_that_nobody_reaches_ends_the_payment(self):
+        payment = self.sent
+        for part_id in range(MAX_MISSES):
+            payment, effects = fails(payment, (1, bolt4.UnknownNextPeer()), part_id)
+            payment, _ = run(payment, found(path()))
+        assert effects[-1] == Report(
+            Failed("the payee seems to be offline (last: hop 2: UnknownNextPeer 0x400a)")
+        )
 
     def test_what_follows_the_data_of_a_failure_is_ignored(self):  # bolt4.blame.extra_bytes
         failure = bolt4.encode_failure(bolt4.TemporaryChannelFailure(b"update")) + b"and more"
@@ -200,6 +227,16 @@ class TestLimits:
 
     def test_no_route(self):
         assert run(self.searching, NoRoute("no path"))[1] == (Report(Failed("no path")),)
+
+    def test_no_route_is_not_final_while_a_part_may_still_make_room(self):
+        payment, effects = run(self.searching, found(path(700)), NoRoute("no path"))
+        assert effects == ()
+        search = fails(payment, (0, bolt4.UnknownNextPeer()))[1][-1]
+        assert (search.amount_msat, search.pending) == (1_000, ())
+        given_back = fails(payment, (2, bolt4.MppTimeout()))[1][-1]
+        assert given_back == Report(Failed("no path (last: payee: MppTimeout 0x0017)"))
+        late, _ = run(payment, Timeout(100.0))
+        assert fails(late, (2, bolt4.MppTimeout()), now_s=101.0)[1][-1] == Report(Failed("no path"))
 
     def test_the_last_reason_is_told(self):
         payment, _ = run(self.searching, found(path()))

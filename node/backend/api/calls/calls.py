@@ -72,6 +72,9 @@ class Calls:
         ways = self._ways_in()
         return tuple((hop,) for record, hop in ways if receivable_msat(record.channel) >= amount_msat)
 
+    async def _refresh_topology(self) -> None:
+        await self._node.sending.searches.result(self._node.pathfinding.refreshing())
+
     def _probability(self, pair: Pair, amount_msat: int) -> float | None:
         """None for nodes without a public channel."""
         if self._node.sending.history.get(pair).has_just_failed(amount_msat, self._node.runtime.now()):

@@ -41,6 +41,7 @@ class PairCalls(Calls):
         if len(pairs) > MAX_PAIRS:
             raise Invalid(f"pairs: {len(pairs)} entries given; use at most {MAX_PAIRS}")
         results = [(given_routes.pair(each.source, each.target, "pairs"), _result(each)) for each in pairs]
+        await self._refresh_topology()
         await listed(self._import(pair, result, force=force) for pair, result in results)
         return {}
 
@@ -59,6 +60,7 @@ class PairCalls(Calls):
     async def probability(self, *, source: str, target: str, amount_msat: int) -> View:
         """Estimate the chance that one node can forward an amount to another: 0 if they have no public channel."""
         pair = given_routes.pair(source, target, "source and target")
+        await self._refresh_topology()
         return {
             "probability": self._probability(pair, amount_msat) or 0.0,
             **_shown(pair, self._node.sending.history.get(pair)),

@@ -143,9 +143,12 @@ class RouteCalls(Calls):
             first_channels=self._first(out_channel) or self._aliases(asked.out_channels),
             constraints=replace(wanted, excluded_pairs=(*wanted.excluded_pairs, *failed)),
         )
-        found = node.pathfinding.find(request, source=start, by_fee_alone=by_fee_alone)
+        search = node.pathfinding.search(request, source=start, by_fee_alone=by_fee_alone)
+        found = await node.sending.searches.result(search)
         if isinstance(found, str):
-            code = node.pathfinding.failure_code(request) if start is None else ErrorCode.NO_ROUTE
+            code = ErrorCode.NO_ROUTE
+            if start is None:
+                code = await node.sending.searches.result(node.pathfinding.failure_code(request))
             raise Refused(found, error_code=code)
         return [{**self._route(route), "probability": self._chance(route)} for route in found]
 
@@ -172,6 +175,7 @@ class RouteCalls(Calls):
         if amount_msat is not None and not 0 < amount_msat <= MAX_AMOUNT_MSAT:
             raise Invalid(f"amount_msat: {amount_msat} is out of range; use 1 to {MAX_AMOUNT_MSAT}")
         nodes = [given.node_id(each) for each in node_ids]
+        await self._refresh_topology()
         along = partial(
             self._node.pathfinding.along,
             nodes,

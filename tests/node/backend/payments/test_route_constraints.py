@@ -121,7 +121,7 @@ async def test_failures_are_remembered_imported_and_forgotten(net):
 
     assert 0 == await chance(300_000_000) < await chance(200_000_000) < await chance(1_000)
     await us("resetpairs")
-    assert (await us("pairs"), await chance(300_000_000)) == ([], pytest.approx(0.7))
+    assert (await us("pairs"), await chance(300_000_000)) == ([], pytest.approx(0.57, abs=0.01))
     await net.bob("keysend", node_id=us.id, amount_msat=300_000_000)
     await elapse(2)
     assert await way() == VIA_ALICE

@@ -1,0 +1,105 @@
+"""How to divide an amount among paths: a local search for the lowest expected cost per msat delivered.
+
+A part costs an attempt, and one that arrives also costs its fee and one of the payment's few places for parts, which it
+never gives back. Paths that share a channel share its balance. As in a min-cost flow, a division also pays for the
+improbability that all of it arrives.
+"""
+
+from collections.abc import Sequence
+from math import log
+from typing import NamedTuple
+
+import numpy as np
+
+from node.pathfinding.search import STEP_US
+from node.pathfinding.topology import Bools, Floats, Ints
+from node.pathfinding.work import Work
+
+UNITS = 128  # of the amount, in which it is divided
+SHIFTS = (2, 8, 24, UNITS)  # units that one move takes from one path to another, as far as there are any
+MAX_MOVES = 16
+BATCH = 40_000  # divisions times channels, which are rated in about a millisecond
+
+PLACE_ATTEMPTS = 8.0  # what all places that are left cost together, in attempts
+COMPLETION_ATTEMPTS = 1.0  # for each factor of e by which it is less likely that all parts arrive
+IMPOSSIBLE = -50.0  # as the logarithm of a chance
+BREACH = 100.0  # added to a rating for each limit that is broken, so that the search can find its way out
+
+
+class Paths(NamedTuple):
+    """Tables with a column for each number of units, from 0 to UNITS."""
+
+    channels: Sequence[Sequence[int]]  # of each path, as rows of `log_chances`
+    log_chances: Floats  # that a channel carries so much in all
+    fees_msat: Floats  # of a path
+    is_allowed: Bools  # as one part on a path
+
+
+class Splitter:
+    def __init__(self, paths: Paths, max_parts: int, max_fee_msat: int, attempt_msat: float) -> None:
+        self._paths = paths
+        self._max_parts, self._max_fee_msat, self._attempt_msat = max_parts, max_fee_msat, attempt_msat
+        self._uses = np.zeros((len(paths.channels), len(paths.log_chances)), np.int64)
+        for path, channels in enumerate(paths.channels):
+            self._uses[path, list(channels)] = 1
+        self._steps = np.concatenate([np.array(channels) for channels in paths.channels])
+        self._starts = np.cumsum([0, *map(len, paths.channels[:-1])])
+
+    def improve(self, units: Ints) -> Work[tuple[float, Ints]]:
+        """The best division that is near this one, after its expected cost in attempts: inf if it breaks a limit."""
+        loads = units @ self._uses
+        rating = float(self._rate(units[None], loads[None])[0])
+        for _ in range(MAX_MOVES):
+            grid = np.meshgrid(np.flatnonzero(units), np.arange(len(units)), SHIFTS, copy=False)
+            givers, takers, shifts = (axis.ravel() for axis in grid)
+            shifts, best = np.minimum(shifts, units[givers]), None
+            size = max(1, BATCH // len(self._steps))
+            for start in range(0, len(shifts), size):
+                giver, taker, shift = (each[start : start + size] for each in (givers, takers, shifts))
+                moved, rows = np.tile(units, (len(shift), 1)), np.arange(len(shift))
+                moved[rows, giver] -= shift
+                moved[rows, taker] += shift
+                loaded = loads + shift[:, None] * (self._uses[taker] - self._uses[giver])
+                ratings = self._rate(moved, loaded)
+                at = int(ratings.argmin())
+                if ratings[at] < rating - 0.002:
+                    rating, best = float(ratings[at]), (moved[at], loaded[at])
+                yield STEP_US + len(shift) * len(self._steps) // 40
+            if best is None:
+                break
+            units, loads = best
+        return (float(np.exp(rating)) if rating < BREACH else np.inf), units
+
+    def _rate(self, units: Ints, loads: Ints) -> Floats:
+        """For each division the logarithm of its expected cost."""
+        paths, each_path = self._paths, np.arange(units.shape[1])
+        logs = paths.log_chances[np.arange(loads.shape[1]), loads]
+        is_used = units > 0
+        chances = np.exp(np.add.reduceat(logs[:, self._steps], self._starts, axis=1)) * is_used
+        fees_msat, parts = paths.fees_msat[each_path, units], is_used.sum(axis=1)
+        attempts = parts + (chances * (place_attempts(self._max_parts) + fees_msat / self._attempt_msat)).sum(
+            axis=1
+        )
+        delivered = np.maximum((chances * units).sum(axis=1) / UNITS, 1e-12)
+        breaches = (logs <= IMPOSSIBLE).sum(axis=1) + (~paths.is_allowed[each_path, units]).sum(axis=1)
+        excess = np.maximum(fees_msat.sum(axis=1) / max(self._max_fee_msat, 0.5) - 1, 0.0)
+        breaches = breaches + np.maximum(parts - self._max_parts, 0) + (excess > 0) + np.minimum(excess, 1.0)
+        found: Floats = (
+            np.log(attempts / delivered - COMPLETION_ATTEMPTS * logs.sum(axis=1)) + BREACH * breaches
+        )
+        return found
+
+
+def place_attempts(max_parts: int) -> float:
+    return PLACE_ATTEMPTS / max_parts
+
+
+def whole_attempts(chance: float, fee_attempts: float, max_parts: int) -> float:
+    """What the undivided amount costs, on the scale of `Splitter.improve`."""
+    chance = max(chance, 1e-12)
+    return 1 / chance + place_attempts(max_parts) + fee_attempts - COMPLETION_ATTEMPTS * log(chance)
+
+
+def least_attempts(parts: int, max_parts: int) -> float:
+    """What a division into so many parts costs if they are certain and free."""
+    return parts * (1 + place_attempts(max_parts))
