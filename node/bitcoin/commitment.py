@@ -108,6 +108,7 @@ class _Fixed(Struct, frozen=True):
 
     obscuring_factor: int
     outpoint: bytes
+    outpoint_hash: bytes
     funding_script: bytes
     to_remote_script: bytes
     holder_anchor_script: bytes
@@ -128,19 +129,19 @@ def build_commitment(
     The balances are those before fee and anchors, which the opener pays as far as its balance goes;
     PeerFault when not even the anchors are covered, as no such transaction could be mined.
     """
-    total_msat = holder_msat + other_msat + sum(htlc.amount_msat for htlc in htlcs)
+    total_msat = holder_msat + other_msat + sum([htlc.amount_msat for htlc in htlcs])
     assert total_msat == side.funding_sat * 1000, (
         "a commitment hands out what the channel holds, no more, no less"
     )
     fixed = _fixed(side)
-    outputs = _htlc_outputs(side, points, feerate_per_kw, htlcs)
+    outputs = _htlc_outputs(side, points, feerate_per_kw, htlcs) if htlcs else []
     holder_sat, other_sat = _payable_sat(side, feerate_per_kw, holder_msat, other_msat, len(outputs))
     delayed_script = p2wsh(to_local(points.revocation, side.to_self_delay, points.holder_delayed))
     if anchor_sat := side.form.anchor_sat:
         outputs += _anchor_outputs(fixed, anchor_sat, holder_sat, other_sat, has_htlcs=bool(outputs))
     outputs += _balance_outputs(fixed, delayed_script, holder_sat, other_sat)
     outputs.sort()
-    fee_sat = side.funding_sat - sum(output[0] for output in outputs)
+    fee_sat = side.funding_sat - sum([output[0] for output in outputs])
     if fee_sat < 0:
         raise PeerFault("the opener cannot pay for the anchors of its commitment")
     tx, digest = _transaction(side, fixed, number, outputs)
@@ -165,11 +166,16 @@ def commitment_points(
     other_htlc_basepoint: bytes,
     holder_delayed_basepoint: bytes,
     other_revocation_basepoint: bytes,
+    *,
+    has_htlcs: bool = True,
 ) -> CommitmentPoints:
-    """The points of the holder's commitment that has this per-commitment point (the holder's own)."""
+    """The points of the holder's commitment that has this per-commitment point (the holder's own).
+
+    Without HTLCs their two points are left empty.
+    """
     return CommitmentPoints(
-        holder_htlc=derive_public_key(holder_htlc_basepoint, per_commitment_point),
-        other_htlc=derive_public_key(other_htlc_basepoint, per_commitment_point),
+        holder_htlc=derive_public_key(holder_htlc_basepoint, per_commitment_point) if has_htlcs else b"",
+        other_htlc=derive_public_key(other_htlc_basepoint, per_commitment_point) if has_htlcs else b"",
         holder_delayed=derive_public_key(holder_delayed_basepoint, per_commitment_point),
         revocation=derive_revocation_public_key(other_revocation_basepoint, per_commitment_point),
     )
@@ -211,11 +217,13 @@ def holder_htlc_sighash(htlc: HtlcTransaction, side: Side, amount_sat: int) -> b
 @lru_cache(maxsize=MAX_KNOWN_SIDES)
 def _fixed(side: Side) -> _Fixed:
     remote = side.other_payment_basepoint
+    outpoint = side.funding_txid + _pack_u32(side.funding_output_index)
     return _Fixed(
         obscuring_factor=int.from_bytes(
             sha256(side.opener_payment_basepoint + side.accepter_payment_basepoint)[-6:], "big"
         ),
-        outpoint=side.funding_txid + _pack_u32(side.funding_output_index),
+        outpoint=outpoint,
+        outpoint_hash=hash256(outpoint),
         funding_script=funding_script(side.holder_funding_point, side.other_funding_point),
         to_remote_script=side.form.to_remote(remote)[1],
         holder_anchor_script=p2wsh(anchor(side.holder_funding_point)),
@@ -288,7 +296,7 @@ def _transaction(
     )
     signed = b"".join(
         (
-            *(_VERSION, hash256(fixed.outpoint), hash256(_pack_u32(sequence)), fixed.outpoint),
+            *(_VERSION, fixed.outpoint_hash, hash256(_pack_u32(sequence)), fixed.outpoint),
             *(bytes((len(fixed.funding_script),)), fixed.funding_script),
             # bolt3.signatures.all
             _pack_sighash_end(side.funding_sat, sequence, hash256(paid), locktime, SIGHASH_ALL),
@@ -298,11 +306,7 @@ def _transaction(
 
 
 def _serialized_outputs(outputs: Iterable[CommitmentOutput]) -> bytes:
-    parts = []
-    for sat, script, *_ in outputs:
-        parts.append(_pack_output(sat, len(script)))
-        parts.append(script)
-    return b"".join(parts)
+    return b"".join([_pack_output(sat, len(script)) + script for sat, script, _, _, _ in outputs])
 
 
 def _compact_size(count: int) -> bytes:

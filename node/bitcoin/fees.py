@@ -1,6 +1,7 @@
 """BOLT 3 fees, trimming and dust: what a commitment costs and what is too small to be in it."""
 
 from collections.abc import Iterable
+from functools import lru_cache
 
 from msgspec import Struct
 
@@ -8,6 +9,7 @@ from node.bitcoin.formats import CommitmentFormat
 from node.bitcoin.scripts import OP_0, is_op_return
 
 HTLC_OUTPUT_WEIGHT = 172
+MAX_KNOWN_COSTS = 4_096  # a forward asks seven times, for the same few
 
 # A fee that rises trims more HTLCs of a channel without anchors. Dust is counted as if the feerate had
 # already risen by a quarter, and to 10 sat per virtual byte at least, so that no update_fee surprises.
@@ -40,6 +42,7 @@ def commitment_fee_sat(form: CommitmentFormat, feerate_per_kw: int, untrimmed_co
     return feerate_per_kw * commitment_weight(form, untrimmed_count) // 1000  # bolt3.fees.commitment
 
 
+@lru_cache(maxsize=MAX_KNOWN_COSTS)
 def opener_cost_sat(form: CommitmentFormat, feerate_per_kw: int, untrimmed_count: int) -> int:
     """All that leaves the opener's balance for the commitment's sake: the base fee and both anchors."""
     return commitment_fee_sat(form, feerate_per_kw, untrimmed_count) + 2 * form.anchor_sat

@@ -26,8 +26,9 @@ _NO_HASH = bytes(32)
 _pack_tx = Layout("<37sI6sQ35sI").pack
 _OUTPOINT = slice(5, 41)
 _OUTPUT = slice(47, 90)
-# BIP 143 around the spent script: outpoint's index before it; amount, sequence, outputs, locktime, kind after
-_pack_vout = Layout("<I").pack
+# BIP 143 around the spent script: outpoint and length before it; amount, sequence, outputs, locktime, kind after
+_pack_u32 = Layout("<I").pack
+_pack_sighash_middle = Layout("<32sIB").pack
 _pack_sighash_end = Layout("<Q4s32sII").pack
 
 
@@ -53,12 +54,13 @@ def htlc_transactions(
     """One transaction for each HTLC output of a commitment, in output order, all paying to `paid_script`."""
     timeout_fee_sat = htlc_fee_sat(form, feerate_per_kw, offered=True)
     success_fee_sat = htlc_fee_sat(form, feerate_per_kw, offered=False)
-    sequence, kind = _pack_vout(form.delay_blocks), form.other_sighash
+    sequence, kind = _pack_u32(form.delay_blocks), form.other_sighash
     signs_all = kind == SIGHASH_ALL  # else others may add inputs, of which nothing is signed
     sequences_hash = _hash256(sequence) if signs_all else _NO_HASH
     head, middle = _VERSION + b"\x01" + commitment_txid, b"\0" + sequence + b"\x01"
     paid = bytes((len(paid_script),)) + paid_script
     built = []
+    hashed_sat, output_hash = None, b""
     for output_index, (amount_sat, _, cltv_expiry, htlc_index, script) in enumerate(outputs):
         if htlc_index == NO_HTLC:
             continue
@@ -66,17 +68,18 @@ def htlc_transactions(
         paid_sat = amount_sat - (timeout_fee_sat if offered else success_fee_sat)
         locktime = cltv_expiry if offered else 0
         tx = _pack_tx(head, output_index, middle, paid_sat, paid, locktime)
+        if paid_sat != hashed_sat:  # outputs are sorted by amount
+            hashed_sat, output_hash = paid_sat, _hash256(tx[_OUTPUT])
         signed = (
             _VERSION,
             _hash256(tx[_OUTPOINT]) if signs_all else _NO_HASH,
             sequences_hash,
-            commitment_txid,
-            _pack_vout(output_index),
-            bytes((len(script),)),
+            _pack_sighash_middle(commitment_txid, output_index, len(script)),
             script,
-            _pack_sighash_end(amount_sat, sequence, _hash256(tx[_OUTPUT]), locktime, kind),
+            _pack_sighash_end(amount_sat, sequence, output_hash, locktime, kind),
         )
-        built.append(HtlcTransaction(htlc_index, output_index, tx, _hash256(b"".join(signed)), script))
+        digest = sha256(sha256(b"".join(signed)).digest()).digest()
+        built.append(HtlcTransaction(htlc_index, output_index, tx, digest, script))
     return tuple(built)
 
 

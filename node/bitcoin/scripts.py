@@ -1,8 +1,11 @@
 """The scripts of BOLT 3, as bytes; `holder` is whose commitment transaction carries them."""
 
+from functools import lru_cache
+from hashlib import sha256
+
 from msgspec import Struct
 
-from node.crypto.hashes import hash160, ripemd160, sha256
+from node.crypto.hashes import hash160, ripemd160
 
 OP_0 = b"\x00"
 OP_1 = b"\x51"
@@ -29,12 +32,20 @@ OP_CHECKSEQUENCEVERIFY = b"\xb2"
 OP_PUSHDATA1 = 0x4C
 
 PUSH_20, PUSH_32, PUSH_33 = b"\x14", b"\x20", b"\x21"
+_P2WSH = OP_0 + PUSH_32
 
 # BOLT 2, shutdown: what an OP_RETURN may carry
 MAX_OP_RETURN_DATA = 80
 MIN_OP_RETURN_DATA = 6
 
 
+# An HTLC is in six commitments or more, and many have the same expiry. About 250 bytes each.
+MAX_KNOWN_HTLCS = 16_384
+
+hash_in_script = lru_cache(maxsize=MAX_KNOWN_HTLCS)(ripemd160)  # of a payment hash
+
+
+@lru_cache(maxsize=MAX_KNOWN_HTLCS)
 def number(value: int) -> bytes:
     """The shortest push of a number that is not negative."""
     if value == 0:
@@ -46,11 +57,11 @@ def number(value: int) -> bytes:
 
 
 def p2wsh(script: bytes) -> bytes:
-    return OP_0 + PUSH_32 + sha256(script)
+    return _P2WSH + sha256(script).digest()
 
 
 def is_p2wsh(script: bytes) -> bool:
-    return len(script) == 34 and script[:2] == OP_0 + PUSH_32
+    return len(script) == 34 and script[:2] == _P2WSH
 
 
 def p2wpkh(point: bytes) -> bytes:
@@ -103,10 +114,10 @@ class HtlcScripts(Struct, frozen=True):
     received_tail: bytes
 
     def offered(self, payment_hash: bytes) -> bytes:
-        return self.offered_by(ripemd160(payment_hash))
+        return self.offered_by(hash_in_script(payment_hash))
 
     def received(self, payment_hash: bytes, cltv_expiry: int) -> bytes:
-        return self.received_by(ripemd160(payment_hash), cltv_expiry)
+        return self.received_by(hash_in_script(payment_hash), cltv_expiry)
 
     def offered_by(self, payment_hash160: bytes) -> bytes:
         """By the hash that is in the script."""

@@ -52,7 +52,7 @@ def next_balances(ch: Channel, *, local: bool) -> Balances:
     return Balances(views.next_feerate(ch, local=local), view.local_msat, view.remote_msat)
 
 
-def points(ch: Channel, point: bytes, *, local: bool) -> CommitmentPoints:
+def points(ch: Channel, point: bytes, *, local: bool, has_htlcs: bool = True) -> CommitmentPoints:
     """The keys of one side's commitment with this per-commitment point."""
     holder, other = (ch.local, ch.remote) if local else (ch.remote, ch.local)
     return commitment_points(
@@ -61,6 +61,7 @@ def points(ch: Channel, point: bytes, *, local: bool) -> CommitmentPoints:
         other.htlc_basepoint,
         holder.delayed_payment_basepoint,
         other.revocation_basepoint,
+        has_htlcs=has_htlcs,
     )
 
 
@@ -74,7 +75,7 @@ def build(
     ours, theirs = balances.local_msat, balances.remote_msat
     return build_commitment(
         side(ch, local=local),
-        points(ch, point, local=local),
+        points(ch, point, local=local, has_htlcs=bool(htlcs)),
         number,
         balances.feerate_per_kw,
         ours if local else theirs,
@@ -91,7 +92,7 @@ def sign(
     return (
         secp.sign(keys.funding_secret, commitment.sighash),
         # bolt2.commitment_signed.our_htlcs
-        tuple([secp.sign(htlc_secret, htlc.sighash) for htlc in commitment.htlcs]),
+        secp.sign_all(htlc_secret, [htlc.sighash for htlc in commitment.htlcs]),
     )
 
 
@@ -107,10 +108,10 @@ def check_signatures(
     if not htlc_signatures:
         return
     htlc_point = points(ch, point, local=True).other_htlc
-    for htlc, htlc_signature in zip(commitment.htlcs, htlc_signatures, strict=True):
-        # bolt2.commitment_signed.htlc_signature
-        if not secp.verify(htlc_point, htlc.sighash, htlc_signature):
-            raise PeerFault("invalid htlc signature")
+    digests = [htlc.sighash for htlc in commitment.htlcs]
+    # bolt2.commitment_signed.htlc_signature
+    if not secp.verify_all(htlc_point, zip(digests, htlc_signatures, strict=True)):
+        raise PeerFault("invalid htlc signature")
 
 
 def published(ch: Channel, keys: ChannelKeys) -> bytes:

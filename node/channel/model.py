@@ -27,6 +27,8 @@ ZERO_CONF_BLOCKS = 144  # for which an unconfirmed funding is trusted
 class Phase(Enum):
     """Where a channel is in its life. What is waited for is the name."""
 
+    __hash__ = object.__hash__  # Enum's own is written in Python, and every step looks a phase up in a set
+
     ACCEPT_CHANNEL = "accept_channel"  # opener: open_channel is sent
     FUNDING_TX = "funding_tx"  # opener: the wallet makes the transaction
     FUNDING_CREATED = "funding_created"  # accepter: accept_channel is sent
@@ -52,6 +54,8 @@ ENDED = frozenset({Phase.FORCE_CLOSED, Phase.DATA_LOSS, Phase.CLOSED, Phase.FORG
 
 class Link(Enum):
     """Whether the peer can be spoken to about this channel."""
+
+    __hash__ = object.__hash__
 
     OFFLINE = "offline"
     HELD = "held"  # a frontend may still hold the peer's session: nothing can be said, nothing was undone

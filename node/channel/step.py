@@ -41,6 +41,8 @@ from node.errors import PeerFault, Refused
 from node.wire import bolt1, bolt2, bolt7
 from node.wire.codec import Message
 
+_INTERRUPTING = frozenset({bolt1.Error, bolt1.Warning, bolt2.ChannelReestablish})
+
 
 def step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
     """Advance a channel by one event. Never raises for what a peer or a user can cause."""
@@ -62,10 +64,11 @@ def _check_balances(before: Channel, after: Channel) -> None:
     """An event moves msat, and never makes or loses them."""
     if after.local_commit is None:
         return
-    is_new = before.local_commit is None
-    for old, new in ((before.local_view, after.local_view), (before.remote_view, after.remote_view)):
-        if is_new or new is not old:
-            assert new.total_msat == after.funding_sat * SAT, "an event moves msat, never makes or loses it"
+    is_new, funding_msat = before.local_commit is None, after.funding_sat * SAT
+    if is_new or after.local_view is not before.local_view:
+        assert after.local_view.total_msat == funding_msat, "an event moves msat, never makes or loses it"
+    if is_new or after.remote_view is not before.remote_view:
+        assert after.remote_view.total_msat == funding_msat, "an event moves msat, never makes or loses it"
 
 
 def pending_ready(ch: Channel) -> Effects:
@@ -176,17 +179,9 @@ def _followed(result: tuple[Channel, Effects], keys: ChannelKeys, policy: Policy
 
 
 def _received(ch: Channel, message: Message, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
-    if isinstance(message, bolt1.Error):
-        return receive_error(ch, message, keys)
-    if ch.link in {Link.OFFLINE, Link.HELD} or isinstance(message, bolt1.Warning):
-        return ch, ()
-    if ch.phase in ENDED:
-        return _received_late(ch, message, keys)
-    if isinstance(message, bolt2.ChannelReady) and ch.link is Link.SYNCING:
-        return ready.receive_ready(ch, message)  # LND's alias comes before its channel_reestablish
-    if isinstance(message, bolt2.ChannelReestablish) is not (ch.link is Link.SYNCING):
-        # BOLT 2: before anything else each side says where it is, and it says so once
-        return warn(ch, f"unexpected {type(message).__name__}")
+    is_usual = ch.link is Link.ONLINE and ch.phase not in ENDED and type(message) not in _INTERRUPTING
+    if not is_usual and (answer := _received_out_of_turn(ch, message, keys)) is not None:
+        return answer
     match message:
         case bolt2.UpdateAddHtlc():
             return normal.receive_add(ch, message, policy)
@@ -200,6 +195,22 @@ def _received(ch: Channel, message: Message, keys: ChannelKeys, policy: Policy) 
             return normal.receive_update_fee(ch, message, policy)
         case _:
             return _followed(_received_turn(ch, message, keys, policy), keys, policy)
+
+
+def _received_out_of_turn(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Channel, Effects] | None:
+    """None where the message is in its place after all."""
+    if isinstance(message, bolt1.Error):
+        return receive_error(ch, message, keys)
+    if ch.link in {Link.OFFLINE, Link.HELD} or isinstance(message, bolt1.Warning):
+        return ch, ()
+    if ch.phase in ENDED:
+        return _received_late(ch, message, keys)
+    if isinstance(message, bolt2.ChannelReady) and ch.link is Link.SYNCING:
+        return ready.receive_ready(ch, message)  # LND's alias comes before its channel_reestablish
+    if isinstance(message, bolt2.ChannelReestablish) is not (ch.link is Link.SYNCING):
+        # BOLT 2: before anything else each side says where it is, and it says so once
+        return warn(ch, f"unexpected {type(message).__name__}")
+    return None
 
 
 def _received_late(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Channel, Effects]:

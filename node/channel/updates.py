@@ -18,6 +18,7 @@ from node.channel.effects import (
 from node.channel.model import UPDATING, Channel, Failed, Fulfilled, Htlc, Link, Malformed, State, View
 
 S = State
+Moved = dict[State, list[Htlc]]  # by the state that they are in now, each list in the order of ids
 
 
 class Moves(Struct, frozen=True):
@@ -48,12 +49,12 @@ def advance(ch: Channel, turn: Turn) -> tuple[Channel, Effects]:
     """Move every update that this turn moves; tell what became irrevocable."""
     moves: Moves = turn.value
     number = ch.remote_next.number if ch.remote_next is not None else 0
-    offered = _moved(ch.offered, moves.ours, number)
-    received = _moved(ch.received, moves.theirs, number)
+    all_offered, offered = _moved(ch.offered, moves.ours, number)
+    all_received, received = _moved(ch.received, moves.theirs, number)
     after = replace(
         ch,
-        offered=_merged(ch.offered, offered),
-        received=_merged(ch.received, received),
+        offered=all_offered,
+        received=all_received,
         unsigned_changes=turn is not Turn.WE_SIGN and ch.unsigned_changes,
     )
     if turn is Turn.THEY_REVOKE:
@@ -115,49 +116,43 @@ def with_feerate(ch: Channel, feerates: dict[State, int]) -> Channel:
     return after
 
 
-def _moved(htlcs: dict[int, Htlc], moves: dict[State, State], number: int) -> list[Htlc]:
-    """`number`: of the peer's commitment that its revocation makes the present one."""
-    moved = []
+def _moved(htlcs: dict[int, Htlc], moves: dict[State, State], number: int) -> tuple[dict[int, Htlc], Moved]:
+    """All that are left, and those that moved. `number`: of the peer's commitment that its revocation makes the present one."""
+    by_state: Moved = {before: [] for before in moves}
     for htlc in htlcs.values():
-        state = moves.get(htlc.state)
-        if state is State.ADD_REVOKED and htlc.state is State.ADD_SIGNED:
-            # ours, and the peer has it for good: the onion need not be sent again
-            moved.append(replace(htlc, state=state, onion=b"", since_commitment=number))
-        elif htlc.state is State.ADD_ACK_SIGNED and state is not None:
-            moved.append(replace(htlc, state=state, since_commitment=number))
-        elif state is not None:
-            moved.append(replace(htlc, state=state))
-    return moved
+        if htlc.state in moves:
+            by_state[htlc.state].append(htlc)
+    if not any(by_state.values()):
+        return htlcs, {}
+    left, moved = dict(htlcs), {}
+    for before, some in by_state.items():
+        state = moves[before]
+        if before is S.ADD_SIGNED:  # ours, and the peer has it for good: the onion need not be sent again
+            moved[state] = [replace(htlc, state=state, onion=b"", since_commitment=number) for htlc in some]
+        elif before is S.ADD_ACK_SIGNED:
+            moved[state] = [replace(htlc, state=state, since_commitment=number) for htlc in some]
+        else:
+            moved[state] = [replace(htlc, state=state) for htlc in some]
+        for htlc in moved[state]:
+            left[htlc.id] = htlc
+    for htlc in moved.get(S.REMOVED, ()):
+        del left[htlc.id]
+    return left, moved
 
 
-def _paid_msat(moved: list[Htlc]) -> int:
-    paid_msat = 0
-    for htlc in moved:
-        if htlc.state is State.REMOVED and isinstance(htlc.resolution, Fulfilled):
-            paid_msat += htlc.amount_msat
-    return paid_msat
+def _paid_msat(moved: Moved) -> int:
+    return sum([h.amount_msat for h in moved.get(S.REMOVED, ()) if isinstance(h.resolution, Fulfilled)])
 
 
-def _merged(htlcs: dict[int, Htlc], moved: list[Htlc]) -> dict[int, Htlc]:
-    if not moved:
-        return htlcs
-    merged = htlcs | {htlc.id: htlc for htlc in moved}
-    for htlc in moved:
-        if htlc.state is State.REMOVED:
-            del merged[htlc.id]
-    return merged
-
-
-def _moved_view(ch: Channel, offered: list[Htlc], received: list[Htlc], *, local: bool) -> View:
+def _moved_view(ch: Channel, offered: Moved, received: Moved, *, local: bool) -> View:
     """An acknowledged update enters the commitment of the one who sent it: ours when they revoke, else theirs."""
     view = ch.local_view if local else ch.remote_view
     dust = views.dust(ch, local=local)
-    for htlcs, is_offered in ((offered, True), (received, False)):
-        for htlc in htlcs:
-            if htlc.state is State.ADD_REVOKED:
-                view = views.enter(view, htlc, dust, offered=is_offered)
-            elif htlc.state is State.REMOVE_REVOKED:
-                view = views.leave(view, htlc, dust, offered=is_offered)
+    for moved, is_offered in ((offered, True), (received, False)):
+        for htlc in moved.get(S.ADD_REVOKED, ()):
+            view = views.enter(view, htlc, dust, offered=is_offered)
+        for htlc in moved.get(S.REMOVE_REVOKED, ()):
+            view = views.leave(view, htlc, dust, offered=is_offered)
     return view
 
 
@@ -170,20 +165,18 @@ def _moved_feerates(ch: Channel, moves: Moves) -> Channel:
     return with_feerate(ch, feerates)
 
 
-def _told(offered: list[Htlc], received: list[Htlc]) -> Effects:
+def _told(offered: Moved, received: Moved) -> Effects:
     effects: list[Effect] = []
-    for htlc in offered:
-        if htlc.state is State.REMOVED:
-            match htlc.resolution:
-                case Failed(reason):  # bolt2.forwarding.removed
-                    effects.append(HtlcFailed(htlc.id, reason))
-                case Malformed(sha256_of_onion, failure_code):
-                    effects.append(HtlcMalformed(htlc.id, sha256_of_onion, failure_code))
-    for htlc in received:
-        if htlc.state is State.COMMITTED:  # bolt2.forwarding.committed
-            effects.append(HtlcReady(htlc))
-        elif htlc.state is State.REMOVED:
-            effects.append(HtlcSettled(htlc.id, isinstance(htlc.resolution, Fulfilled)))
+    for htlc in offered.get(S.REMOVED, ()):
+        match htlc.resolution:
+            case Fulfilled():
+                pass  # told when the preimage came
+            case Failed(reason):  # bolt2.forwarding.removed
+                effects.append(HtlcFailed(htlc.id, reason))
+            case Malformed(sha256_of_onion, failure_code):
+                effects.append(HtlcMalformed(htlc.id, sha256_of_onion, failure_code))
+    effects += map(HtlcReady, received.get(S.COMMITTED, ()))  # bolt2.forwarding.committed
+    effects += [HtlcSettled(h.id, isinstance(h.resolution, Fulfilled)) for h in received.get(S.REMOVED, ())]
     return tuple(effects)
 
 

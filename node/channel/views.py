@@ -4,10 +4,13 @@ A view moves by single HTLCs and never walks over all of them; only a new fee ra
 makes it count again.
 """
 
+from functools import lru_cache
+
 from msgspec import Struct
 from msgspec.structs import replace
 
 from node.bitcoin.fees import dust_feerate_per_kw, opener_cost_sat, trim_threshold_sat
+from node.bitcoin.formats import CommitmentFormat
 from node.channel.model import SAT, Channel, Fulfilled, Htlc, State, View
 
 # The HTLCs of one side's commitment, by state. Received by that side, then offered by it.
@@ -18,11 +21,14 @@ UNREVOKED = (range(State.ADD_REVOKED, State.REMOVED), range(State.COMMITTED, Sta
 # ... and of the next commitment, as far as the one who signs it has acknowledged that it will hold them
 ACKNOWLEDGED = (range(State.ADD_REVOKED, State.REMOVE_REVOKED), NEXT[1])
 
+MAX_KNOWN_TERMS = 4_096  # dust limits and fee rates of busy channels
+_COMMITTED = State.COMMITTED  # in Python 3.11 naming a member costs as much as a call
+
 
 def next_feerate(ch: Channel, *, local: bool) -> int:
     """The fee rate of one side's next commitment: the newest update that it must already hold."""
     if len(ch.feerates) == 1:
-        return ch.feerates[State.COMMITTED]
+        return ch.feerates[_COMMITTED]
     first = State.ADD_REVOKED if ch.is_opener is local else State.ADD_SENT
     return min((state, rate) for state, rate in ch.feerates.items() if state >= first)[1]
 
@@ -40,9 +46,12 @@ class Dust(Struct, frozen=True):
 def dust(ch: Channel, *, local: bool, feerate_per_kw: int | None = None) -> Dust:
     """The trimming of one side's next commitment, or of one at this fee rate."""
     rate = next_feerate(ch, local=local) if feerate_per_kw is None else feerate_per_kw
-    limit_sat = (ch.local if local else ch.remote).dust_limit_sat
+    return _dust((ch.local if local else ch.remote).dust_limit_sat, ch.form, rate, local)
+
+
+@lru_cache(maxsize=MAX_KNOWN_TERMS)
+def _dust(limit_sat: int, form: CommitmentFormat, rate: int, local: bool) -> Dust:
     raised = dust_feerate_per_kw(rate)
-    form = ch.form
     # what we offer is offered by the holder on our commitment, and to the holder on theirs
     return Dust(
         trim_threshold_sat(limit_sat, form, rate, local) * SAT,
@@ -92,10 +101,12 @@ def select(ch: Channel, states: tuple[range, range], *, local: bool) -> tuple[li
     """The (offered, received) HTLCs that one side's commitment holds."""
     to_holder, by_holder = states
     in_offered, in_received = (by_holder, to_holder) if local else (to_holder, by_holder)
-    return (
-        [h for h in ch.offered.values() if in_offered.start <= h.state < in_offered.stop],
-        [h for h in ch.received.values() if in_received.start <= h.state < in_received.stop],
-    )
+    return _within(ch.offered, in_offered), _within(ch.received, in_received)
+
+
+def _within(htlcs: dict[int, Htlc], states: range) -> list[Htlc]:
+    start, stop = states.start, states.stop
+    return [htlc for htlc in htlcs.values() if start <= htlc.state < stop]
 
 
 def recounted(ch: Channel, feerate_per_kw: int, *, local: bool, states: tuple[range, range] = NEXT) -> View:

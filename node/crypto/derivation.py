@@ -95,7 +95,12 @@ def derive_public_key(basepoint: bytes, per_commitment_point: bytes) -> bytes:
 
 
 def derive_secret(base_secret: bytes, per_commitment_point: bytes) -> bytes:
-    return add_secrets(base_secret, sha256(per_commitment_point + public_key(base_secret)))
+    return add_secrets(base_secret, sha256(per_commitment_point + _basepoint(base_secret)))
+
+
+@lru_cache(maxsize=MAX_REMEMBERED)
+def _basepoint(base_secret: bytes) -> bytes:
+    return public_key(base_secret)
 
 
 def derive_revocation_public_key(revocation_basepoint: bytes, per_commitment_point: bytes) -> bytes:

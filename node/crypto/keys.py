@@ -5,6 +5,7 @@ what we make ourselves are our own bugs and assert; whatever a peer can send is 
 Nothing here is shared between calls but the parsed points, so any thread may call.
 """
 
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any
 
@@ -20,15 +21,16 @@ _NULL = ffi.NULL
 _POINT = ffi.typeof("secp256k1_pubkey *")
 _SIGNATURE = ffi.typeof("secp256k1_ecdsa_signature *")
 _RECOVERABLE = ffi.typeof("secp256k1_ecdsa_recoverable_signature *")
-_BYTES_32 = ffi.typeof("char[32]")
-_BYTES_33 = ffi.typeof("char[33]")
-_BYTES_64 = ffi.typeof("char[64]")
+_BYTES_32 = ffi.typeof("unsigned char[32]")
+_BYTES_33 = ffi.typeof("unsigned char[33]")
+_BYTES_64 = ffi.typeof("unsigned char[64]")
 _SIZE = ffi.typeof("size_t *")
-_UCHARS = ffi.typeof("unsigned char *")
 
-_new, _cast, _unpack = ffi.new, ffi.cast, ffi.unpack
+_new, _buffer = ffi.new, ffi.buffer
 _parse_signature = lib.secp256k1_ecdsa_signature_parse_compact
 _verify_signature = lib.secp256k1_ecdsa_verify
+_sign = lib.secp256k1_ecdsa_sign
+_serialize_signature = lib.secp256k1_ecdsa_signature_serialize_compact
 
 
 def is_valid_point(point: bytes) -> bool:
@@ -47,35 +49,46 @@ def public_key(secret: bytes) -> bytes:
 
 def verify(point: bytes, digest: bytes, signature: bytes) -> bool:
     """Whether `signature` is a low-S signature of `digest` by `point`; garbage is merely not."""
-    return _is_signed(_parsed(point), digest, signature)
+    return _are_signed(_parsed(point), ((digest, signature),))
 
 
 def verify_once(point: bytes, digest: bytes, signature: bytes) -> bool:
     """`verify` for a point that will not come again: it must not push a busy one out of the cache."""
-    return _is_signed(_parse(point), digest, signature)
+    return _are_signed(_parse(point), ((digest, signature),))
 
 
-def _is_signed(key: Any | None, digest: bytes, signature: bytes) -> bool:
-    if key is None or len(digest) != 32 or len(signature) != 64:
-        return False
+def verify_all(point: bytes, signed: Iterable[tuple[bytes, bytes]]) -> bool:
+    """`verify` for each (digest, signature)."""
+    return _are_signed(_parsed(point), signed)
+
+
+def _are_signed(key: Any | None, signed: Iterable[tuple[bytes, bytes]]) -> bool:
     parsed = _new(_SIGNATURE)
-    # libsecp256k1 refuses a high S by itself
-    return bool(
-        _parse_signature(_CONTEXT, parsed, signature) and _verify_signature(_CONTEXT, parsed, digest, key)
-    )
+    for digest, signature in signed:
+        if key is None or len(digest) != 32 or len(signature) != 64:
+            return False
+        # libsecp256k1 refuses a high S by itself
+        if not (
+            _parse_signature(_CONTEXT, parsed, signature) and _verify_signature(_CONTEXT, parsed, digest, key)
+        ):
+            return False
+    return True
 
 
 def sign(secret: bytes, digest: bytes) -> bytes:
     """The RFC 6979 signature, low S, compact."""
-    signature, out = _new(_SIGNATURE), _new(_BYTES_64)
-    _must(
-        len(secret) == 32
-        and len(digest) == 32
-        and lib.secp256k1_ecdsa_sign(_CONTEXT, signature, digest, secret, _NULL, _NULL)
-    )
-    # bolt3.signatures.compact
-    lib.secp256k1_ecdsa_signature_serialize_compact(_CONTEXT, _cast(_UCHARS, out), signature)
-    return bytes(_unpack(out, 64))
+    return sign_all(secret, (digest,))[0]
+
+
+def sign_all(secret: bytes, digests: Iterable[bytes]) -> tuple[bytes, ...]:
+    """`sign` for each digest."""
+    signature, out, signatures = _new(_SIGNATURE), _new(_BYTES_64), []
+    compact = _buffer(out)
+    for digest in digests:
+        _must(len(secret) == len(digest) == 32 and _sign(_CONTEXT, signature, digest, secret, _NULL, _NULL))
+        _serialize_signature(_CONTEXT, out, signature)  # bolt3.signatures.compact
+        signatures.append(compact[:])
+    return tuple(signatures)
 
 
 def sign_recoverable(secret: bytes, digest: bytes) -> bytes:
@@ -87,9 +100,9 @@ def sign_recoverable(secret: bytes, digest: bytes) -> bytes:
         and lib.secp256k1_ecdsa_sign_recoverable(_CONTEXT, signature, digest, secret, _NULL, _NULL)
     )
     lib.secp256k1_ecdsa_recoverable_signature_serialize_compact(
-        _CONTEXT, _cast(_UCHARS, out), recovery_id, signature
+        _CONTEXT, out, recovery_id, signature
     )
-    return bytes(_unpack(out, 64)) + bytes((recovery_id[0],))
+    return bytes(_buffer(out)) + bytes((recovery_id[0],))
 
 
 def recover(digest: bytes, signature: bytes) -> bytes | None:
@@ -110,9 +123,9 @@ def ecdh(secret: bytes, point: bytes) -> bytes:
     _must(
         key is not None
         and len(secret) == 32
-        and lib.secp256k1_ecdh(_CONTEXT, _cast(_UCHARS, out), key, secret, _NULL, _NULL)
+        and lib.secp256k1_ecdh(_CONTEXT, out, key, secret, _NULL, _NULL)
     )
-    return bytes(_unpack(out, 32))
+    return bytes(_buffer(out))
 
 
 def tweak_add_point(point: bytes, scalar: bytes) -> bytes:
@@ -147,8 +160,8 @@ def mul_secrets(a: bytes, b: bytes) -> bytes:
 
 def _tweaked_secret(tweak: Any, secret: bytes, scalar: bytes) -> bytes:
     out = _new(_BYTES_32, secret)
-    _must(len(secret) == 32 and len(scalar) == 32 and tweak(_CONTEXT, _cast(_UCHARS, out), scalar))
-    return bytes(_unpack(out, 32))
+    _must(len(secret) == 32 and len(scalar) == 32 and tweak(_CONTEXT, out, scalar))
+    return bytes(_buffer(out))
 
 
 def _parse(point: bytes) -> Any | None:
@@ -178,8 +191,8 @@ def _sum(a: Any, b: Any) -> Any:
 
 def _serialized(point: Any) -> bytes:
     out, size = _new(_BYTES_33), _new(_SIZE, 33)
-    lib.secp256k1_ec_pubkey_serialize(_CONTEXT, _cast(_UCHARS, out), size, point, lib.SECP256K1_EC_COMPRESSED)
-    return bytes(_unpack(out, 33))
+    lib.secp256k1_ec_pubkey_serialize(_CONTEXT, out, size, point, lib.SECP256K1_EC_COMPRESSED)
+    return bytes(_buffer(out))
 
 
 def _must(done: object) -> None:

@@ -286,8 +286,8 @@ class Channels:
 
     def _policy(self, record: Record, event: ev.Event) -> Policy:
         """What may get lost in dust is that of a peer, however many channels it has."""
-        of_peer = self.by_peer.get(record.node_id, {})
-        if len(of_peer) < 2 or not isinstance(event, ev.Add | ev.Received):
+        of_peer = self.by_peer.get(record.channel.remote_node_id)
+        if of_peer is None or len(of_peer) < 2 or not isinstance(event, ev.Add | ev.Received):
             return self.policy
         others = (other.channel for other in of_peer.values() if other is not record)
         dust_msat = sum(max(ch.local_view.dust_msat, ch.remote_view.dust_msat) for ch in others)
@@ -338,7 +338,7 @@ class Channels:
                 self._run(record, effect)
         finally:
             self._telling = telling
-        if record.channel.wants_to_sign:
+        if record not in self._to_sign and record.channel.wants_to_sign:
             self._to_sign[record] = None
             self._journal.wake()
         if self._news and not telling:

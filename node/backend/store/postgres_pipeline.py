@@ -66,19 +66,18 @@ def _exchange(pgconn: PGconn) -> Generator[Wait, Ready | int, list[PGresult]]:
         while pgconn.flush():
             if (yield Wait.RW) & Ready.R:  # a server that cannot get rid of its answers stops reading
                 pgconn.consume_input()
-        while not results or results[-1].status != ExecStatus.PIPELINE_SYNC:
+        while pgconn.status == ConnStatus.OK:
             while pgconn.is_busy():
                 if (yield Wait.R):
                     pgconn.consume_input()
-            if (result := pgconn.get_result()) is not None:
-                results.append(result)
-            elif pgconn.status == ConnStatus.BAD:
-                break  # the next call raises
-    except errors.OperationalError:
-        if (error := _error(results)) is not None and error.sqlstate:
-            raise error from None  # why the server hung up says more than that it did
-        raise
-    return results
+            if (result := pgconn.get_result()) is None:
+                continue  # between two statements
+            if result.status == ExecStatus.PIPELINE_SYNC:
+                return results
+            results.append(result)
+    except errors.OperationalError as error:
+        raise _error(results) or error from None  # why the server hung up says more than that it did
+    raise _error(results) or errors.OperationalError("the connection is lost")
 
 
 def _error(results: Iterable[PGresult]) -> errors.Error | None:

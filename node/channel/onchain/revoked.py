@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
 
+from node.bitcoin.scripts import hash_in_script
 from node.channel.model import Channel, Htlc, RevokedHtlc, State
 from node.crypto.hashes import ripemd160
 
@@ -78,4 +79,4 @@ def held_by(
 
 
 def _kept(htlc: Htlc, *, offered: bool) -> RevokedHtlc:
-    return RevokedHtlc(offered, ripemd160(htlc.payment_hash), htlc.cltv_expiry)
+    return RevokedHtlc(offered, hash_in_script(htlc.payment_hash), htlc.cltv_expiry)
