@@ -1,0 +1,155 @@
+"""A lean channel on a connection of its own: it reestablishes, and decides when to sign."""
+
+import asyncio
+from collections.abc import Callable
+
+from lnsim.peers.swarm.connection import Connection, Owner, Traffic
+from lnsim.peers.worker.lean_channel import Holder, Htlc, LeanChannel
+from node.channel import effects as fx
+from node.channel import events as ev
+from node.channel.model import Channel
+from node.channel.parameters import Policy
+from node.channel.step import step
+from node.crypto.derivation import ChannelKeys
+from node.errors import PeerFault, Refused
+from node.peer.handshake import Initiator
+from node.peer.notice import notice
+from node.runtime.runtime import Runtime
+from node.wire import bolt1
+from node.wire.codec import Message, Unknown, decode, encode, message_type
+
+TIMEOUT_S = 30.0  # until both sides know where the channel stands, and until nothing is on its way
+# A signature covers every HTLC that is there, each time anew. So who has many on their way signs for some new ones together, as
+# other implementations do, and lets none wait for long. It also waits for the successors of payments that just ended,
+# which come from another process.
+NEW_SHARE = 2  # one of so many HTLCs is new
+MAX_HOLD_S = 0.1
+
+_OF_CHANNELS = range(128, 137)  # updates, signatures, revocations, and where a channel stands
+
+
+class LeanPeer(Owner, Holder):
+    """What becomes of HTLCs is left to a subclass."""
+
+    def __init__(
+        self, runtime: Runtime, channel: Channel, keys: ChannelKeys, policy: Policy, features: bytes
+    ) -> None:
+        self._runtime, self._channel, self._keys, self._policy = runtime, channel, keys, policy
+        self._lean: LeanChannel | None = None  # once both sides know where the channel stands
+        self._out: list[bytes] = []
+        self._is_due = False
+        self._awaited = 0  # payments that have ended, and whose payer has not sent the next yet
+        self._hold: asyncio.TimerHandle | None = None
+        self._moved = asyncio.Event()
+        self._lost = ""  # why the connection is over
+        self._warned = ""  # what the node under test said last: some say why, and then close
+        init = encode(bolt1.Init(b"", features, networks=channel.chain_hash))
+        handshake = Initiator(keys.node_secret, runtime.entropy(32), channel.remote_node_id)
+        settled = asyncio.get_running_loop().create_future()
+        self._connection = Connection(self, Traffic(), handshake, init, settled)
+
+    async def connect(self, address: str) -> None:
+        """Raises Refused where the node under test does not go on with the channel."""
+        try:
+            await self._runtime.connect(address, lambda: self._connection)
+        except OSError as error:
+            raise Refused(f"{address}: {error}") from error
+        await self._until(lambda: self._lean is not None, "nobody says where the channel stands")
+
+    async def disconnect(self) -> LeanChannel:
+        """The channel, once it is at rest. Raises Refused where it does not come to rest."""
+        await self._until(lambda: self._lean is not None and self._lean.is_quiet, "HTLCs have no end")
+        assert self._lean is not None, "it has just come to rest"
+        self._connection.abort()
+        return self._lean
+
+    def add(self, event: ev.Add) -> Htlc | str:
+        """Offer an HTLC, or say why that can't be."""
+        assert self._lean is not None, "nobody pays before it has begun"
+        self._awaited = max(0, self._awaited - 1)
+        htlc = self._lost or self._lean.offer(event)
+        self._wake()
+        return htlc
+
+    async def _until(self, reached: Callable[[], bool], otherwise: str) -> None:
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                while not reached():
+                    if self._lost:
+                        raise Refused(self._lost)
+                    self._moved.clear()
+                    await self._moved.wait()
+        except TimeoutError:
+            raise Refused(otherwise) from None
+
+    # connection.Owner
+
+    def ready(self) -> None:
+        """Say where the channel stands, as the node would."""
+        self._step(ev.Connected(self._channel.features))
+
+    def received(self, raw: bytes) -> None:
+        kind = message_type(raw)
+        if kind == bolt1.Error.number:
+            self._give_up(f"the node under test says: {notice(raw)}")
+        elif kind == bolt1.Warning.number:
+            self._warned = f": {notice(raw)}"
+        elif kind in _OF_CHANNELS:
+            try:
+                self._receive(decode(raw))
+            except PeerFault as fault:
+                self._give_up(str(fault))
+        self._wake()
+
+    def lost(self) -> None:
+        self._lost = self._lost or f"the node under test closed the connection{self._warned}"
+        self._moved.set()
+
+    def _give_up(self, why: str) -> None:
+        self._lost = why
+        self._connection.abort()
+
+    def _receive(self, message: Message | Unknown) -> None:
+        if self._lean is not None:
+            self._lean.receive(message)
+            return
+        if not isinstance(message, Unknown):
+            self._step(ev.Received(message))
+        if self._channel.wants_to_sign:  # of what was on its way when the node's connection was closed
+            self._step(ev.Sign())
+        if LeanChannel.is_fit(self._channel):
+            self._lean = LeanChannel(self._channel, self._keys, self, self._out.append)
+
+    def _step(self, event: ev.Event) -> None:
+        """On a value that the node never sees."""
+        self._channel, effects = step(self._channel, event, self._keys, self._policy)
+        self._out += [encode(effect.message) for effect in effects if isinstance(effect, fx.Send)]
+        self._wake()
+
+    # what is said
+
+    def _wake(self) -> None:
+        """Speak once whoever is woken by what just came has had its turn."""
+        if not self._is_due:
+            self._is_due = True
+            loop = asyncio.get_running_loop()
+            loop.call_soon(loop.call_soon, self._speak)
+
+    def _speak(self) -> None:
+        self._is_due = False
+        lean = self._lean
+        if lean is not None and lean.wants_to_sign:
+            if not self._awaited and lean.unsigned * NEW_SHARE >= lean.in_flight:
+                lean.sign()
+            elif self._hold is None:
+                self._hold = asyncio.get_running_loop().call_later(MAX_HOLD_S, self._sign_at_last)
+        if self._out:
+            self._connection.send(self._out)
+            self._out.clear()
+        self._moved.set()
+
+    def _sign_at_last(self) -> None:
+        self._hold, self._awaited = None, 0
+        if self._lean is not None and self._lean.wants_to_sign:
+            self._lean.sign()
+            self._wake()
