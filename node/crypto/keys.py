@@ -99,9 +99,7 @@ def sign_recoverable(secret: bytes, digest: bytes) -> bytes:
         and len(digest) == 32
         and lib.secp256k1_ecdsa_sign_recoverable(_CONTEXT, signature, digest, secret, _NULL, _NULL)
     )
-    lib.secp256k1_ecdsa_recoverable_signature_serialize_compact(
-        _CONTEXT, out, recovery_id, signature
-    )
+    lib.secp256k1_ecdsa_recoverable_signature_serialize_compact(_CONTEXT, out, recovery_id, signature)
     return bytes(_buffer(out)) + bytes((recovery_id[0],))
 
 
@@ -121,9 +119,7 @@ def ecdh(secret: bytes, point: bytes) -> bytes:
     out = _new(_BYTES_32)
     key = _parsed(point)
     _must(
-        key is not None
-        and len(secret) == 32
-        and lib.secp256k1_ecdh(_CONTEXT, out, key, secret, _NULL, _NULL)
+        key is not None and len(secret) == 32 and lib.secp256k1_ecdh(_CONTEXT, out, key, secret, _NULL, _NULL)
     )
     return bytes(_buffer(out))
 
