@@ -37,7 +37,9 @@ async def _told(draw: atheris.FuzzedDataProvider) -> None:
 def _frame(draw: atheris.FuzzedDataProvider) -> bytes:
     number, count = draw.ConsumeIntInRange(-1, 3), draw.ConsumeIntInRange(0, 5)
     kind = draw.ConsumeIntInRange(0, 15)
-    if kind < 4:
+    if kind == 3:
+        return frames.onion(max(0, number), b"\2\1" * (count > 0) + draw.ConsumeBytes(40))
+    if kind < 3:
         return frames.peer(max(0, number), count, draw.ConsumeBytes(40))
     if kind == 4:
         return frames.offer(count, max(0, number), draw.ConsumeBytes(40))

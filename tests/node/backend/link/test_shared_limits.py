@@ -6,8 +6,9 @@ import random
 import pytest
 
 from node.backend.link.shared_limits import SharedLimits
+from node.frontend.onion_gate import OnionGate
 from node.link import frames
-from node.link.messages import Shares, Status
+from node.link.messages import ONIONS, Shares, Status
 from node.runtime.config.limits import LimitsConfig
 
 LIMIT = 1_000
@@ -43,6 +44,19 @@ def test_one_frontend_has_it_all() -> None:
     SharedLimits(CONFIG, {"f1": one}).beat()
 
     assert one.heard == [Shares(1, LIMIT, LIMIT, 100.0, 1_000.0, 16, 128, 16, 1_000_000, 128_000_000)]
+
+
+def test_the_rate_of_onion_messages_is_shared_by_demand() -> None:
+    flooded, quiet = Frontend(), Frontend()
+    flooded.capabilities = quiet.capabilities = ("shares", ONIONS)
+    flooded.status = Status(0, 0, 0, 0, 0, 0, onion_messages_per_s=5_000.0)
+    config = LimitsConfig(onion_messages_per_s=80, onion_messages_per_s_per_peer=7)
+    SharedLimits(config, {"f1": flooded, "f2": quiet}).beat()
+    gate = OnionGate(0.0)
+    gate.share(quiet.heard[-1])
+
+    assert flooded.heard[-1].onion_messages_per_s == 60
+    assert (gate.budget.per_s, gate.budget.peers.per_s) == (20, 7)
 
 
 def test_a_second_one_has_its_part_at_once_and_the_first_gives_it_up() -> None:
