@@ -33,6 +33,7 @@ from node.backend.link.links import FrontendLink
 from node.backend.link.shared_limits import SharedLimits
 from node.backend.members.endpoint import JoinEndpoint
 from node.backend.members.membership import Membership
+from node.backend.payments.blinded_invoices import BlindedInvoices
 from node.backend.payments.intercepting import Intercepting
 from node.backend.payments.pathfinding import Pathfinding
 from node.backend.payments.receiving import Receiving
@@ -286,6 +287,7 @@ class Backend:
             self._secret,
             self.node_id,
             self.invoice_network,
+            BlindedInvoices(runtime, channels, self.graph, announcer, self._secret, self.node_id),
         )
         sending = Sending(
             runtime,

@@ -97,6 +97,7 @@ class HtlcFulfilled(Struct, frozen=True):
 
     htlc_id: int
     preimage: bytes
+    attribution: bytes | None = None
 
 
 class HtlcFailed(Struct, frozen=True):
@@ -104,6 +105,7 @@ class HtlcFailed(Struct, frozen=True):
 
     htlc_id: int
     reason: bytes
+    attribution: bytes | None = None
 
 
 class HtlcMalformed(Struct, frozen=True):

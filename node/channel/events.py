@@ -41,6 +41,7 @@ class Add(Struct, frozen=True):
     onion: bytes
     path_key: bytes | None = None
     extra_fee_msat: int = 0
+    is_accountable: bool = False  # bLIP 4
 
 
 class Fulfill(Struct, frozen=True):
@@ -49,6 +50,7 @@ class Fulfill(Struct, frozen=True):
     htlc_id: int
     preimage: bytes
     is_short_keysend: bool = False
+    attribution: bytes | None = None
 
 
 class Fail(Struct, frozen=True):
@@ -56,6 +58,14 @@ class Fail(Struct, frozen=True):
 
     htlc_id: int
     reason: bytes
+    attribution: bytes | None = None
+    is_withheld: bool = False  # stored now, and sent with a Release or on reconnection
+
+
+class Release(Struct, frozen=True):
+    """Send a failure that was withheld."""
+
+    htlc_id: int
 
 
 class FailMalformed(Struct, frozen=True):
@@ -183,6 +193,7 @@ Event = (
     | Fulfill
     | Fail
     | FailMalformed
+    | Release
     | Taken
     | UpdateFee
     | Sign

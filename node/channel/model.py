@@ -114,8 +114,9 @@ class Htlc(Struct, frozen=True, array_like=True):
     must_fail: bool = False  # received beyond our dust exposure, or after our shutdown
     since_commitment: int = 0  # of the peer's, the first that held it and was not its newest
     is_short_keysend: bool = False  # received and fulfilled: its deadline is CLOSE_FOR_KEYSEND_BLOCKS
-    accountable: int | None = None  # received: the peer's signal (bLIP 4), which is only reported
+    accountable: int | None = None  # bLIP 4: the offerer's signal, passed on and reported, never acted on
     extra_fee_msat: int = 0  # bLIP 25: what its offerer withheld of the amount in the onion
+    attribution: bytes | None = None  # BOLT 4: what goes with our answer, or came with the peer's failure
 
 
 class View(Struct, frozen=True, array_like=True):

@@ -22,6 +22,7 @@ from node.channel.model import (
 )
 from node.channel.parameters import Policy
 from node.channel.updates import with_feerate
+from node.crypto.attribution import ATTRIBUTION_SIZE
 from node.crypto.hashes import sha256
 from node.errors import PeerFault, Refused
 from node.wire import bolt2
@@ -54,6 +55,7 @@ def add(ch: Channel, event: Add, policy: Policy) -> tuple[Channel, Effects]:
         State.ADD_SENT,
         event.onion,
         event.path_key,
+        accountable=bolt2.ACCOUNTABLE[0] if event.is_accountable else None,
         extra_fee_msat=event.extra_fee_msat,
     )
     after = replace(
@@ -76,7 +78,7 @@ def add_message(ch: Channel, htlc: Htlc) -> bolt2.UpdateAddHtlc:
         htlc.onion,
         path_key=htlc.path_key,
         # on forwards too: a record that only our own payments had would give the payer away
-        accountable=bolt2.UNACCOUNTABLE,
+        accountable=bolt2.ACCOUNTABLE if htlc.accountable else bolt2.UNACCOUNTABLE,
         extra_fee=htlc.extra_fee_msat or None,
     )
 
@@ -119,7 +121,13 @@ def require_updating(ch: Channel) -> None:
 
 
 def resolve(
-    ch: Channel, htlc_id: int, resolution: Resolution, *, is_short_keysend: bool = False
+    ch: Channel,
+    htlc_id: int,
+    resolution: Resolution,
+    attribution: bytes | None = None,
+    *,
+    is_short_keysend: bool = False,
+    is_withheld: bool = False,
 ) -> tuple[Channel, Effects]:
     """Decide a received HTLC: told to the peer now, or when it is back. Never fails what has a preimage."""
     htlc = ch.received.get(htlc_id)
@@ -128,12 +136,23 @@ def resolve(
     if htlc.state is not State.COMMITTED:  # bolt5.htlcs.uncommitted, bolt2.removal.our_time
         raise Refused(f"HTLC {htlc_id} is {htlc.state.name}")
     _check_resolution(htlc, resolution)
-    decided = replace(htlc, resolution=resolution, onion=b"", is_short_keysend=is_short_keysend)
+    decided = replace(
+        htlc, resolution=resolution, onion=b"", is_short_keysend=is_short_keysend, attribution=attribution
+    )
     ch = replace(ch, received=ch.received | {htlc_id: decided})
-    if not is_updating(ch):
+    if is_withheld or not is_updating(ch):
         return ch, (Store(),)
     after, message = send_removal(ch, decided)
     return after, (Store(), Send(message))  # bolt2.removal.our_haste
+
+
+def release(ch: Channel, htlc_id: int) -> tuple[Channel, Effects]:
+    """Send what was withheld, unless a reconnection has done so or will."""
+    htlc = ch.received.get(htlc_id)
+    if htlc is None or htlc.resolution is None or htlc.state is not State.COMMITTED or not is_updating(ch):
+        return ch, ()
+    after, message = send_removal(ch, htlc)
+    return after, (Store(), Send(message))
 
 
 def _check_resolution(htlc: Htlc, resolution: Resolution) -> None:
@@ -163,9 +182,9 @@ def send_removal(ch: Channel, htlc: Htlc) -> tuple[Channel, Message]:
 def removal_message(ch: Channel, htlc: Htlc) -> Message:
     match htlc.resolution:
         case Fulfilled(preimage):
-            return bolt2.UpdateFulfillHtlc(ch.channel_id, htlc.id, preimage)
+            return bolt2.UpdateFulfillHtlc(ch.channel_id, htlc.id, preimage, htlc.attribution)
         case Failed(reason):
-            return bolt2.UpdateFailHtlc(ch.channel_id, htlc.id, reason)
+            return bolt2.UpdateFailHtlc(ch.channel_id, htlc.id, reason, htlc.attribution)
         case Malformed(sha256_of_onion, failure_code):
             return bolt2.UpdateFailMalformedHtlc(ch.channel_id, htlc.id, sha256_of_onion, failure_code)
         case None:
@@ -183,12 +202,19 @@ def receive_fulfill(ch: Channel, message: bolt2.UpdateFulfillHtlc) -> tuple[Chan
         return after, ()  # learned before the last reconnection
     if htlc.extra_fee_msat:
         after = replace(after, withheld_msat=ch.withheld_msat + htlc.extra_fee_msat)
-    return after, (Store(), HtlcFulfilled(htlc.id, message.payment_preimage))
+    return after, (Store(), HtlcFulfilled(htlc.id, message.payment_preimage, _attribution(message)))
 
 
 def receive_fail(ch: Channel, message: bolt2.UpdateFailHtlc) -> tuple[Channel, Effects]:
     reason = message.reason if len(message.reason) <= MAX_REASON_SIZE else b""
-    return _receive_removal(ch, _offered(ch, message.id), Failed(reason)), ()
+    htlc = replace(_offered(ch, message.id), attribution=_attribution(message) if reason else None)
+    return _receive_removal(ch, htlc, Failed(reason)), ()
+
+
+def _attribution(message: bolt2.UpdateFulfillHtlc | bolt2.UpdateFailHtlc) -> bytes | None:
+    """Data of another size counts as missing, which the origin holds against this peer."""
+    data = message.attribution_data
+    return data if data is None or len(data) == ATTRIBUTION_SIZE else None
 
 
 def receive_fail_malformed(ch: Channel, message: bolt2.UpdateFailMalformedHtlc) -> tuple[Channel, Effects]:

@@ -21,6 +21,8 @@ class Negotiated(Struct, frozen=True):
     simple_close: bool = False
     dual_fund: bool = False
     zero_conf: bool = False
+    route_blinding: bool = False
+    attribution: bool = False
 
 
 def negotiated(ours: Features, theirs: Features) -> Negotiated:
@@ -38,6 +40,8 @@ def negotiated(ours: Features, theirs: Features) -> Negotiated:
         shutdown_anysegwit=both(Feature.OPTION_SHUTDOWN_ANYSEGWIT),
         simple_close=both(Feature.OPTION_SIMPLE_CLOSE),
         dual_fund=both(Feature.OPTION_DUAL_FUND),
+        route_blinding=both(Feature.OPTION_ROUTE_BLINDING),
+        attribution=both(Feature.OPTION_ATTRIBUTION_DATA),
         zero_conf=both(Feature.OPTION_ZEROCONF),
     )
 

@@ -96,14 +96,18 @@ def _step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -
             return _followed(sign(ch, keys), keys, policy)
         case events.Add():
             return normal.add(ch, event, policy)
-        case events.Fulfill(htlc_id, preimage, is_short_keysend):
-            return normal.resolve(ch, htlc_id, Fulfilled(preimage), is_short_keysend=is_short_keysend)
-        case events.Fail(htlc_id, reason):
-            return normal.resolve(ch, htlc_id, Failed(reason))
+        case events.Fulfill(htlc_id, preimage, is_short_keysend, attribution):
+            return normal.resolve(
+                ch, htlc_id, Fulfilled(preimage), attribution, is_short_keysend=is_short_keysend
+            )
+        case events.Fail(htlc_id, reason, attribution, is_withheld):
+            return normal.resolve(ch, htlc_id, Failed(reason), attribution, is_withheld=is_withheld)
         case events.FailMalformed(htlc_id, sha256_of_onion, failure_code):
             return normal.resolve(ch, htlc_id, Malformed(sha256_of_onion, failure_code))
         case events.Taken(htlc_ids):
             return normal.take(ch, htlc_ids)
+        case events.Release(htlc_id):
+            return normal.release(ch, htlc_id)
         case events.UpdateFee():
             return normal.update_fee(ch, event, policy)
         case events.Connected(features):

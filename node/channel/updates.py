@@ -172,7 +172,7 @@ def _told(offered: Moved, received: Moved) -> Effects:
             case Fulfilled():
                 pass  # told when the preimage came
             case Failed(reason):  # bolt2.forwarding.removed
-                effects.append(HtlcFailed(htlc.id, reason))
+                effects.append(HtlcFailed(htlc.id, reason, htlc.attribution))
             case Malformed(sha256_of_onion, failure_code):
                 effects.append(HtlcMalformed(htlc.id, sha256_of_onion, failure_code))
     effects += map(HtlcReady, received.get(S.COMMITTED, ()))  # bolt2.forwarding.committed

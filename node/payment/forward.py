@@ -28,6 +28,7 @@ class Forward(Struct, frozen=True, kw_only=True):
     preimage: bytes | None = None
     failed: bool = False
     begun_s: float = 0.0
+    blinded_onion_hash: bytes = b""  # on a blinded path: of the received onion, for its failure
 
     @property
     def fee_msat(self) -> int:
@@ -52,12 +53,14 @@ class Fulfilled(Struct, frozen=True):
     """The preimage, from the peer or from the chain."""
 
     preimage: bytes
+    attribution: bytes | None = None
 
 
 class Failed(Struct, frozen=True):
     """The downstream HTLC is irrevocably removed, with this return packet; none where the chain removed it."""
 
     reason: bytes
+    attribution: bytes | None = None
 
 
 class Malformed(Struct, frozen=True):
@@ -80,7 +83,8 @@ def step(forward: Forward, event: Event) -> tuple[Forward, Effects]:
         case Fulfilled(preimage=preimage):
             # Also after a failure and when repeated: the channel knows what is still to be had.
             # bolt2.forwarding.preimage
-            return replace(forward, preimage=preimage), (SettleHtlc(forward.upstream, preimage),)
+            settle = SettleHtlc(forward.upstream, preimage, attribution=event.attribution)
+            return replace(forward, preimage=preimage), (settle,)
         case Failed() | Malformed() | NotOffered() | Abandoned():
             if forward.preimage is not None:
                 return forward, ()
@@ -95,7 +99,7 @@ def _failure(forward: Forward, event: Failed | Malformed | NotOffered | Abandone
             return fail_htlc(forward.upstream, forward.shared_secret, PermanentChannelFailure())
         case Failed(reason=reason):
             # bolt4.errors.return
-            return FailHtlc(forward.upstream, wrap_failure(forward.shared_secret, reason))
+            return FailHtlc(forward.upstream, wrap_failure(forward.shared_secret, reason), event.attribution)
         case Malformed(sha256_of_onion=digest, failure_code=code):
             # BOLT 2, update_fail_malformed_htlc: from here back it is a failure like any other, in our name
             message = code.to_bytes(2, "big") + digest

@@ -21,6 +21,7 @@ class SettleHtlc(Struct, frozen=True):
     key: HtlcKey
     preimage: bytes
     is_short_keysend: bool = False  # it came with fewer blocks than an invoice asks for
+    attribution: bytes | None = None  # as it came from downstream
 
 
 class FailHtlc(Struct, frozen=True):
@@ -28,6 +29,7 @@ class FailHtlc(Struct, frozen=True):
 
     key: HtlcKey
     reason: bytes
+    attribution: bytes | None = None  # as it came from downstream
 
 
 def fail_htlc(key: HtlcKey, shared_secret: bytes, failure: Failure) -> FailHtlc:

@@ -14,6 +14,9 @@ from node.crypto import sphinx
 from node.crypto.failures import build_failure
 from node.crypto.hashes import sha256
 from node.errors import MalformedMessage
+from node.payment import blinded_htlc
+from node.payment.blinded_htlc import Blinded
+from node.payment.blinded_path import Unblinded, unblind
 from node.payment.custom_records import CustomRecords, decode_final
 from node.payment.htlc import HtlcKey
 from node.payment.terms import Fees
@@ -54,6 +57,7 @@ class IncomingHtlc(Struct, frozen=True, kw_only=True):
     onion: bytes
     path_key: bytes | None = None
     has_earned: bool = False  # by its peer: slots that are kept from strangers
+    is_accountable: bool = False  # bLIP 4
 
 
 class OutgoingChannel(Struct, frozen=True, kw_only=True):
@@ -88,6 +92,7 @@ class Opened(Struct, frozen=True):
     next_onion: bytes | None  # None: we are the payee
     shared_secret: bytes
     custom_records: CustomRecords = ()
+    blinded: Blinded | None = None  # on a blinded path, whose instructions `payload` then holds
 
 
 class Forward(Struct, frozen=True, kw_only=True):
@@ -97,6 +102,7 @@ class Forward(Struct, frozen=True, kw_only=True):
     next_onion: bytes
     shared_secret: bytes
     fee_msat: int
+    path_key: bytes | None = None
 
 
 class Final(Struct, frozen=True):
@@ -105,6 +111,7 @@ class Final(Struct, frozen=True):
     payload: HopPayload
     shared_secret: bytes
     custom_records: CustomRecords = ()
+    path_id: bytes | None = None  # of the blinded path that it came over
 
 
 class Fail(Struct, frozen=True):
@@ -112,6 +119,7 @@ class Fail(Struct, frozen=True):
 
     reason: bytes
     failure: Failure
+    shared_secret: bytes = b""
 
 
 class FailMalformed(Struct, frozen=True):
@@ -129,9 +137,8 @@ Decision = Forward | Final | Fail
 
 def peel(htlc: IncomingHtlc, node_secret: bytes) -> Opened | Fail | FailMalformed:
     """Open the onion of `htlc`: about 0.1 ms of arithmetic, needs nothing else of ours."""
-    if htlc.path_key is not None:  # bolt4.blinded.refused
-        # BOLT 4, returning errors: whatever is wrong inside a blinded path looks the same; we are on none
-        return FailMalformed(sha256(htlc.onion), INVALID_ONION_BLINDING)  # bolt2.removal.our_path_key
+    if htlc.path_key is not None:
+        return _peel_inside(htlc, htlc.path_key, node_secret)
     try:
         peeled = sphinx.peel(node_secret, htlc.onion, htlc.payment_hash)  # bolt2.update_add_htlc.onion
     except sphinx.BadOnion as bad:
@@ -144,16 +151,50 @@ def peel(htlc: IncomingHtlc, node_secret: bytes) -> Opened | Fail | FailMalforme
         else:
             payload, records = decode_tlvs(HopPayload, peeled.payload), ()
     except MalformedMessage:
+        if blinded_htlc.is_introduction(peeled.payload):
+            return _fail(peeled.shared_secret, InvalidOnionBlinding(sha256(htlc.onion)))
         return _fail(peeled.shared_secret, InvalidOnionPayload(0, 0))
-    return Opened(payload, peeled.next_onion, peeled.shared_secret, records)
+    if payload.encrypted_recipient_data is None and payload.current_path_key is None:
+        return Opened(payload, peeled.next_onion, peeled.shared_secret, records)
+    try:
+        return _unblinded(htlc, peeled, None, node_secret)
+    except MalformedMessage:
+        return _fail(peeled.shared_secret, InvalidOnionBlinding(sha256(htlc.onion)))  # bolt4.blinded.refused
+
+
+def _peel_inside(htlc: IncomingHtlc, path_key: bytes, node_secret: bytes) -> Opened | FailMalformed:
+    """Past the introduction node, the onion is for our blinded node id."""
+    try:
+        keys = unblind(node_secret, path_key)  # bolt2.update_add_htlc.path_key
+        return _unblinded(
+            htlc, sphinx.peel(keys.onion_secret, htlc.onion, htlc.payment_hash), keys, node_secret
+        )
+    except MalformedMessage:
+        return FailMalformed(sha256(htlc.onion), INVALID_ONION_BLINDING)  # bolt4.blinded.refused
+
+
+def _unblinded(
+    htlc: IncomingHtlc, peeled: sphinx.Peeled, keys: Unblinded | None, node_secret: bytes
+) -> Opened:
+    received = blinded_htlc.Received(htlc.amount_msat, htlc.cltv_expiry, htlc.payment_hash)
+    payload, next_onion, blinded = blinded_htlc.read(received, peeled, keys, node_secret)
+    return Opened(payload, next_onion, peeled.shared_secret, blinded=blinded)
+
+
+def blinded_onion_hash(htlc: IncomingHtlc, opened: Opened | Fail) -> bytes:
+    """The data of invalid_onion_blinding, where that must replace every failure of this HTLC; else nothing."""
+    if isinstance(opened, Fail):
+        is_hidden = isinstance(opened.failure, InvalidOnionBlinding)
+    else:
+        is_hidden = opened.blinded is not None and not opened.blinded.is_alone
+    return sha256(htlc.onion) if is_hidden else b""
 
 
 def decide(htlc: IncomingHtlc, opened: Opened, height: int, lookup: Lookup) -> Decision:
-    """What BOLT 4 wants done with an HTLC whose onion is open."""
-    payload = opened.payload
-    # bolt4.blinded.refused
+    """What BOLT 4 wants done with an HTLC whose onion is open. On a blinded path, a failure is for our records alone."""
+    payload, blinded = opened.payload, opened.blinded
+    # `peel` has replaced these records: a payload that still has them must not be taken for a plain one
     if payload.current_path_key is not None or payload.encrypted_recipient_data is not None:
-        # bolt2.removal.our_blinded_payload
         return _fail(opened.shared_secret, InvalidOnionBlinding(sha256(htlc.onion)))
     amount_msat, cltv_expiry = payload.amt_to_forward, payload.outgoing_cltv_value
     if amount_msat is None or cltv_expiry is None:
@@ -165,7 +206,8 @@ def decide(htlc: IncomingHtlc, opened: Opened, height: int, lookup: Lookup) -> D
         return _decide_final(htlc, opened, amount_msat, cltv_expiry)
     if payload.short_channel_id is None:
         return _fail(opened.shared_secret, InvalidOnionPayload(NEXT_CHANNEL, 0))  # bolt4.forward.channel
-    offer = _Offer(htlc, payload.short_channel_id, amount_msat, cltv_expiry, height)
+    rounding_msat = 0 if blinded is None else blinded.rounding_msat
+    offer = _Offer(htlc, payload.short_channel_id, amount_msat, cltv_expiry, height, rounding_msat)
     match _choose(offer, lookup(payload.short_channel_id, htlc.key.channel_id)):
         case OutgoingChannel(channel_id=channel_id):
             return Forward(
@@ -175,6 +217,9 @@ def decide(htlc: IncomingHtlc, opened: Opened, height: int, lookup: Lookup) -> D
                 next_onion=opened.next_onion,
                 shared_secret=opened.shared_secret,
                 fee_msat=htlc.amount_msat - amount_msat,
+                path_key=None
+                if blinded is None
+                else blinded.next_path_key,  # bolt2.update_add_htlc.our_path_key
             )
         case Failure() as failure:
             return _fail(opened.shared_secret, failure)
@@ -208,7 +253,8 @@ def _decide_final(htlc: IncomingHtlc, opened: Opened, amount_msat: int, cltv_exp
         return _fail(opened.shared_secret, FinalIncorrectCltvExpiry(htlc.cltv_expiry))
     if htlc.amount_msat < amount_msat:  # bolt4.final.amount
         return _fail(opened.shared_secret, FinalIncorrectHtlcAmount(htlc.amount_msat))
-    return Final(opened.payload, opened.shared_secret, opened.custom_records)
+    path_id = None if opened.blinded is None else opened.blinded.path_id
+    return Final(opened.payload, opened.shared_secret, opened.custom_records, path_id)
 
 
 class _Offer(Struct, frozen=True):
@@ -219,6 +265,7 @@ class _Offer(Struct, frozen=True):
     amount_msat: int
     cltv_expiry: int
     height: int
+    rounding_msat: int = 0
 
 
 def _choose(offer: _Offer, channels: Sequence[OutgoingChannel]) -> OutgoingChannel | Failure:
@@ -238,7 +285,8 @@ def _refusal(offer: _Offer, channel: OutgoingChannel) -> Failure | None:
     htlc, update = offer.htlc, _update(channel, offer.short_channel_id)
     if offer.amount_msat < channel.htlc_minimum_msat:  # bolt4.codes.first
         return AmountBelowMinimum(offer.amount_msat, update)
-    if htlc.amount_msat - offer.amount_msat < channel.fee_msat(offer.amount_msat):  # bolt4.forward.fee
+    fee_msat = htlc.amount_msat - offer.amount_msat + offer.rounding_msat
+    if fee_msat < channel.fee_msat(offer.amount_msat):  # bolt4.forward.fee
         return FeeInsufficient(htlc.amount_msat, update)
     # bolt2.forwarding.too_late
     if htlc.cltv_expiry - channel.cltv_expiry_delta < offer.cltv_expiry:  # bolt4.forward.delta
@@ -265,4 +313,4 @@ def _update(channel: OutgoingChannel, short_channel_id: int) -> bytes:
 
 
 def _fail(shared_secret: bytes, failure: Failure) -> Fail:
-    return Fail(build_failure(shared_secret, encode_failure(failure)), failure)
+    return Fail(build_failure(shared_secret, encode_failure(failure)), failure, shared_secret)

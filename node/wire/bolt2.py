@@ -22,7 +22,7 @@ from node.wire.fields import (
     Tlv,
 )
 
-ACCOUNTABLE_TYPE, UNACCOUNTABLE = 106_823, b"\0"  # bLIP 4
+ACCOUNTABLE_TYPE, UNACCOUNTABLE, ACCOUNTABLE = 106_823, b"\0", b"\7"  # bLIP 4
 
 
 class FeeRange(Record, frozen=True):
@@ -160,12 +160,14 @@ class UpdateAddHtlc(ChannelMessage, frozen=True):
 class UpdateFulfillHtlc(ChannelMessage, frozen=True):
     id: U64
     payment_preimage: Bytes32
+    attribution_data: Annotated[Remainder | None, Tlv(1)] = None
 
 
 @message(131)
 class UpdateFailHtlc(ChannelMessage, frozen=True):
     id: U64
     reason: Data
+    attribution_data: Annotated[Remainder | None, Tlv(1)] = None
 
 
 @message(135)

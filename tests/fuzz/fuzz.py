@@ -111,6 +111,7 @@ STRANGERS = (
     fuzz_strangers.sessions,
     fuzz_strangers.gossip,
     fuzz_strangers.onions,
+    fuzz_strangers.blinded,
     fuzz_strangers.invoices,
 )
 TARGETS = {each.__name__: each for each in (transactions, spends, closes, messages, links, *STRANGERS)}

@@ -6,6 +6,10 @@ from bech32 import bech32_decode, bech32_encode, convertbits
 from msgspec.structs import replace
 
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP, generate
+from node.crypto import sphinx
+from node.crypto.attribution import ATTRIBUTION_SIZE, attribute, verify
+from node.crypto.blinding import blind
+from node.crypto.failures import wrap_failure
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key, sign_recoverable
 from node.errors import MalformedMessage, PeerFault, Refused
@@ -13,6 +17,7 @@ from node.gossip import queries, sync
 from node.gossip.graph import Graph
 from node.gossip.validation import Verdict, check
 from node.payment import invoice
+from node.payment.blinded_path import make_path
 from node.payment.htlc import HtlcKey
 from node.payment.invoice_fields import HintHop
 from node.payment.relay import IncomingHtlc, Opened, decide, peel
@@ -21,6 +26,7 @@ from node.peer.handshake import Initiator, Responder
 from node.peer.session import Session, SessionRules
 from node.wire import bolt1, bolt7, codec
 from node.wire.addresses import decode_addresses
+from node.wire.blinding import BlindedPath, BlindedPayInfo, EncryptedData, PaymentConstraints, PaymentRelay
 from node.wire.bolt4 import HopPayload, PaymentData, decode_failure
 from node.wire.features import Features
 
@@ -109,6 +115,37 @@ def onions(data: bytes) -> None:
         return
 
 
+def blinded(data: bytes) -> None:
+    """Paths as an invoice has them; and a hop's data and payload, correctly encrypted, since nobody gets in by luck."""
+    for field in (codec.Repeated(BlindedPath), codec.Repeated(BlindedPayInfo)):
+        with suppress(MalformedMessage):
+            assert field.encode(field.decode(data, 0)[0]) == data
+    flags, clear = sum(data[:1]), data[1:MAX_PIECE]
+    [(blinded_id, encrypted)] = blind(ONCE, [(public_key(OURS), clear)])
+    is_inside, is_final = flags & 1, flags & 2
+    payload = HopPayload(
+        encrypted_recipient_data=encrypted, current_path_key=None if is_inside else public_key(ONCE)
+    )
+    if is_final:
+        payload = replace(payload, amt_to_forward=1, outgoing_cltv_value=HEIGHT, total_amount_msat=1)
+    hop = (
+        blinded_id if is_inside else public_key(OURS),
+        codec.encode_tlvs(payload) + data[MAX_PIECE : 2 * MAX_PIECE],
+    )
+    htlc = IncomingHtlc(
+        key=HtlcKey(bytes(32), offered=False, htlc_id=0),
+        amount_msat=10**6,
+        payment_hash=bytes(32),
+        cltv_expiry=HEIGHT + 144,
+        onion=sphinx.build(THEIRS, [hop] * (1 if is_final else 2), bytes(32))[0],
+        path_key=public_key(ONCE) if is_inside else None,
+    )
+    if isinstance(opened := peel(htlc, OURS), Opened):
+        decide(htlc, opened, HEIGHT, lambda *_: ())
+    passed_on = attribute(ONCE, len(data), data[:ATTRIBUTION_SIZE].ljust(ATTRIBUTION_SIZE), data)
+    assert verify([ONCE, OURS], passed_on, wrap_failure(ONCE, data)).broken_at != 0
+
+
 def invoices(data: bytes) -> None:
     """With a checksum and a signature that are right, since nobody gets past them by luck; and without."""
     prefix = ("lnbcrt", "lnbcrt1m", "lnbc10p", "lntb")[len(data) % 4]
@@ -177,6 +214,12 @@ def _groups(text: str) -> bytes:
 
 _INIT = codec.encode(bolt1.Init(b"", RULES.features.to_bytes(), networks=REGTEST))
 _PING = codec.encode(bolt1.Ping(20, b""))
+_BLINDED_HOP = EncryptedData(
+    next_node_id=public_key(OURS),
+    path_id=ONCE,
+    payment_relay=PaymentRelay(80, 100, 1_000),
+    payment_constraints=PaymentConstraints(HEIGHT + 1_000, 1),
+)
 SEEDS = {
     "sessions": [b"".join(bytes([len(each)]) + each for each in (_INIT, _PING, _PING))],
     "gossip": _said(),
@@ -186,6 +229,10 @@ SEEDS = {
                 amt_to_forward=10**6, outgoing_cltv_value=HEIGHT, payment_data=PaymentData(bytes(32), 10**6)
             )
         )
+    ],
+    "blinded": [
+        codec.encode_record(make_path(ONCE, [(public_key(OURS), _BLINDED_HOP)])),
+        *(bytes([flags]) + codec.encode_tlvs(_BLINDED_HOP) for flags in range(4)),
     ],
     "invoices": [_groups(each) for each in _invoices()],
 }

@@ -192,11 +192,9 @@ class Announcer:
 
     def way_in(self, record: Record) -> HintHop | None:
         """A channel as the last one of a payment to us, at what its peer asks; None while we were not told."""
-        known = self._keeper.graph.channels.get(record.channel.short_channel_id or 0)
-        raw = None if known is None else known.update(int(record.node_id > self._node_id))
-        if raw is None:
+        said = self._announced_terms(record)
+        if said is None:
             return self._hint(record)
-        said = gossip.update_fields(raw)
         return HintHop(
             node_id=record.node_id,
             short_channel_id=said.short_channel_id,
@@ -204,6 +202,20 @@ class Announcer:
             fee_proportional_millionths=said.fee_proportional_millionths,
             cltv_expiry_delta=said.cltv_expiry_delta,
         )
+
+    def amounts_in_msat(self, record: Record) -> tuple[int, int]:
+        """The smallest and the largest HTLC that the peer forwards to us."""
+        ours = record.channel.local
+        least_msat, most_msat = max(1, ours.htlc_minimum_msat), ours.max_htlc_value_in_flight_msat
+        said = self._announced_terms(record) or self.peer_terms(record)
+        if said is None:
+            return least_msat, most_msat
+        return max(least_msat, said.htlc_minimum_msat), min(most_msat, said.htlc_maximum_msat or most_msat)
+
+    def _announced_terms(self, record: Record) -> gossip.UpdateFields | None:
+        known = self._keeper.graph.channels.get(record.channel.short_channel_id or 0)
+        raw = None if known is None else known.update(int(record.node_id > self._node_id))
+        return None if raw is None else gossip.update_fields(raw)
 
     def peer_terms(self, record: Record) -> PeerTerms | None:
         return self._terms.get(record.channel.channel_id)

@@ -1,6 +1,6 @@
 """Payments to us: invoices, the HTLCs that pay them, and keysend."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Protocol, assert_never
 
@@ -9,6 +9,7 @@ import msgspec
 from node.backend.books.books import Books
 from node.backend.books.htlc_events import HtlcEvent, why_not_received
 from node.backend.channels.channels import Record
+from node.backend.payments.blinded_invoices import BlindedInvoices
 from node.backend.payments.invoice_rows import InvoiceRows
 from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
@@ -21,6 +22,7 @@ from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.payment import invoice as bolt11
 from node.payment import invoice_htlcs, receive, relay
+from node.payment.blinded_invoice import Issued, Ticket, redeem
 from node.payment.custom_records import CustomRecords
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.payment.invoice_fields import Fallback, HintHop
@@ -63,10 +65,16 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     custom_records: CustomRecords = ()  # of a keysend
     is_in_doubt: bool = False  # held in stale channels only: it may have been settled or cancelled since
     htlcs: tuple[InvoiceHtlc, ...] = ()
+    origin: bytes = b""  # of a blinded invoice: what it was issued for
 
     @property
     def is_paid(self) -> bool:
         return self.state.status == "settled"
+
+    @property
+    def is_unstored(self) -> bool:
+        """A blinded invoice that is not paid yet: any of its HTLCs can bring it back."""
+        return not self.bolt11 and not self.made
 
 
 class Sale(msgspec.Struct, frozen=True):
@@ -100,6 +108,7 @@ class Receiving:
         node_secret: bytes,
         node_id: NodeId,
         network: str,
+        blinded: BlindedInvoices,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
@@ -109,11 +118,16 @@ class Receiving:
         self._node_secret = node_secret
         self._network = network
         self._node_id = node_id
+        self._blinded = blinded
+        # Set by whoever asks for blinded invoices: the description for an origin, or None to refuse its payment;
+        # and what to write in the transaction that stores one as paid.
+        self.describe: Callable[[bytes], str | None] = lambda _: ""
+        self.on_paid: Callable[[Received], None] = lambda _: None
         self._rows: InvoiceRows
         self._open: dict[bytes, Received] = {}  # those that may still be paid
         self._waiting: dict[bytes, None] = {}  # sets of parts that are not complete
         self._on_chain: dict[HtlcKey, bytes] = {}  # stranded parts of claimed payments, and their hashes
-        # keysends whose hash is being looked up; the channels' HTLC limits bound them
+        # keysends and blinded payments whose hash is being looked up; the channels' HTLC limits bound them
         self._unchecked: dict[HtlcKey, tuple[relay.IncomingHtlc, relay.Final]] = {}
 
     def load(self, store: Store) -> None:
@@ -211,6 +225,17 @@ class Receiving:
             features=INVOICE_FEATURES,
         )
 
+    def blinded_invoice(
+        self, amount_msat: int, expiry_s: int, origin: bytes, *, hidden: bool = False
+    ) -> Issued:
+        """A payment hash and blinded paths to us; nothing is stored before it is paid. Raises Refused.
+
+        `origin` comes back with the payment. With `hidden`, no path begins at us if one can begin at a peer.
+        """
+        if not 0 < expiry_s <= MAX_EXPIRY_S:
+            raise Invalid(f"expiry_s: {expiry_s} is out of range; use 1 to {MAX_EXPIRY_S}")
+        return self._blinded.issue(amount_msat, expiry_s, origin, self._htlcs.late_height, hidden=hidden)
+
     async def settle(self, preimage: bytes) -> Received:
         """Claim what is held, durably; doing it again changes nothing. Raises Refused."""
         return await self._command(sha256(preimage), receive.Settle(preimage, self._htlcs.late_height))
@@ -240,7 +265,7 @@ class Receiving:
 
     def unsettled(self) -> list[Received]:
         """Invoices that may still be paid, and those whose payment is held; the newest last."""
-        return list(self._open.values())
+        return [row for row in self._open.values() if not row.is_unstored]
 
     def _forget_expired(self) -> None:
         """Nothing is accepted for them any more; the database still has them."""
@@ -277,16 +302,23 @@ class Receiving:
         if self._htlcs.payer.is_astray(payment_hash, htlc.key.channel_id):
             # BOLT 4 lets a peer choose among its channels with us: we would pay fees for nothing
             self._reject(htlc, final)
-        elif (
-            final.payload.keysend_preimage is None
-            or payment_hash in self._open
-            or self._htlcs.payer.pays_us(payment_hash)
-        ):
+        elif payment_hash in self._open or not self._needs_lookup(htlc, final):
             self._receive(htlc, final)
         else:
             if not self._unchecked:
                 self._runtime.spawn(self._check_keysends(), "keysends")
             self._unchecked[htlc.key] = htlc, final
+
+    def _needs_lookup(self, htlc: relay.IncomingHtlc, final: relay.Final) -> bool:
+        """Whether it brings its own invoice, which may have been paid before."""
+        if final.path_id is not None:
+            return self._ticket(htlc, final) is not None
+        return final.payload.keysend_preimage is not None and not self._htlcs.payer.pays_us(htlc.payment_hash)
+
+    def _ticket(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Ticket | None:
+        if final.path_id is None:
+            return None
+        return redeem(self._blinded.key, final.path_id, htlc.payment_hash)
 
     async def _check_keysends(self) -> None:
         """A hash is paid once. Payers and forwarding nodes know old preimages, and a keysend must not pass for that payment."""
@@ -342,11 +374,19 @@ class Receiving:
                 )
                 self._books.events.tell("htlc", settled)
 
+    def _new_row(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Received:
+        """The blinded invoice that the HTLC brings along, or else a blank."""
+        payment_hash, ticket = htlc.payment_hash, self._ticket(htlc, final)
+        if ticket is None or (description := self.describe(ticket.origin)) is None:
+            blank = receive.PaymentIn(payment_hash=payment_hash)
+            return Received(payment_hash, blank, self._runtime.now(), custom_records=final.custom_records)
+        state = receive.PaymentIn(payment_hash=payment_hash, promise=ticket.promise(self._blinded.key))
+        return Received(
+            payment_hash, state, ticket.created_at_s, description=description, origin=ticket.origin
+        )
+
     def _receive(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Received:
-        row = self._open.get(htlc.payment_hash)
-        if row is None:
-            blank = receive.PaymentIn(payment_hash=htlc.payment_hash)
-            row = Received(htlc.payment_hash, blank, self._runtime.now(), custom_records=final.custom_records)
+        row = self._open.get(htlc.payment_hash) or self._new_row(htlc, final)
         event = receive.PartArrived(
             htlc=htlc,
             payload=final.payload,
@@ -436,6 +476,9 @@ class Receiving:
         for effect in effects:
             match effect:
                 case receive.StorePayment():
+                    if row.is_unstored:
+                        row = msgspec.structs.replace(row, made=self._books.numbers.draw())
+                        self._keep(row)
                     self._write(row)
                 case receive.StorePaymentReceived(_, _, amount_msat, keysend):
                     is_ours = self._htlcs.payer.pays_us(row.payment_hash)
@@ -450,6 +493,8 @@ class Receiving:
                         paid=self._books.numbers.draw(),
                     )
                     self._write(row)
+                    if row.origin:
+                        self.on_paid(row)
                     if not is_ours:  # what comes back is no income
                         self._books.received(amount_msat)
                 case SettleHtlc():
@@ -469,7 +514,8 @@ class Receiving:
             self._waiting.pop(row.payment_hash, None)
         if state.awaits_chain:
             self._on_chain |= {part.key: row.payment_hash for part in state.parts if part.is_stranded}
-        if state.awaits_chain or (state.promise is not None and state.status in OPEN_STATES):
+        is_open = state.promise is not None and state.status in OPEN_STATES
+        if state.awaits_chain or (is_open and (state.parts or not row.is_unstored)):
             self._open[row.payment_hash] = row
         else:
             self._open.pop(row.payment_hash, None)

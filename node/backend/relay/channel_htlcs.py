@@ -1,4 +1,4 @@
-"""Offers, fulfills and fails single HTLCs in whichever channel has them, and looks them up."""
+"""Offers and resolves single HTLCs in whichever channel has them, and looks them up."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -12,7 +12,7 @@ from node.channel.model import (
     Channel,
     Htlc,
 )
-from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc
+from node.payment.htlc import HtlcKey
 from node.wire.ids import ChannelId
 
 INTERNAL = 0  # the command id of what nobody waits for
@@ -48,13 +48,6 @@ class ChannelHtlcs:
                 assert isinstance(effect.value, int)
                 return HtlcKey(channel_id, True, effect.value)
         raise AssertionError("a channel answers every Add")
-
-    def settle(self, effect: SettleHtlc) -> None:
-        """Claim a received HTLC, connected or not."""
-        self.answer(effect.key, ev.Fulfill(effect.key.htlc_id, effect.preimage, effect.is_short_keysend))
-
-    def fail(self, effect: FailHtlc) -> None:
-        self.answer(effect.key, ev.Fail(effect.key.htlc_id, effect.reason))
 
     def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed) -> None:
         record = self._channels.by_id.get(key.channel_id)

@@ -11,6 +11,7 @@ import msgspec
 
 from node.backend.books.books import Books
 from node.backend.channels.channels import Channels, Record
+from node.backend.relay.answers import Answers
 from node.backend.relay.channel_htlcs import INTERNAL, ChannelHtlcs
 from node.backend.relay.circuits import Circuits
 from node.backend.relay.forward_history import FAILED_BEYOND, ForwardHistory
@@ -26,6 +27,7 @@ from node.channel.model import (
     Malformed,
     State,
 )
+from node.crypto.hashes import sha256
 from node.payment import forward, relay
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc
 from node.runtime import logs
@@ -36,12 +38,19 @@ log = logs.get("htlc")
 
 class Forwards:
     def __init__(
-        self, channels: Channels, journal: Journal, books: Books, htlcs: ChannelHtlcs, history: ForwardHistory
+        self,
+        channels: Channels,
+        journal: Journal,
+        books: Books,
+        htlcs: ChannelHtlcs,
+        answers: Answers,
+        history: ForwardHistory,
     ) -> None:
         self._channels = channels
         self._journal = journal
         self._books = books
         self._htlcs = htlcs
+        self._answers = answers
         self._history = history
         self.circuits = Circuits(journal)
         self._taken: dict[Record, list[int]] = {}  # forwarded in the transaction that is being filled
@@ -51,6 +60,9 @@ class Forwards:
         self.circuits.load(store)
         for key, circuit in self.circuits:
             self.circuits.replace(key, self._as_decided(circuit))
+            self._answers.arrived(
+                circuit.upstream, circuit.shared_secret, circuit.blinded_onion_hash, circuit.begun_s
+            )
 
     def _as_decided(self, circuit: forward.Forward) -> forward.Forward:
         """What became of it is stored upstream alone, once it is known there."""
@@ -82,9 +94,16 @@ class Forwards:
             cltv_expiry_in=htlc.cltv_expiry,
             cltv_expiry_out=decision.cltv_expiry,
             begun_s=self._books.now(),
+            blinded_onion_hash=b"" if decision.path_key is None else sha256(htlc.onion),
         )
         add = ev.Add(
-            INTERNAL, decision.amount_msat, htlc.payment_hash, decision.cltv_expiry, decision.next_onion
+            INTERNAL,
+            decision.amount_msat,
+            htlc.payment_hash,
+            decision.cltv_expiry,
+            decision.next_onion,
+            decision.path_key,
+            is_accountable=htlc.is_accountable,
         )
         downstream = self._htlcs.offer(decision.channel_id, add)
         if isinstance(downstream, str):
@@ -115,7 +134,7 @@ class Forwards:
         elif circuit.preimage is None:
             self._history.settled(circuit, effect.preimage)
         try:
-            self._advance(key, circuit, forward.Fulfilled(effect.preimage))
+            self._advance(key, circuit, forward.Fulfilled(effect.preimage, effect.attribution))
         finally:
             # The upstream HTLC has the preimage in this very transaction; where it has not, the circuit keeps it.
             if not self._is_claimed(circuit.upstream):
@@ -131,8 +150,8 @@ class Forwards:
     ) -> None:
         log.debug("failed", payment_hash=circuit.payment_hash, channel=key.channel_id)
         match effect:
-            case fx.HtlcFailed(_, reason):
-                self._advance(key, circuit, forward.Failed(reason))
+            case fx.HtlcFailed(_, reason, attribution):
+                self._advance(key, circuit, forward.Failed(reason, attribution))
             case fx.HtlcMalformed(_, digest, code):
                 self._advance(key, circuit, forward.Malformed(digest, code))
             case fx.HtlcDropped():
@@ -197,8 +216,8 @@ class Forwards:
     def _do(self, effect: forward.Effect) -> None:
         match effect:
             case SettleHtlc():
-                self._htlcs.settle(effect)
+                self._answers.settle(effect)
             case FailHtlc():
-                self._htlcs.fail(effect)
+                self._answers.fail(effect)
             case _:
                 assert_never(effect)

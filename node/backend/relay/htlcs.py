@@ -4,9 +4,12 @@ from collections.abc import Callable, Collection
 from functools import cached_property, partial
 from typing import Protocol, assert_never
 
+from msgspec.structs import replace
+
 from node.backend.books import htlc_events
 from node.backend.books.books import Books
 from node.backend.channels.channels import Channels, Record
+from node.backend.relay.answers import Answers
 from node.backend.relay.channel_htlcs import ChainView, ChannelHtlcs
 from node.backend.relay.forward_history import EARNED_MSAT, ForwardHistory
 from node.backend.relay.forwards import Forwards
@@ -26,6 +29,7 @@ from node.channel.model import (
 from node.payment import relay
 from node.payment.htlc import FailHtlc, HtlcKey
 from node.runtime import logs
+from node.wire.bolt2 import ACCOUNTABLE
 from node.wire.bolt4 import TemporaryChannelFailure
 from node.wire.ids import ChannelId, NodeId
 
@@ -85,10 +89,11 @@ class Htlcs:
         self._node_secret = node_secret
         self._lookup = lookup
         self._htlcs = htlcs = ChannelHtlcs(channels, chain)
-        self.offer, self.settle, self.fail = htlcs.offer, htlcs.settle, htlcs.fail
+        self._answers = answers = Answers(channels, htlcs, books.now, node_secret)
+        self.offer, self.settle, self.fail = htlcs.offer, answers.settle, answers.fail
         self.channel_of, self.is_claimable = htlcs.channel_of, htlcs.is_claimable
         self._history = ForwardHistory(channels, books, lookup)
-        self.forwards = Forwards(channels, journal, books, htlcs, self._history)
+        self.forwards = Forwards(channels, journal, books, htlcs, answers, self._history)
         self.circuits = self.forwards.circuits
         self.replay_log = ReplayLog(journal)
         # for a peer that is expected back
@@ -128,6 +133,7 @@ class Htlcs:
         return self.height + self._chain().missed_blocks
 
     def load(self, store: Store) -> None:
+        self._answers.load()
         self.forwards.load(store)
         self.replay_log.load(store, self._channels.by_id.values())
         self._history.load(store)
@@ -171,8 +177,8 @@ class Htlcs:
                 htlc.key, ev.FailMalformed(htlc.key.htlc_id, opened.sha256_of_onion, opened.failure_code)
             )
             return
-        if isinstance(opened, relay.Opened) and seen is None:
-            opened = self.replay_log.screen(htlc, opened, self.height)
+        if seen is None:
+            opened = self._admit(htlc, opened)
         must_fail = effect.htlc.must_fail or not record.channel.is_backed
         if isinstance(opened, relay.Opened) and (must_fail or self._is_unsafe(htlc, opened)):
             opened = relay.refuse(opened)
@@ -200,6 +206,20 @@ class Htlcs:
             case _:
                 assert_never(decision)
 
+    def _admit(
+        self, htlc: relay.IncomingHtlc, opened: relay.Opened | relay.Fail
+    ) -> relay.Opened | relay.Fail:
+        """An onion has just been opened: note how to answer it, and refuse a replay."""
+        self._answers.arrived(htlc.key, opened.shared_secret, relay.blinded_onion_hash(htlc, opened))
+        if isinstance(opened, relay.Fail):
+            return opened
+        if opened.blinded is not None and opened.blinded.next_node_id is not None:
+            records = self._channels.of_peer(NodeId(opened.blinded.next_node_id))
+            # any will do, since the others with that peer are tried too; 0 names none
+            alias = next((r.channel.alias for r in records if r.channel.phase is Phase.NORMAL), 0)
+            opened = replace(opened, payload=replace(opened.payload, short_channel_id=alias))
+        return self.replay_log.screen(htlc, opened, self.height)
+
     def _can_wait(self, opened: relay.Opened, came_by: ChannelId) -> bool:
         """Whether the next peer lost its session a moment ago. To fail at once would have the payer avoid us for long."""
         scid = opened.payload.short_channel_id
@@ -220,6 +240,7 @@ class Htlcs:
 
     def sweep(self) -> None:
         """Now and then: a peer that did not come back is waited for no longer."""
+        self._answers.sweep()
         for record in list(self._unconfirmed):
             self._decide_confirmed(record)
         self._decide_waiting()
@@ -251,6 +272,7 @@ class Htlcs:
         """Upstream is irrevocably done: the circuit has served."""
         key = HtlcKey(record.channel.channel_id, False, effect.htlc_id)
         self.circuits.end(key)
+        self._answers.forget(key)
         if self._events.has_htlc_readers:
             self._events.tell(
                 "htlc", htlc_events.of_removed(key, effect.fulfilled, record.channel.phase in ENDED)
@@ -299,4 +321,5 @@ def _incoming(record: Record, htlc: Htlc) -> relay.IncomingHtlc:
         onion=htlc.onion,
         path_key=htlc.path_key,
         has_earned=record.earned_msat >= EARNED_MSAT * record.channel.local_view.received_count,
+        is_accountable=htlc.accountable == ACCOUNTABLE[0],
     )

@@ -65,6 +65,8 @@ class ReplayLog:
     def screen(self, htlc: IncomingHtlc, opened: Opened, height: int) -> Opened | Fail:
         """The onion, now remembered in the transaction that is being filled; a failure where it is or may be a replay."""
         expiry_height = opened.payload.outgoing_cltv_value
+        if opened.blinded is not None:
+            expiry_height = self._blinded_expiry(htlc, height)
         if expiry_height is not None and height <= expiry_height <= height + MAX_AHEAD_BLOCKS:
             if self._admit(htlc, opened, expiry_height):
                 return opened
@@ -74,6 +76,12 @@ class ReplayLog:
             return opened  # the relay refuses the first two, with the failure that says why
         # a payee goes by the HTLC's expiry, which whoever replays an old onion chooses anew
         return refuse_payment(htlc, opened, height)
+
+    def _blinded_expiry(self, htlc: IncomingHtlc, height: int) -> int:
+        """A blinded onion fixes no expiry: it is kept until the end of the period after the one that it first came in."""
+        period_end = (height // MAX_EXPIRY_BLOCKS + 1) * MAX_EXPIRY_BLOCKS
+        is_known = int.from_bytes(htlc.onion[-TAG_SIZE:], signed=True) in self._entries.get(period_end, ())
+        return period_end if is_known else period_end + MAX_EXPIRY_BLOCKS
 
     def _admit(self, htlc: IncomingHtlc, opened: Opened, expiry_height: int) -> bool:
         """False where another HTLC carried the onion before."""

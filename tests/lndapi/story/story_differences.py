@@ -12,7 +12,7 @@ DELIBERATE = {
         "node/version: build_tags",
         "node/debug info: config",
     ),
-    "the node lists the features that it has; it has no route blinding (bit 25)": (
+    "the node lists the features that it has; its BOLT 11 invoices have no route blinding (bit 25)": (
         "node/info: features",
         "channels/graph: nodes.2.features",
         "payments/*: *features.25",

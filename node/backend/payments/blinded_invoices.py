@@ -1,0 +1,98 @@
+"""Issues invoices with blinded payment paths, storing nothing, and recognises the HTLCs that pay them."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Protocol
+
+from node.backend.channels.channels import Channels, Record
+from node.channel.limits import receivable_msat
+from node.crypto.hashes import hkdf, sha256
+from node.errors import ErrorCode, Invalid, Refused
+from node.gossip.graph import Graph
+from node.payment import blinded_invoice
+from node.payment.blinded_invoice import MAX_MSAT, MAX_ORIGIN_BYTES, NONCE_SIZE, Entrance, Issued, Ticket
+from node.payment.invoice_fields import HintHop
+from node.runtime.runtime import Runtime
+from node.wire.blinding import BlindedPath, BlindedPayInfo
+from node.wire.ids import NodeId
+
+MAX_PATHS = 3
+MAX_DUMMY_HOPS = 2  # of a path that begins at a peer
+
+
+class Terms(Protocol):
+    def way_in(self, record: Record) -> HintHop | None: ...
+    def amounts_in_msat(self, record: Record) -> tuple[int, int]: ...
+
+
+class BlindedInvoices:
+    def __init__(
+        self,
+        runtime: Runtime,
+        channels: Channels,
+        graph: Graph,
+        terms: Terms,
+        node_secret: bytes,
+        node_id: NodeId,
+    ) -> None:
+        self._runtime = runtime
+        self._channels = channels
+        self._graph = graph
+        self._terms = terms
+        self._node_id = node_id
+        self.key = hkdf(node_secret, b"blinded invoice preimage")
+
+    def issue(self, amount_msat: int, expiry_s: int, origin: bytes, height: int, *, hidden: bool) -> Issued:
+        """Raises Refused."""
+        if not 0 < amount_msat <= MAX_MSAT:
+            raise Invalid(f"amount_msat: {amount_msat} is out of range; use 1 to {MAX_MSAT}")
+        if len(origin) > MAX_ORIGIN_BYTES:
+            raise Invalid(
+                f"origin: {len(origin)} bytes do not fit into a path; use at most {MAX_ORIGIN_BYTES}"
+            )
+        usable = [record for record in self._channels.by_id.values() if record.channel.is_usable]
+        if not usable:
+            raise Refused(
+                "no channel is usable, so nobody could pay the invoice; open one, or wait for a peer to reconnect",
+                error_code=ErrorCode.NO_ROUTE,
+            )
+        ticket = Ticket(
+            self._runtime.entropy(NONCE_SIZE), amount_msat, int(self._runtime.now()), expiry_s, origin
+        )
+        paths, payinfos = zip(*self._paths(usable, ticket, height, hidden=hidden), strict=True)
+        payment_hash = sha256(blinded_invoice.preimage(self.key, ticket.path_id))
+        return Issued(payment_hash, ticket.created_at_s, expiry_s, paths, payinfos)
+
+    def _paths(
+        self, usable: list[Record], ticket: Ticket, height: int, *, hidden: bool
+    ) -> list[tuple[BlindedPath, BlindedPayInfo]]:
+        """A path that begins at us costs the payer nothing and covers every announced channel, but names us."""
+        entropy, node_id = self._runtime.entropy, self._node_id
+        public = [] if hidden else [r for r in usable if r.channel.remote_announcement is not None]
+        paths = []
+        if public:
+            paths.append(blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None))
+            if sum(receivable_msat(record.channel) for record in public) >= ticket.amount_msat:
+                return paths
+            usable = [record for record in usable if record.channel.remote_announcement is None]
+        dummy_hops = entropy(1)[0] % (MAX_DUMMY_HOPS + 1)
+        for entrance in self._entrances(usable, ticket.amount_msat):
+            with suppress(Refused):  # a peer with absurd terms is left out
+                paths.append(
+                    blinded_invoice.payment_path(entropy(32), node_id, ticket, height, entrance, dummy_hops)
+                )
+            if len(paths) == MAX_PATHS:
+                break
+        return paths or [blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None)]
+
+    def _entrances(self, records: list[Record], amount_msat: int) -> Iterator[Entrance]:
+        """Peers that payers can find come first, then those that can bring the most."""
+        able = [(r, receivable_msat(r.channel)) for r in records if r.channel.features.route_blinding]
+        able.sort(key=lambda each: (each[0].node_id in self._graph.nodes, each[1]), reverse=True)
+        for record, inbound_msat in able:
+            hop = self._terms.way_in(record)
+            least_msat, most_msat = self._terms.amounts_in_msat(record)
+            if inbound_msat < amount_msat:  # only then is the balance told: the payer has to split
+                most_msat = min(most_msat, inbound_msat)
+            if hop is not None and least_msat <= min(most_msat, amount_msat):
+                yield Entrance(hop, least_msat, most_msat)

@@ -1,0 +1,116 @@
+"""Fulfills and fails received HTLCs. Every answer passes here, so none can leak from a blinded path or lack attribution."""
+
+from collections.abc import Callable
+
+from msgspec import Struct
+
+from node.backend.channels.channels import Channels
+from node.backend.relay.channel_htlcs import ChannelHtlcs
+from node.channel import events as ev
+from node.channel.model import Htlc, State
+from node.crypto.attribution import attribute
+from node.crypto.failures import wrap_failure
+from node.crypto.hashes import hmac_sha256, sha256
+from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
+from node.payment.relay import INVALID_ONION_BLINDING
+from node.wire.bolt4 import InvalidOnionBlinding
+
+MAX_DELAY_SWEEPS = 3  # of half a second each, for a failure at the introduction node
+
+
+class Arrival(Struct, frozen=True, gc=False):
+    """What it takes to answer an HTLC whose onion is open."""
+
+    shared_secret: bytes
+    since_s: float | None  # None: it came before the restart
+    blinded_onion_hash: bytes = b""  # where its failure must say nothing else
+
+
+class Answers:
+    """Mutable; owned by `Htlcs`. The channels' HTLC limits bound it."""
+
+    def __init__(
+        self, channels: Channels, htlcs: ChannelHtlcs, now: Callable[[], float], node_secret: bytes
+    ) -> None:
+        self._channels = channels
+        self._htlcs = htlcs
+        self._now = now
+        self._node_secret = node_secret
+        self._arrivals: dict[HtlcKey, Arrival] = {}
+        self._delayed: dict[HtlcKey, int] = {}  # sweeps until the failure is sent
+
+    def load(self) -> None:
+        for channel_id, record in self._channels.by_id.items():
+            for htlc in record.channel.received.values():
+                if htlc.onion and htlc.state is State.COMMITTED:
+                    self._arrivals[HtlcKey(channel_id, False, htlc.id)] = Arrival(b"", None)
+
+    def arrived(
+        self, key: HtlcKey, shared_secret: bytes, blinded_onion_hash: bytes, since_s: float | None = None
+    ) -> None:
+        known = self._arrivals.get(key)
+        since_s = since_s or (self._now() if known is None else known.since_s)
+        self._arrivals[key] = Arrival(shared_secret, since_s, blinded_onion_hash)
+
+    def forget(self, key: HtlcKey) -> None:
+        self._arrivals.pop(key, None)
+
+    def settle(self, effect: SettleHtlc) -> None:
+        """Claim a received HTLC, connected or not."""
+        key, data = effect.key, None
+        channel = self._htlcs.channel_of(key)
+        # 20 HMACs add several percent to a forward: they are left out where neither neighbour deals in them
+        if channel is not None and (channel.features.attribution or effect.attribution is not None):
+            htlc, arrival = channel.received.get(key.htlc_id), self._arrivals.get(key)
+            if htlc is not None and htlc.path_key is None and arrival is not None and arrival.shared_secret:
+                downstream = None if arrival.blinded_onion_hash else effect.attribution
+                # bolt2.removal.our_attribution
+                data = attribute(arrival.shared_secret, self._held_ms(arrival), downstream)
+        self._htlcs.answer(key, ev.Fulfill(key.htlc_id, effect.preimage, effect.is_short_keysend, data))
+
+    def fail(self, effect: FailHtlc) -> None:
+        key = effect.key
+        htlc, arrival = self._htlcs.received(key), self._arrivals.get(key)
+        event: ev.Fail | ev.FailMalformed
+        if htlc is not None and htlc.path_key is not None:  # bolt2.removal.our_path_key
+            event = ev.FailMalformed(key.htlc_id, _onion_hash(htlc, arrival), INVALID_ONION_BLINDING)
+        elif arrival is None or not arrival.shared_secret:
+            event = ev.Fail(key.htlc_id, effect.reason)
+        elif arrival.blinded_onion_hash:
+            event = self._fail_introduced(key, arrival)
+        else:
+            secret = arrival.shared_secret
+            packet = wrap_failure(secret, effect.reason)  # twice takes our layer off again
+            data = attribute(
+                secret, self._held_ms(arrival), effect.attribution, packet
+            )  # bolt4.errors.attribution
+            event = ev.Fail(key.htlc_id, effect.reason, data)
+        self._htlcs.answer(key, event)
+
+    def _fail_introduced(self, key: HtlcKey, arrival: Arrival) -> ev.Fail:
+        """As the introduction node. Neither the time nor a hold time may tell how far the HTLC came."""
+        secret = arrival.shared_secret
+        # bolt2.removal.our_blinded_payload
+        reason = fail_htlc(key, secret, InvalidOnionBlinding(arrival.blinded_onion_hash)).reason
+        # bolt2.removal.our_blinded_delay
+        self._delayed.setdefault(key, 1 + hmac_sha256(self._node_secret, secret)[0] % MAX_DELAY_SWEEPS)
+        return ev.Fail(
+            key.htlc_id, reason, attribute(secret, 0, None, wrap_failure(secret, reason)), is_withheld=True
+        )
+
+    def sweep(self) -> None:
+        """Send the failures whose delay is over. They are stored already: a reconnection or a restart sends them too."""
+        delayed, self._delayed = self._delayed, {}
+        for key, sweeps in delayed.items():
+            if sweeps > 1:
+                self._delayed[key] = sweeps - 1
+            elif (record := self._channels.by_id.get(key.channel_id)) is not None:
+                self._channels.apply_all([record], ev.Release(key.htlc_id))
+
+    def _held_ms(self, arrival: Arrival) -> int:
+        """BOLT 4: 0 also stands for unknown."""
+        return 0 if arrival.since_s is None else int(1_000 * (self._now() - arrival.since_s))
+
+
+def _onion_hash(htlc: Htlc, arrival: Arrival | None) -> bytes:
+    return (arrival and arrival.blinded_onion_hash) or sha256(htlc.onion)

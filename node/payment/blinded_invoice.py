@@ -1,0 +1,112 @@
+"""An invoice that is stored nowhere until it is paid: its terms travel in the path_id of its blinded paths.
+
+The preimage is an HMAC of the path_id. So an HTLC whose payment hash fits its path_id proves that we wrote that path_id.
+"""
+
+import struct
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from node.channel.deadlines import MIN_FINAL_BLOCKS
+from node.crypto.hashes import hmac_sha256, sha256
+from node.payment.blinded_htlc import payment_secret
+from node.payment.blinded_path import aggregate, make_path
+from node.payment.invoice_fields import HintHop
+from node.payment.receive import Promise
+from node.wire.blinding import BlindedPath, BlindedPayInfo, EncryptedData, PaymentConstraints, PaymentRelay
+
+MAX_ORIGIN_BYTES = 300  # with it, a path takes about 750 of an onion's 1,300 bytes
+NONCE_SIZE = 16
+MAX_MSAT = 21 * 10**17
+# A payer cannot be told that its expiry was too soon, so it is asked for more, in case a block comes meanwhile.
+FINAL_CLTV_DELTA = MIN_FINAL_BLOCKS + 3
+SHADOW_BLOCKS = 1_008  # that a payer may add to the expiry to hide the route's length
+FAST_BLOCK_S = 300
+
+_VERSION = 0
+_HEAD = struct.Struct(f">B{NONCE_SIZE}sQQI")
+_DUMMY_RELAY = PaymentRelay(0, 0, 0)
+
+
+class Ticket(Struct, frozen=True):
+    """What a path_id says."""
+
+    nonce: bytes
+    amount_msat: int
+    created_at_s: int
+    expiry_s: int
+    origin: bytes  # what the invoice was issued for, in the words of who asked for it
+
+    @property
+    def path_id(self) -> bytes:
+        return (
+            _HEAD.pack(_VERSION, self.nonce, self.amount_msat, self.created_at_s, self.expiry_s) + self.origin
+        )
+
+    def promise(self, key: bytes) -> Promise:
+        return Promise(
+            preimage=preimage(key, self.path_id),
+            payment_secret=payment_secret(self.path_id),
+            amount_msat=self.amount_msat,
+            expires_at_s=self.created_at_s + self.expiry_s,
+            min_final_cltv_expiry_delta=MIN_FINAL_BLOCKS,
+        )
+
+
+class Issued(Struct, frozen=True):
+    """What goes into the invoice; each path has its payinfo."""
+
+    payment_hash: bytes
+    created_at_s: int
+    expiry_s: int
+    paths: tuple[BlindedPath, ...]
+    payinfos: tuple[BlindedPayInfo, ...]
+
+
+class Entrance(Struct, frozen=True):
+    """A peer as introduction node, at its terms for its channel to us."""
+
+    hop: HintHop
+    htlc_minimum_msat: int
+    htlc_maximum_msat: int
+
+
+def preimage(key: bytes, path_id: bytes) -> bytes:
+    return hmac_sha256(key, path_id)
+
+
+def redeem(key: bytes, path_id: bytes, payment_hash: bytes) -> Ticket | None:
+    """None unless we issued this path_id for this payment hash."""
+    if sha256(preimage(key, path_id)) != payment_hash:  # bolt4.blinded.path_id
+        return None
+    _, nonce, amount_msat, created_at_s, expiry_s = _HEAD.unpack_from(path_id)
+    return Ticket(nonce, amount_msat, created_at_s, expiry_s, path_id[_HEAD.size :])
+
+
+def payment_path(
+    session_key: bytes,
+    node_id: bytes,
+    ticket: Ticket,
+    height: int,
+    entrance: Entrance | None,
+    dummy_hops: int = 0,
+) -> tuple[BlindedPath, BlindedPayInfo]:
+    """A path to us, from `entrance` or from ourselves. Raises Refused if the peer's terms do not fit into an invoice."""
+    last_expiry = height + ticket.expiry_s // FAST_BLOCK_S + FINAL_CLTV_DELTA + SHADOW_BLOCKS
+    ours = PaymentConstraints(last_expiry, 1)
+    dummy = EncryptedData(next_node_id=node_id, payment_relay=_DUMMY_RELAY, payment_constraints=ours)
+    final = EncryptedData(path_id=ticket.path_id, payment_constraints=ours)
+    hops = [(node_id, data) for data in (*[dummy] * dummy_hops, final)]
+    relays: Sequence[PaymentRelay] = ()
+    least_msat, most_msat = 1, MAX_MSAT
+    if entrance is not None:  # bolt4.blinded.paths
+        hop, least_msat, most_msat = entrance.hop, entrance.htlc_minimum_msat, entrance.htlc_maximum_msat
+        relays = (PaymentRelay(hop.cltv_expiry_delta, hop.fee_proportional_millionths, hop.fee_base_msat),)
+        first = EncryptedData(
+            short_channel_id=hop.short_channel_id,
+            payment_relay=relays[0],
+            payment_constraints=PaymentConstraints(last_expiry + hop.cltv_expiry_delta, least_msat),
+        )
+        hops.insert(0, (hop.node_id, first))
+    return make_path(session_key, hops), aggregate(relays, FINAL_CLTV_DELTA, least_msat, most_msat)
