@@ -19,7 +19,7 @@ from node.peer.connection import ActBuffer
 from node.peer.handshake import ACT_ONE_SIZE, ACT_THREE_SIZE, ACT_TWO_SIZE, HandshakeFailed, HandshakeResult
 from node.peer.notice import warning
 from node.peer.proxy import is_header
-from node.peer.routing import ONION_MESSAGE, Route, is_custom
+from node.peer.routing import ONION_MESSAGE, Route, is_custom, is_lsps
 from node.peer.session import Session
 from node.peer.transport import Transport
 from node.runtime import logs
@@ -267,7 +267,7 @@ class PeerConnection(asyncio.Protocol):
             elif raw[:2] == ONION_MESSAGE:
                 self._onion_message(raw, now_s)
             elif where is Route.BACKEND or (
-                where is Route.IGNORE and not self.is_stranger and is_custom(raw)
+                where is Route.IGNORE and (is_lsps(raw) if self.is_stranger else is_custom(raw))
             ):
                 self.forward(raw)
             elif where is Route.GOSSIP:

@@ -6,6 +6,7 @@ from node.wire import bolt1, bolt2, bolt4, bolt7
 from node.wire.codec import BY_NUMBER, Message, message_type
 
 FIRST_CUSTOM_TYPE = 32_768  # BOLT 1: for experiments and applications
+LSPS_TYPE = 37_913  # bLIP 50
 ONION_MESSAGE = bolt4.OnionMessage.number.to_bytes(2, "big")
 
 
@@ -57,6 +58,11 @@ def route(message: bytes) -> Route:
         # bolt1.messages.odd, bolt1.messages.even
         return Route.IGNORE if message_type(message) % 2 else Route.FORBIDDEN
     return found
+
+
+def is_lsps(message: bytes) -> bool:
+    """The one custom message that a peer without channels has reason to send: it is how a wallet gets one."""
+    return message_type(message) == LSPS_TYPE
 
 
 def is_custom(message: bytes) -> bool:

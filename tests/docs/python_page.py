@@ -179,13 +179,17 @@ def _described(classes) -> list[tuple[str, str]]:
 
 def _structs(classes) -> str:
     def fields(kind) -> str:
-        own = {name: typing.get_type_hints(kind)[name] for name in kind.__annotations__}
+        private = [base for base in kind.__bases__ if base.__name__.startswith("_")]
+        names = [name for each in (kind, *private) for name in each.__annotations__]
+        own = {name: typing.get_type_hints(kind)[name] for name in names}
         own |= {
             n: typing.get_type_hints(p.fget)["return"]
             for n, p in vars(kind).items()
             if isinstance(p, property)
         }
-        inherited = [f"those of `{base.__name__}`" for base in kind.__bases__ if base is not Struct]
+        inherited = [
+            f"those of `{base.__name__}`" for base in kind.__bases__ if base not in (Struct, *private)
+        ]
         return ", ".join([*inherited, *(f"`{name}: {_type(each)}`" for name, each in own.items())])
 
     return table(

@@ -146,6 +146,7 @@ class Node:
             channels=ChannelConfig(minimum_depth=1),
             **setting(self.world.wallet_kind),
         )
+        config = msgspec.structs.replace(config, **self.world.settings.get(self.name, {}))
         self.hints = self.world.chain.hints()
         client = self.world.chain.client("")
         self.store = self.world.opened(self, directory)
@@ -246,12 +247,14 @@ class World:
         drops=0.0,
         opened=on_sqlite,
         wallet_kind="bitcoind",
+        settings=None,
     ):
         """`holding`: frontends keep sessions over a death; `drops` is how often what was written then is lost.
 
         `opened`: the database of a node with this data_dir.
         """
         self.opened = opened
+        self.settings = settings or {}  # of each node's configuration, by name
         self.wallet_kind = wallet_kind
         self.endowments = 0  # transactions
         self.directory = directory

@@ -51,6 +51,8 @@ class Choices(Struct, frozen=True, kw_only=True):
     memo: str = ""
     lnd_defaults: bool = False
     zero_conf: bool = False
+    allows_zero_conf: bool = False  # as for a listed peer
+    alias: int | None = None  # from `new_alias`
 
     def applied(self, params: LocalParams, funding_sat: int) -> LocalParams:
         if self.lnd_defaults:
@@ -185,7 +187,12 @@ class Openings:
             zero_conf=choices.zero_conf,
         )
         terms = self._terms(session, funding_sat)
-        terms = replace(terms, params=choices.applied(terms.params, funding_sat))
+        terms = replace(
+            terms,
+            params=choices.applied(terms.params, funding_sat),
+            alias=choices.alias or terms.alias,
+            allows_zero_conf=choices.allows_zero_conf or terms.allows_zero_conf,
+        )
         if not batch.is_timed:  # it waits for an external wallet
             if choices.zero_conf:
                 raise Refused(
@@ -253,6 +260,10 @@ class Openings:
         if future is not None and not future.done():
             future.set_result(reply)
 
+    def new_alias(self) -> int:
+        # bolt2.channel_ready.our_alias_drawn, bolt2.channel_ready.our_alias_alone
+        return FIRST_ALIAS + int.from_bytes(self._runtime.entropy(8), "big") % ALIASES
+
     def _terms(self, session: Session, funding_sat: int) -> Terms:
         config = self._config
         params = LocalParams(
@@ -270,8 +281,7 @@ class Openings:
             remote_node_id=session.node_id,
             params=params,
             features=negotiated(self._features, session.features),
-            # bolt2.channel_ready.our_alias_drawn, bolt2.channel_ready.our_alias_alone
-            alias=FIRST_ALIAS + int.from_bytes(self._runtime.entropy(8), "big") % ALIASES,
+            alias=self.new_alias(),
             height=self._chain().height,
             allows_zero_conf=session.node_id in self._zero_conf_peers,
         )

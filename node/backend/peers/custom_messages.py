@@ -5,7 +5,7 @@ They have a stream of their own: a peer that floods it must not make anybody mis
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -35,10 +35,13 @@ class CustomMessages:
     def __init__(self) -> None:
         self._readers: list[_Reader] = []
         self.sending = asyncio.Lock()
+        self.handlers: dict[int, Callable[[NodeId, bytes], None]] = {}  # the node's own, by message type
 
     def receive(self, node_id: NodeId, message: Unknown) -> None:
         if message.number < FIRST_CUSTOM_TYPE:
             return
+        if (handler := self.handlers.get(message.number)) is not None:
+            handler(node_id, message.payload)
         for reader in self._readers:
             if len(reader.unread) < MAX_UNREAD:
                 reader.unread.append(Received(node_id, message))

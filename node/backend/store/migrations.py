@@ -146,6 +146,11 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
     ),
     4: (  # 0.3.0.dev1
         "CREATE TABLE labels (txid BLOB PRIMARY KEY, label TEXT NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE lsp_orders (alias INTEGER PRIMARY KEY, data BLOB NOT NULL)",
+        (
+            "CREATE TABLE lsp_purchases (payment_hash BLOB PRIMARY KEY, node_id BLOB NOT NULL, "
+            "fee_msat INTEGER NOT NULL, expires_s INTEGER NOT NULL) WITHOUT ROWID"
+        ),
         (
             "CREATE TABLE members (name TEXT PRIMARY KEY, role TEXT NOT NULL, managed INTEGER NOT NULL, "
             "joined_s INTEGER NOT NULL, host TEXT NOT NULL, source TEXT NOT NULL, ports TEXT NOT NULL, "

@@ -162,6 +162,20 @@ class LabelRow(NamedTuple):
     label: str
 
 
+class LspOrderRow(NamedTuple):
+    alias: int
+    data: bytes  # lsps.order.Order
+
+
+class LspPurchaseRow(NamedTuple):
+    """An invoice of ours of which an LSP may withhold a fee."""
+
+    payment_hash: bytes
+    node_id: NodeId
+    fee_msat: int
+    expires_s: int
+
+
 class PeerRow(NamedTuple):
     node_id: NodeId
     address: str
@@ -344,6 +358,8 @@ PARTS = Table("payment_parts", PartRow, keys=2)
 PUBLISHES = Table("publishes", PublishRow)
 WALLET_TRANSACTIONS = Table("wallet_transactions", WalletTransactionRow)
 LABELS = Table("labels", LabelRow)
+LSP_ORDERS = Table("lsp_orders", LspOrderRow)
+LSP_PURCHASES = Table("lsp_purchases", LspPurchaseRow)
 PEERS = Table("peers", PeerRow)
 GOSSIP = Table("gossip", GossipRow, keys=2)
 PUBLIC_FUNDINGS = Table("public_fundings", PublicFundingRow)
@@ -361,6 +377,7 @@ TABLES: dict[str, Table[Any]] = {
     table.name: table
     for table in (
         *(MEMBERS, TOKENS, REVOCATIONS),
+        *(LSP_ORDERS, LSP_PURCHASES),
         *(META, CHANNELS, REVOKED, GONE_HTLCS, FORWARDS, FORWARDED, NOT_FORWARDED, DAYS, ASKED),
         *(
             INVOICES,

@@ -13,6 +13,7 @@ from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig
 from node.runtime.config.limits import LimitsConfig
+from node.runtime.config.lsp import LspConfig
 from node.runtime.config.section import Section, about
 from node.runtime.config.tor import TorConfig
 from node.runtime.config.wallet import WalletConfig
@@ -227,6 +228,7 @@ class BackendConfig(Section, frozen=True):
     log: LogConfig = LogConfig()
     cluster: ClusterConfig = ClusterConfig()
     wallet: WalletConfig = WalletConfig()
+    lsp: LspConfig = LspConfig()
 
     def __post_init__(self) -> None:
         _fill_tls(self)

@@ -46,7 +46,7 @@ class MessageCalls(Calls):
         return {}
 
     async def messages(self) -> AsyncIterator[View]:
-        """Stream the custom messages of odd types that peers with channels send.
+        """Stream the custom messages of odd types that peers with channels send, and LSPS messages of any peer.
 
         An entry with `missed` counts those dropped for a slow reader; it is also sent, with 0, as a keepalive.
         """

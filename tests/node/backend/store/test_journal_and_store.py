@@ -262,6 +262,8 @@ ROWS = {
     "peer_storage": (b"node", 800_000, b"\0sealed"),
     "wallet_transactions": (b"txid", b"\2\0tx", 1_760_000_000, 900_000, b"block", 1),
     "labels": (b"txid", "rent"),
+    "lsp_orders": (0x7FFFFE << 40, b"\xffdata"),
+    "lsp_purchases": (b"hash", b"node", 1 << 40, 1_760_000_000),
     "members": ("fe1", "frontend", 1, 1_760_000_000, "fe1.test", "::1", "{}", "0a", "ca", 1, 2, 0, 0, 3),
     "join_tokens": (b"hash", "tor", 1_760_000_000, 1_760_003_600, 0, "", "", b"key"),
     "revocations": ("0a", 1_760_000_000),

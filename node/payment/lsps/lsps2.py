@@ -1,0 +1,98 @@
+"""LSPS2 (bLIP 52): the quote for a just-in-time (JIT) channel, its fee, and how that is withheld from a payment."""
+
+import hmac
+from collections.abc import Sequence
+from typing import Annotated
+
+from msgspec import Meta, Struct, msgpack
+from msgspec.structs import astuple, replace
+
+from node.crypto.hashes import hmac_sha256
+from node.payment.lsps.rpc import Amount, Code, LspsRefused, Token, time_of
+
+U32 = Annotated[int, Meta(ge=0, le=0xFFFF_FFFF)]
+
+
+class Quote(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """`opening_fee_params`. The client keeps it, and `promise` proves that it is ours."""
+
+    min_fee_msat: Amount
+    proportional: U32
+    valid_until: str
+    min_lifetime: U32
+    max_client_to_self_delay: U32
+    min_payment_size_msat: Amount
+    max_payment_size_msat: Amount
+    promise: Annotated[str, Meta(max_length=512)] = ""
+
+    def fee_msat(self, payment_msat: int) -> int:
+        return opening_fee_msat(payment_msat, int(self.min_fee_msat), self.proportional)
+
+
+class GetInfo(Struct, frozen=True):
+    token: Token | None = None
+
+
+class Menu(Struct, frozen=True):
+    opening_fee_params_menu: list[Quote]
+
+
+class Buy(Struct, frozen=True):
+    opening_fee_params: Quote
+    payment_size_msat: Amount | None = None
+
+
+class Bought(Struct, frozen=True):
+    jit_channel_scid: str
+    lsp_cltv_expiry_delta: Annotated[int, Meta(ge=0, le=0xFFFF)]
+    client_trusts_lsp: bool = False
+
+
+def opening_fee_msat(amount_msat: int, min_fee_msat: int, ppm: int) -> int:
+    return max(min_fee_msat, (amount_msat * ppm + 999_999) // 1_000_000)
+
+
+def promised(quote: Quote, key: bytes, client: bytes) -> Quote:
+    """For one client, since `buy` has no token. The MAC is of the time, not its text, which LDK writes anew."""
+    fields = astuple(replace(quote, promise="", valid_until=""))
+    mac = hmac_sha256(key, msgpack.encode((client, time_of(quote.valid_until), fields)))
+    return replace(quote, promise=mac.hex())
+
+
+def check_quote(quote: Quote, key: bytes, client: bytes, now_s: float) -> float:
+    """Until when it is valid. Raises LspsRefused."""
+    until_s = time_of(quote.valid_until)
+    is_ours = hmac.compare_digest(promised(quote, key, client).promise.encode(), quote.promise.encode())
+    if until_s is None or not is_ours:
+        raise LspsRefused(Code.INVALID_OPENING_FEE_PARAMS, "promise: does not match; copy a quote unchanged")
+    if until_s <= now_s:
+        raise LspsRefused(Code.INVALID_OPENING_FEE_PARAMS, "valid_until: has passed; ask for a new quote")
+    return until_s
+
+
+def size_refusal(quote: Quote, payment_msat: int) -> LspsRefused | None:
+    if payment_msat > int(quote.max_payment_size_msat):
+        text = f"payment_size_msat: {payment_msat} is above {quote.max_payment_size_msat}"
+        return LspsRefused(Code.PAYMENT_SIZE_TOO_LARGE, text)
+    least_msat = max(int(quote.min_payment_size_msat), quote.fee_msat(payment_msat) + 1)
+    if payment_msat < least_msat:
+        return LspsRefused(
+            Code.PAYMENT_SIZE_TOO_SMALL, f"payment_size_msat: {payment_msat} is below {least_msat}"
+        )
+    return None
+
+
+def withhold(amounts_msat: Sequence[int], fee_msat: int, minimum_msat: int) -> list[int] | None:
+    """What to take of each part, so that each keeps `minimum_msat`; None where they cannot bear it.
+
+    In proportion: a client that claims only some parts pays for as much as it takes.
+    """
+    rooms = [amount_msat - minimum_msat for amount_msat in amounts_msat]
+    room_msat = sum(rooms)
+    if min(rooms) < 0 or room_msat < fee_msat:
+        return None
+    shares = []
+    for each_msat in rooms:
+        shares.append(fee_msat * each_msat // room_msat if room_msat else 0)
+        fee_msat, room_msat = fee_msat - shares[-1], room_msat - each_msat
+    return shares

@@ -1,0 +1,80 @@
+"""A channel that a client has ordered. Stored for good: new fields come last, with a default."""
+
+from enum import Enum
+
+from msgspec import Struct
+
+from node.crypto.hashes import sha256
+from node.payment.lsps.lsps1 import CreateOrder
+from node.payment.lsps.lsps2 import Quote
+from node.wire.ids import ChannelId, NodeId
+
+
+class State(Enum):
+    WAITING = "waiting"  # for a payment; there is no channel
+    OPENED = "opened"  # its channel is funded, and the fee is not ours yet
+    PAID = "paid"
+    FAILED = "failed"  # a channel that it has is closed
+
+
+class Jit(Struct, frozen=True, tag="lsps2"):
+    quote: Quote
+    payment_msat: int | None  # None: any amount, in one part
+    cltv_delta: int
+
+
+class Prepaid(Struct, frozen=True, tag="lsps1"):
+    asked: CreateOrder
+    fee_sat: int
+    preimage: bytes  # of its hold invoice
+    bolt11: str = ""
+
+    @property
+    def payment_hash(self) -> bytes:
+        return sha256(self.preimage)
+
+
+class Order(Struct, frozen=True, kw_only=True):
+    alias: int  # its channel gets this SCID alias, so whatever stores the channel stores whose it is
+    node_id: NodeId
+    terms: Jit | Prepaid
+    created_s: float
+    expires_s: float
+    state: State = State.WAITING
+    channel_id: ChannelId | None = None
+    funding_outpoint: str = ""
+    capacity_sat: int = 0
+    opened_s: float = 0.0
+    paid_msat: int = 0
+    failure: str = ""
+    failed_height: int = 0
+
+    @property
+    def order_id(self) -> str:
+        return f"{self.alias:016x}"
+
+    @property
+    def protocol(self) -> str:
+        return "lsps2" if isinstance(self.terms, Jit) else "lsps1"
+
+    @property
+    def lifetime_blocks(self) -> int:
+        terms = self.terms
+        return terms.quote.min_lifetime if isinstance(terms, Jit) else terms.asked.channel_expiry_blocks
+
+    @property
+    def fee_msat(self) -> int | None:
+        """None until the payment says how large it is."""
+        terms = self.terms
+        if isinstance(terms, Prepaid):
+            return terms.fee_sat * 1_000
+        return (
+            (self.paid_msat or None)
+            if terms.payment_msat is None
+            else terms.quote.fee_msat(terms.payment_msat)
+        )
+
+    @property
+    def is_unpaid(self) -> bool:
+        """Whether it has cost us a channel, and has not paid for it."""
+        return self.channel_id is not None and self.state is not State.PAID
