@@ -12,6 +12,7 @@ from typing import Protocol, assert_never
 
 from msgspec.structs import replace
 
+from node.backend.channels.pacer import Pacer
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
@@ -57,7 +58,7 @@ log = logs.get("channel")
 class Record:
     """A channel's place in the backend: its value, its keys, and what the store knows it by."""
 
-    __slots__ = ("_stored", "channel", "earned_msat", "key_index", "keys", "temporary_id")
+    __slots__ = ("_stored", "channel", "earned_msat", "key_index", "keys", "pacer", "temporary_id")
 
     def __init__(
         self, channel: Channel, keys: ChannelKeys, key_index: int, stored: Channel | None = None
@@ -68,6 +69,7 @@ class Record:
         self.key_index = key_index
         self.temporary_id = channel.channel_id  # what a peer says in an error about our funding_created
         self.earned_msat = 0  # by forwards of its peer, as far as is remembered
+        self.pacer = Pacer()
 
     def statement(self) -> Callable[[], tuple[str, ChannelRow]]:
         self._stored = self.channel
@@ -326,8 +328,16 @@ class Channels:
         """Once per transaction, commit to all that has come together since."""
         while self._to_sign:
             record, _ = self._to_sign.popitem()
-            if record.channel.wants_to_sign and not self._apply_safely(record, ev.Sign()):
+            if not record.channel.wants_to_sign:
+                continue
+            if record.pacer.holds(record.channel, self._journal.now_s, partial(self._sign_soon, record)):
+                continue
+            if not self._apply_safely(record, ev.Sign()):
                 self.delivery.end_session(record.node_id, "internal error")
+
+    def _sign_soon(self, record: Record) -> None:
+        self._to_sign[record] = None
+        self._journal.wake()
 
     # effects
 
@@ -339,8 +349,7 @@ class Channels:
         finally:
             self._telling = telling
         if record not in self._to_sign and record.channel.wants_to_sign:
-            self._to_sign[record] = None
-            self._journal.wake()
+            self._sign_soon(record)
         if self._news and not telling:
             self.tell(_nothing)
 

@@ -72,6 +72,11 @@ class Journal:
         self._idle.set()
         self.commit_s = Histogram()  # what a transaction took, the sync of the disk included
 
+    @property
+    def now_s(self) -> float:
+        """Monotonic; for hooks that let something wait for a later transaction."""
+        return self._runtime.monotonic()
+
     def before_commit(self, hook: Thunk) -> None:
         """Run `hook` each time a transaction is about to be closed; what it adds still goes in."""
         self._closing.append(hook)

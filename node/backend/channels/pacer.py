@@ -1,0 +1,41 @@
+"""Holds back the signatures of a busy channel, so that more updates share them (`node.channel.pacing`).
+
+Only a channel that has just signed many times is likely to have more to sign in a moment; any other signs at once.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+from node.channel.model import Channel
+from node.channel.pacing import patience_s
+
+# A leaky bucket of signatures. Two seconds after its last one, no channel is busy.
+BUSY_SIGNATURES, MAX_SIGNATURES, FORGOTTEN_PER_S = 16, 20, 4.0
+MIN_WAIT_S = 0.001  # timers are no finer
+
+
+class Pacer:
+    """Mutable; one for a channel."""
+
+    __slots__ = ("_counted_s", "_held_s", "_signatures", "_timer")
+
+    def __init__(self) -> None:
+        self._signatures = 0.0
+        self._counted_s = 0.0
+        self._held_s: float | None = None  # since when
+        self._timer: asyncio.TimerHandle | None = None
+
+    def holds(self, channel: Channel, now_s: float, ask_again: Callable[[], None]) -> bool:
+        """Whether a channel that wants to sign is to wait, at most until `ask_again`. If not, it is taken to sign now."""
+        if self._timer is not None:
+            self._timer.cancel()
+        signatures = max(0.0, self._signatures - (now_s - self._counted_s) * FORGOTTEN_PER_S)
+        if signatures >= BUSY_SIGNATURES:
+            since_s = now_s if self._held_s is None else self._held_s
+            if (wait_s := since_s + patience_s(channel) - now_s) > MIN_WAIT_S:
+                self._held_s, self._timer = since_s, asyncio.get_running_loop().call_later(wait_s, ask_again)
+                return True
+        if now_s > self._counted_s:  # those of one instant count once: they show no steady flow
+            self._signatures, self._counted_s = min(signatures + 1, MAX_SIGNATURES), now_s
+        self._held_s = self._timer = None
+        return False

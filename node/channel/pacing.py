@@ -1,0 +1,41 @@
+"""When the commitment_signed of a busy channel had better wait for more updates (docs/decisions/0034).
+
+A commitment costs both sides its keys, a transaction in the database, and a signature for every HTLC in it, new or not.
+"""
+
+from node.channel.model import SAT, Channel, Fulfilled, Htlc, Phase, State
+
+MAX_PATIENCE_S = 0.05  # what LND waits by default, whatever the updates are
+PATIENCE_PER_KEPT_S = 0.002  # for each HTLC that would be signed again
+KEPT_SHARE = 3  # no wait once there are so many updates for each of these
+# HTLCs that we have fulfilled stay in our commitment while we wait: more cost more to verify than a commitment does.
+MAX_LINGERING = 4
+LINGERING_SHARE = 100  # of the capacity, at most one part in so many is kept from its new owner
+
+
+def patience_s(ch: Channel) -> float:
+    """For how long the updates that we could sign now may wait."""
+    if ch.phase is not Phase.NORMAL or len(ch.feerates) > 1:
+        return 0.0
+    added = len(_at(ch.offered, State.ADD_SENT)) + len(_at(ch.received, State.ADD_REVOKED))
+    ours, theirs = _at(ch.received, State.REMOVE_SENT), _at(ch.offered, State.REMOVE_REVOKED)
+    if not added and len(ours) <= MAX_LINGERING and _holds_nobody_up(ch, ours + theirs):
+        return MAX_PATIENCE_S
+    kept = ch.remote_view.untrimmed_count - added
+    if added + len(ours) >= kept * KEPT_SHARE:
+        return 0.0
+    return min(kept * PATIENCE_PER_KEPT_S, MAX_PATIENCE_S)
+
+
+def _at(htlcs: dict[int, Htlc], state: State) -> list[Htlc]:
+    return [htlc for htlc in htlcs.values() if htlc.state is state]
+
+
+def _holds_nobody_up(ch: Channel, removed: list[Htlc]) -> bool:
+    """A preimage travels without a signature, but a failure does not; and slots and balance must not run short."""
+    return (
+        all(isinstance(htlc.resolution, Fulfilled) for htlc in removed)
+        and sum(htlc.amount_msat for htlc in removed) * LINGERING_SHARE <= ch.funding_sat * SAT
+        and 2 * len(ch.received) <= ch.local.max_accepted_htlcs
+        and 2 * len(ch.offered) <= ch.remote.max_accepted_htlcs
+    )
