@@ -1,12 +1,15 @@
 """A relay's throughput with many channels at work, and on PostgreSQL, each beside the plain case in the same run."""
 
+import asyncio
+from importlib.util import find_spec
 from statistics import median
 
 from lnsim.commands.bench.fixtures.busy_cluster import busy_cluster
 from lnsim.commands.bench.floor import forward_cpu_ms
 from lnsim.commands.bench.forwards import WARM_UP_S
 from lnsim.commands.bench.plan import Figures, Plan
-from lnsim.stages.cluster.postgres import Postgres
+from lnsim.stages.cluster.postgres import Postgres, binaries
+from node.errors import Refused
 
 FEW = 4  # channels
 IN_FLIGHT = 400  # over the few: more gains nothing
@@ -34,12 +37,24 @@ async def channels(plan: Plan) -> Figures:
     return {**found, "floor_cpu_ms": forward_cpu_ms()}
 
 
-async def databases(plan: Plan) -> Figures:
+def lacks_postgres() -> str:
+    if binaries() is None:
+        return "PostgreSQL's server (apt-get install postgresql)"
+    return "the extra `postgres`" if find_spec("psycopg") is None else ""
+
+
+def databases(plan: Plan) -> Figures:
     """Two clusters with four channels each, loaded in turns: SQLite and Unix sockets, PostgreSQL and TLS on loopback.
 
     The server is started for the run, on this machine and with its defaults; its CPU is not in `relay_cpu_ms`. Each
     figure is the median of the turns. Raises Refused where there is no server to start.
     """
+    if lacks := lacks_postgres():
+        raise Refused(f"postgres: needs {lacks}")
+    return asyncio.run(_in_turns(plan))  # uvloop cannot start the server as another user
+
+
+async def _in_turns(plan: Plan) -> Figures:
     postgres, in_flight = Postgres("postgres"), min(IN_FLIGHT, DEPTH * plan.active_channels)
     async with (
         busy_cluster(plan.scratch("pg"), FEW, postgres) as shared,

@@ -83,7 +83,7 @@ def bench(
     ] = None,
 ) -> None:
     """Benchmark the node, beside this machine's limits measured in the same run."""
-    chosen = list(dict.fromkeys(names or BENCHMARKS))
+    chosen = list(dict.fromkeys(names or _possible()))
     unknown = [name for name in chosen if name not in BENCHMARKS]
     if unknown:
         _refuse(f"no benchmark {unknown[0]!r}; there are {', '.join(BENCHMARKS)}")
@@ -101,6 +101,15 @@ def bench(
         typer.echo(msgspec.json.encode(_rounded(figures)).decode())
     else:
         _show(figures, plan)
+
+
+def _possible() -> Iterator[str]:
+    """All that this machine can run; what is left out is said."""
+    for name, benchmark in BENCHMARKS.items():
+        if lacks := benchmark.lacks():
+            typer.echo(f"lnsim: `{name}` is left out: it needs {lacks}", err=True)
+        else:
+            yield name
 
 
 def _aimed(

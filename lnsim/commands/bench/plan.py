@@ -61,6 +61,7 @@ class Plan(Struct, frozen=True, kw_only=True):
     pids: tuple[int, ...] = ()  # of a target that is not found by its port
     rivals: Mapping[str, Rival] = {}  # for `relay`: nodes that it starts itself
     loads: tuple[Load, ...] = ()  # of `relay`, in place of its own
+    active_channels: int = 1_000  # for `active`
 
     def scratch(self, name: str) -> Path:
         """An empty directory for one benchmark."""
@@ -82,6 +83,7 @@ def quick(directory: Path) -> Plan:
         closes=100,
         stored_channels=(10, 1_000),
         crowd=1_000,
+        active_channels=100,
         past_htlcs=100_000,
         past_forwards=10_000,
         in_flight=(1, 10, 100),

@@ -7,6 +7,7 @@ from msgspec import Struct
 from rich.console import RenderableType
 
 from lnsim.commands.bench import (
+    busy,
     closes,
     crowd,
     forwards,
@@ -46,6 +47,7 @@ class Benchmark(Struct, frozen=True):
     goals: tuple[Goal, ...] = ()
     graph: bool = False  # whether it runs on a graph of the plan's size
     show: Callable[[Figures], RenderableType] | None = None  # None: a line for each figure
+    lacks: Callable[[], str] = lambda: ""  # what this machine would need for it
 
     def run(self, plan: Plan) -> Figures:
         """Raises Refused."""
@@ -98,7 +100,7 @@ BENCHMARKS = {
             "forwards",
             "payments through the cluster, by number in flight",
             forwards.run,
-            (Goal(("1", "p50_ms"), at_most=40.0), Goal(("100", "backend_cpu_ms"), at_most=1.5)),
+            (Goal(("1", "p50_ms"), at_most=15.0), Goal(("100", "backend_cpu_ms"), at_most=1.5)),
         ),
         Benchmark(
             "onion_flood",
@@ -118,6 +120,19 @@ BENCHMARKS = {
             relay.run,
             (Goal(("lnsim", "settled_per_s"), at_least=300.0),),
             show=relays,
+        ),
+        Benchmark(
+            "active",
+            "throughput with 1,000 channels at work, against four",
+            busy.channels,
+            (Goal(("many", "ratio"), at_least=0.5), Goal(("many_deep", "ratio"), at_least=0.5)),
+        ),
+        Benchmark(
+            "postgres",
+            "throughput on PostgreSQL over TLS links, against SQLite over Unix sockets",
+            busy.databases,
+            (Goal(("ratio",), at_least=0.8),),
+            lacks=busy.lacks_postgres,
         ),
         Benchmark(
             "tls",

@@ -172,6 +172,23 @@ def test_forwards_under_a_flood_of_onion_messages(plan, monkeypatch):
 
 
 @pytest.mark.e2e
+def test_many_active_channels_against_four(plan):
+    figures = BENCHMARKS["active"].run(replace(plan, active_channels=6))
+    assert figures.keys() == {"few", "many", "many_deep", "floor_cpu_ms"}
+    for name in ("many", "many_deep"):
+        assert figures[name]["ratio"] == figures[name]["settled_per_s"] / figures["few"]["settled_per_s"]
+
+
+@pytest.mark.e2e
+@pytest.mark.usefixtures("postgres")
+def test_postgresql_over_tls_against_sqlite(plan, monkeypatch):
+    monkeypatch.setattr("lnsim.commands.bench.busy.TURNS", 1)
+    figures = BENCHMARKS["postgres"].run(replace(plan, active_channels=2))
+    rates = [figures[name]["settled_per_s"] for name in ("postgresql_tls", "sqlite_unix")]
+    assert figures["ratio"] == rates[0] / rates[1]
+
+
+@pytest.mark.e2e
 def test_relay(plan):
     figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.2, loads=(Load(1, 1), Load(2, 21))))
     assert figures.keys() == {"lnsim"}
@@ -219,15 +236,26 @@ def test_a_relay_without_what_it_needs_is_refused(options, words):
     assert words in result.stderr
 
 
+def test_without_postgresql_its_benchmark_is_left_out_unless_it_is_asked_for(monkeypatch):
+    monkeypatch.setattr("lnsim.commands.bench.busy.binaries", lambda: None)
+    monkeypatch.setattr("lnsim.commands.bench.command.BENCHMARKS", {"postgres": BENCHMARKS["postgres"]})
+    everything, asked = CliRunner().invoke(app, ["--json"]), CliRunner().invoke(app, ["postgres"])
+    assert (everything.exit_code, asked.exit_code) == (0, 2)
+    assert "`postgres` is left out" in everything.stderr
+    assert "apt-get install postgresql" in asked.stderr
+
+
 def test_every_benchmark_is_tested():
     assert BENCHMARKS.keys() == {
         *KEYS,
+        "active",
         "channels",
         "crowd",
         "forwards",
         "history",
         "onion_flood",
         "onion_replay",
+        "postgres",
         "relay",
         "store",
         "tls",
