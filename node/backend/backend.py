@@ -61,6 +61,7 @@ from node.crypto.signmessage import sign_text
 from node.errors import Ended, Refused
 from node.gossip.graph import Graph
 from node.link.messages import Limits
+from node.pathfinding.topology import Topology
 from node.payment.blinded_order import with_usable_paths
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
@@ -303,11 +304,15 @@ class Backend:
         return htlcs, receiving, sending
 
     def _messenger(self) -> Messenger:
+        async def topology() -> Topology:
+            await self.sending.searches.result(self.pathfinding.refreshing())
+            return self.pathfinding.topology()
+
         ways = MessageWays(
             self.runtime,
             self.node_id,
             self.graph,
-            self.pathfinding.topology,
+            topology,
             self.channels,
             self.switchboard,
             self.dialler,

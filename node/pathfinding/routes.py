@@ -108,6 +108,7 @@ class Request(Struct, frozen=True, kw_only=True):
     by_fee_alone: bool = False  # however unlikely the route is to succeed
     pending: Sequence[Route] = ()  # the payment's parts in flight
     busy_msat: Mapping[Channel, int] = {}  # what the HTLCs of all our payments hold
+    htlc_ranges_msat: Mapping[int, tuple[int, int]] = {}  # of hinted channels, where known
 
 
 def find_routes(
@@ -467,6 +468,7 @@ def _tails(topology: Topology, request: Request) -> tuple[Tail, ...]:
                 hop.fee_proportional_millionths,
                 hop.cltv_expiry_delta,
                 direction=int(hop.node_id > target),
+                htlc_range_msat=request.htlc_ranges_msat.get(hop.short_channel_id, (0, inf)),
             )
             for hop, target in pairs
         )

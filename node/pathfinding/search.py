@@ -70,6 +70,7 @@ class Step(Struct, frozen=True):
     expiry_delta: int = 0
     edge: int = -1
     direction: int = 0
+    htlc_range_msat: tuple[float, float] = (0.0, np.inf)  # of a channel outside the topology
 
     @property
     def channel(self) -> Channel:
@@ -176,7 +177,7 @@ class Search:
 
     def htlc_range_msat(self, step: Step) -> tuple[float, float]:
         if step.edge < 0:
-            return 0.0, np.inf
+            return step.htlc_range_msat
         # bolt7.channel_update.route
         return float(self.topology.minimum_msat[step.edge]), float(self.topology.maximum_msat[step.edge])
 
@@ -284,7 +285,8 @@ class Search:
         for node_id, steps in self._tails:
             amount, cost, amounts = amount_msat, 0.0, []
             for step in reversed(steps):
-                if amount > self.room_msat(step):
+                least_msat, most_msat = step.htlc_range_msat
+                if not least_msat <= amount <= min(most_msat, self.room_msat(step)):
                     cost = float("inf")
                 amounts.append([float(amount)])
                 cost += profile.hop_msat + profile.block_msat * step.expiry_delta

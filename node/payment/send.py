@@ -269,6 +269,7 @@ class FindRoutes(Struct, frozen=True, kw_only=True):
     route: Route = ()
     constraints: Constraints = Constraints()
     pending: tuple[Route, ...] = ()  # of the parts in flight
+    htlc_ranges_msat: Mapping[int, tuple[int, int]] = {}  # of the channels that stand for blinded paths
 
 
 class SendPart(Struct, frozen=True, kw_only=True):
@@ -412,6 +413,10 @@ def _find_routes(payment: Payment, max_parts: int) -> FindRoutes:
         route=payment.route,
         constraints=payment.constraints,
         pending=tuple(part.route for part in payment.parts),
+        htlc_ranges_msat={
+            each.short_channel_id: (each.info.htlc_minimum_msat, each.info.htlc_maximum_msat)
+            for each in payment.blinded_paths
+        },
     )
 
 

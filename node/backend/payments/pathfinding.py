@@ -50,7 +50,7 @@ class Pathfinding:
         self._topology.expire()
 
     def topology(self) -> Topology:
-        self._topology.refresh(self._now())
+        """As of the last `refreshing`."""
         return self._topology
 
     def free_slots(self) -> list[int]:
@@ -107,6 +107,7 @@ class Pathfinding:
                 time_preference=request.constraints.time_preference,
                 by_fee_alone=by_fee_alone,
                 pending=request.pending,
+                htlc_ranges_msat=request.htlc_ranges_msat,
                 busy_msat=self._busy_msat,
             ),
             self._now(),

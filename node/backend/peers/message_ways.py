@@ -1,6 +1,7 @@
 """How an onion message gets to a node, and how answers get back: over the graph, or by a new connection."""
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Awaitable, Callable
 from itertools import islice
 
 from node.backend.channels.channels import Channels
@@ -23,6 +24,7 @@ from node.wire.ids import ChannelId, NodeId
 MAX_DIALLED = 32  # connections made for messages alone; a new one ends the oldest
 MAX_ADDRESSES = 3  # of one node that are tried
 MAX_CANDIDATES = 200  # peers that are looked at for a path to us
+RETURN_POLL_S = 0.1
 # What replies may cost, since anybody can ask for one:
 EDGES_PER_S, EDGES_BURST = 50_000.0, 200_000.0  # of searches: a few percent of a core
 DIALS_PER_S, DIALS_BURST = 0.5, 10.0
@@ -34,7 +36,7 @@ class MessageWays:
         runtime: Runtime,
         node_id: NodeId,
         graph: Graph,
-        topology: Callable[[], Topology],
+        topology: Callable[[], Awaitable[Topology]],
         channels: Channels,
         switchboard: Switchboard,
         dialler: Dialler,
@@ -65,9 +67,6 @@ class MessageWays:
     def has_channel(self, node_id: bytes) -> bool:
         return self._channels.has_real(NodeId(node_id))
 
-    def is_expected(self, node_id: bytes) -> bool:
-        return self.has_channel(node_id) and self._switchboard.is_expected(NodeId(node_id))
-
     def peer_behind(self, short_channel_id: int) -> NodeId | None:
         """The other end of our channel with this id or alias."""
         channel_id = self._channel_of(short_channel_id)
@@ -79,17 +78,37 @@ class MessageWays:
         channel = self._graph.channels.get(short_channel_id)
         return None if channel is None else channel.node_id(direction)
 
-    def relays_to(
-        self, node_id: bytes, choice: int = 0, *, is_reply: bool = False
-    ) -> tuple[bytes, ...] | None:
-        """The nodes between us and this one. It starts with a channel peer: LND takes messages from no other."""
+    async def way_to(self, node_id: bytes, attempt: int = 0, *, is_reply: bool = False) -> tuple[bytes, ...]:
+        """The nodes between us and this one; none if it is a peer, also a new one. Raises Refused.
+
+        Relays drop in silence, so odd attempts prefer a direct connection, and even ones try other routes.
+        """
+        peer = NodeId(node_id)
+        while self.has_channel(peer) and self._switchboard.is_expected(peer):  # noqa: ASYNC110 - some seconds
+            await asyncio.sleep(RETURN_POLL_S)
+        if peer == self._node_id or (self.session_of(peer) and (attempt == 0 or self.has_channel(peer))):
+            return ()
+        relays = await self._route(peer, attempt // 2, is_reply=is_reply)
+        if relays and attempt % 2 == 0:
+            return relays
+        try:
+            await self._connect(peer, is_reply=is_reply)
+        except Refused:
+            if not relays:
+                raise
+            return relays
+        return ()
+
+    async def _route(self, node_id: bytes, choice: int, *, is_reply: bool) -> tuple[bytes, ...]:
+        """It starts with a channel peer: LND takes messages from no other."""
+        topology = await self._topology()
         if is_reply and self._edges.refill(self._runtime.monotonic(), EDGES_PER_S, EDGES_BURST) <= 0:
-            return None
-        search = MessageSearch(self._topology(), self._node_id, self._relays)
+            return ()
+        search = MessageSearch(topology, self._node_id, self._relays)
         found = list(islice(search.routes(node_id, self._is_first_hop), choice + 1))
         if is_reply:
             self._edges.level -= search.edges
-        return found[choice % len(found)] if found else None
+        return found[choice % len(found)] if found else ()
 
     def introduction_nodes(self, count: int, *, lasting: bool) -> list[bytes]:
         """Where paths to us begin; never none.
@@ -111,30 +130,28 @@ class MessageWays:
         others = [] if lasting else [each for each in reversed(peers) if self._relays(each)]
         return [*others[: count - 1 or 1], self._node_id][:count]
 
-    def may_dial_for_reply(self) -> bool:
-        if self._dials.refill(self._runtime.monotonic(), DIALS_PER_S, DIALS_BURST) < 1:
-            return False
-        self._dials.level -= 1
-        return True
+    async def _connect(self, peer: NodeId, *, is_reply: bool) -> None:
+        """Unless it is connected; its address is not stored. Raises Refused."""
+        if self._switchboard.session_of(peer) is None:
+            addresses = self._addresses(peer)
+            if is_reply and addresses:
+                if self._dials.refill(self._runtime.monotonic(), DIALS_PER_S, DIALS_BURST) < 1:
+                    raise Refused("too many connections were made for replies")
+                self._dials.level -= 1
+            await self._dial(peer, addresses)
+        if self.session_of(peer) is None:
+            raise Refused(f"node {peer.hex()} does not support onion messages", error_code=ErrorCode.NO_ROUTE)
 
-    def addresses(self, node_id: bytes) -> list[str]:
+    def _addresses(self, node_id: NodeId) -> list[str]:
         """A stranger's path must not make us connect into our own network."""
-        known = self._dialler.addresses(NodeId(node_id))
+        known = self._dialler.addresses(node_id)
         if not (self._dials_private_addresses or self.has_channel(node_id)):
             known = [each for each in known if kind_of(each) == "onion" or public_descriptor(each)]
         return known[:MAX_ADDRESSES]
 
-    async def connect(self, node_id: bytes) -> None:
-        """Unless it is connected; its address is not stored. Raises Refused."""
-        peer = NodeId(node_id)
-        if self._switchboard.session_of(peer) is None:
-            await self._dial(peer)
-        if self.session_of(peer) is None:
-            raise Refused(f"node {peer.hex()} does not support onion messages", error_code=ErrorCode.NO_ROUTE)
-
-    async def _dial(self, node_id: NodeId) -> None:
-        why = "it announces no address"
-        for address in self.addresses(node_id):
+    async def _dial(self, node_id: NodeId, addresses: list[str]) -> None:
+        why = "no public address of it is known"
+        for address in addresses:
             try:
                 session = await self._switchboard.connect(
                     node_id, address, self._handshakes.initiator(node_id)

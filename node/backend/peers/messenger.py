@@ -33,7 +33,7 @@ MAX_WAITING = 512  # messages that are not opened yet: 32 MB at most
 PER_TURN = 2  # opened in one turn of the loop: under a millisecond
 MAX_REPLY_HOPS = 20  # of a stranger's path: each costs us as much as a message
 MAX_AHEAD_BYTES = 128 * 1024  # unwritten, to a frontend or a peer
-RETURN_POLL_S = 0.1
+MAX_REPLYING = 1_000  # replies that wait for a route or a connection
 CAUSES = (
     "peer_rate",
     "node_rate",
@@ -72,6 +72,7 @@ class Messenger:
         per_peer = limits.onion_messages_per_s_per_peer
         # for frontends of a release that has no such limits
         self._budget = OnionBudget(limits.onion_messages_per_s, per_peer, runtime.monotonic())
+        self._replying = 0
         self._onward = PeerRates(per_peer)
         self.handled = Counter(relayed=0, received=0, sent=0)
         self.dropped = Counter(dict.fromkeys(CAUSES, 0))
@@ -108,55 +109,32 @@ class Messenger:
         reply_path: BlindedPath | None = None,
         attempt: int = 0,
     ) -> None:
-        """Hand a message to a peer, which is no proof of delivery. Raises Refused.
-
-        Relays drop in silence, so odd attempts prefer a direct connection, and even ones try other routes.
-        """
-        path = to if isinstance(to, BlindedPath) else self._path_to(to)
-        path = self._after_us(path)
-        first, ways = path.first_node_id, self.ways
-        while ways.is_expected(first):  # noqa: ASYNC110 - for seconds at most, after its frontend was lost
-            await asyncio.sleep(RETURN_POLL_S)
-        is_direct = self._is_at_hand(first) and (attempt == 0 or ways.has_channel(first))
-        relays = () if is_direct or first == self._node_id else ways.relays_to(first, attempt // 2)
-        if relays is None or (relays and attempt % 2):
-            try:
-                await ways.connect(first)
-                relays = ()
-            except Refused:
-                if relays is None:
-                    raise
+        """Hand a message to a peer, which is no proof of delivery; `attempt` varies the way. Raises Refused."""
+        path = self._after_us(to if isinstance(to, BlindedPath) else self._path_to(to))
+        relays = await self.ways.way_to(path.first_node_id, attempt)
         self._start(relays, path, number, content, reply_path)
 
     def reply(
         self, path: BlindedPath, number: int, content: bytes, *, reply_path: BlindedPath | None = None
     ) -> None:
         """Answer a stranger, at a bounded cost; a failure is only counted."""
-        try:
-            self._reply(path, number, content, reply_path)
-        except Refused as error:
-            self._drop("no_reply_route", error)
+        if len(path.hops) > MAX_REPLY_HOPS or self._replying >= MAX_REPLYING:
+            self._drop("no_reply_route")
+            return
+        self._replying += 1
+        self._runtime.spawn(self._reply(path, number, content, reply_path), "onion message")
 
-    def _reply(self, path: BlindedPath, number: int, content: bytes, reply_path: BlindedPath | None) -> None:
-        if len(path.hops) > MAX_REPLY_HOPS:
-            raise Refused(f"the reply path has more than {MAX_REPLY_HOPS} hops")
-        path = self._after_us(path)  # bolt4.messages.reply
-        first, ways = path.first_node_id, self.ways
-        relays = () if self._is_at_hand(first) else ways.relays_to(first, is_reply=True)
-        if relays is not None:
-            self._start(relays, path, number, content, reply_path)
-        elif (ways.is_expected(first) or ways.addresses(first)) and ways.may_dial_for_reply():
-            self._runtime.spawn(self._reply_later(path, number, content, reply_path), "onion message")
-        else:
-            raise Refused(f"no route to node {first.hex()}")
-
-    async def _reply_later(
+    async def _reply(
         self, path: BlindedPath, number: int, content: bytes, reply_path: BlindedPath | None
     ) -> None:
         try:
-            await self.send(path, number, content, reply_path=reply_path)
+            path = self._after_us(path)  # bolt4.messages.reply
+            relays = await self.ways.way_to(path.first_node_id, is_reply=True)
+            self._start(relays, path, number, content, reply_path)
         except Refused as error:
             self._drop("no_reply_route", error)
+        finally:
+            self._replying -= 1
 
     def _path_to(self, node_id: bytes) -> BlindedPath:
         try:
@@ -166,9 +144,6 @@ class Messenger:
 
     def _after_us(self, path: BlindedPath) -> BlindedPath:
         return entered(path, self._node_id, self._secret, self.ways)[0]
-
-    def _is_at_hand(self, node_id: bytes) -> bool:
-        return node_id == self._node_id or self.ways.session_of(node_id) is not None
 
     def _start(
         self,

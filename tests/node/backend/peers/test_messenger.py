@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from world_line import NAMES, elapse, on_a_line
 
 from node.backend.peers import message_ways, messenger
+from node.crypto.keys import public_key
 from node.errors import ErrorCode, Refused
 from node.frontend.connection import Hold, PeerConnection
 from node.frontend.frontend import Frontend
@@ -102,7 +103,8 @@ def test_paths_may_start_and_end_at_ourselves_and_name_channels():
         bob.reply(replace(by_channel, first_node_id=sciddir(1, 0)), ASK, b"")
         bob.reply(replace(by_channel, first_path_key=ids["alice"]), ASK, b"")
         bob.reply(replace(path_over(KEY, [ids["carol"]]), first_path_key=b"\2" + bytes(32)), ASK, b"")
-        assert bob.dropped["no_reply_route"] == 5
+        await line.until(lambda: bob.dropped["no_reply_route"] == 5)
+        assert len(at_bob) == len(at_carol) == 2
 
     on_a_line(story)
 
@@ -191,6 +193,25 @@ def test_without_a_route_the_node_is_dialled(monkeypatch):
             await dave.messenger.send(line.id(name), ASK, b"", reply_path=back)
             await line.until(lambda count=count: len(got) == count)
         assert dave.switchboard.session_of(line.id("carol")) is None, "the oldest such connection has ended"
+
+    on_a_line(story)
+
+
+def test_replies_make_few_connections_and_none_into_a_private_network():
+    async def story(line):
+        await line.start("dave")
+        await line.connect("dave", "bob")
+        dave, nobody = line.nodes["dave"].backend, public_key(KEY)
+        dave.dialler.know(nobody, line.nodes["carol"].listen_address)  # who fails the handshake
+        failed = line.nodes["carol"].frontend.endings.handshakes
+
+        for dials_private_addresses, dials in ((False, 0), (True, message_ways.DIALS_BURST)):
+            dave.messenger.ways._dials_private_addresses = dials_private_addresses
+            dave.messenger.dropped.clear()
+            for _ in range(50):
+                dave.messenger.reply(path_over(KEY, [nobody]), ANSWER, b"")
+            await line.until(lambda: dave.messenger.dropped["no_reply_route"] == 50)
+            assert failed.total() == dials
 
     on_a_line(story)
 
