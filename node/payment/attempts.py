@@ -32,6 +32,7 @@ class Attempt(Struct, frozen=True):
     begun_s: float
     ended_s: float
     failure: AttemptFailure | None = None  # None: settled
+    hold_times_ms: tuple[int, ...] = ()  # as the first nodes of the route reported them (BOLT 4)
 
 
 def with_attempt(attempts: tuple[Attempt, ...], attempt: Attempt) -> tuple[Attempt, ...]:

@@ -15,7 +15,7 @@ from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import Already, ErrorCode, Refused
 from node.pathfinding.observations import Lesson
-from node.payment import blame, blinded, blinded_blame, route
+from node.payment import attributed, blame, blinded, blinded_blame, route
 from node.payment.attempts import (
     MAX_FAILURE_BYTES,
     UNREADABLE,
@@ -63,9 +63,13 @@ class Part(Struct, frozen=True):
         0  # its short_channel_id: the alias in the route means nothing once the channel is closed
     )
 
-    def attempt(self, ended_s: float, failure: AttemptFailure | None = None) -> Attempt:
+    def attempt(
+        self, ended_s: float, failure: AttemptFailure | None = None, hold_times_ms: tuple[int, ...] = ()
+    ) -> Attempt:
         first = replace(self.route[0], short_channel_id=self.first_channel or self.route[0].short_channel_id)
-        return Attempt(self.part_id, (first, *self.route[1:]), self.height, self.begun_s, ended_s, failure)
+        return Attempt(
+            self.part_id, (first, *self.route[1:]), self.height, self.begun_s, ended_s, failure, hold_times_ms
+        )
 
     @property
     def amount_msat(self) -> int:
@@ -209,6 +213,7 @@ class PartFulfilled(Struct, frozen=True):
     part_id: int
     preimage: bytes
     now_s: float = 0.0
+    attribution: bytes | None = None
 
 
 class ClosedPartFulfilled(Struct, frozen=True):
@@ -223,6 +228,7 @@ class ReturnPacket(Struct, frozen=True):
     """update_fail_htlc: bytes as hostile as any."""
 
     reason: bytes
+    attribution: bytes | None = None
 
 
 class MalformedOnion(Struct, frozen=True):
@@ -547,8 +553,11 @@ def _fulfilled(payment: Payment, event: PartFulfilled) -> Step:
     payment, part = _take(payment, event.part_id)
     if part is None:
         return payment, ()
-    payment = _record(payment, part.attempt(event.now_s))
-    learn = Learn(blame.judge_success(part.route, payment.source))
+    found = attributed.read(part.route, part.shared_secrets, event.attribution)
+    payment = _record(payment, part.attempt(event.now_s, None, found.hold_times_ms))
+    learn = Learn(
+        (*blame.judge_success(part.route, payment.source), *attributed.hold_times(part.route, found))
+    )
     settled, reports = _settle(payment, part, event.preimage)
     return settled, (learn, *reports)
 
@@ -587,7 +596,14 @@ def _failed(payment: Payment, event: PartFailed) -> Step:
     if part is None:
         return payment, ()
     verdict = _with_held(_judge(payment, part, event), payment, part)
-    attempt = part.attempt(event.now_s, _attempt_failure(event, verdict))
+    hold_times_ms: tuple[int, ...] = ()
+    if isinstance(packet := event.failure, ReturnPacket):
+        found = attributed.read(part.route, part.shared_secrets, packet.attribution, packet.reason)
+        verdict, hold_times_ms = (
+            attributed.judge(verdict, part.route, payment.source, found),
+            found.hold_times_ms,
+        )
+    attempt = part.attempt(event.now_s, _attempt_failure(event, verdict), hold_times_ms)
     payment = _record(payment, attempt)
     if isinstance(event.failure, LocalRefusal) and event.failure.closed_htlc is not None:
         closed = ClosedPart(event.failure.closed_htlc, part.amount_msat, part.fee_msat, attempt)

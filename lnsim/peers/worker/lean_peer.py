@@ -17,6 +17,7 @@ from node.peer.notice import notice
 from node.runtime.runtime import Runtime
 from node.wire import bolt1
 from node.wire.codec import Message, Unknown, decode, encode, message_type
+from node.wire.features import Feature, Features
 
 TIMEOUT_S = 30.0  # until both sides know where the channel stands, and until nothing is on its way
 # A signature covers every HTLC that is there, each time anew. So who has many on their way signs for some new ones together, as
@@ -43,7 +44,9 @@ class LeanPeer(Owner, Holder):
         self._moved = asyncio.Event()
         self._lost = ""  # why the connection is over
         self._warned = ""  # what the node under test said last: some say why, and then close
-        init = encode(bolt1.Init(b"", features, networks=channel.chain_hash))
+        # a lean channel neither writes nor reads attribution data
+        bits = Features.from_bytes(features).bits & ~(3 << Feature.OPTION_ATTRIBUTION_DATA)
+        init = encode(bolt1.Init(b"", Features(bits).to_bytes(), networks=channel.chain_hash))
         handshake = Initiator(keys.node_secret, runtime.entropy(32), channel.remote_node_id)
         settled = asyncio.get_running_loop().create_future()
         self._connection = Connection(self, Traffic(), handshake, init, settled)

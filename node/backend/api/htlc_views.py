@@ -57,6 +57,7 @@ def _attempt(payment: send.Payment, attempt: Attempt, status: str) -> View:
         "onion_failure": None if failure is None else failure.name,
         "failed_hop": None if failure is None else failure.hop,
         "failure_message": None if failure is None else failure.message.hex(),
+        "hold_times_ms": list(attempt.hold_times_ms),
     }
 
 

@@ -351,11 +351,11 @@ class Sending:
         found = self._running.get(payment_hash)
         return found is not None and found.payment.last_channel not in (b"", channel_id)
 
-    def part_fulfilled(self, key: HtlcKey, preimage: bytes) -> bool:
+    def part_fulfilled(self, key: HtlcKey, preimage: bytes, attribution: bytes | None = None) -> bool:
         found = self._take(key)
         if found is not None:
             self._tell_htlc("settled", *found, key.channel_id, key.htlc_id, preimage)
-            self._advance(found[0], send.PartFulfilled(found[1], preimage, self._runtime.now()))
+            self._advance(found[0], send.PartFulfilled(found[1], preimage, self._runtime.now(), attribution))
         return found is not None
 
     def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None:
@@ -389,8 +389,8 @@ class Sending:
         match effect:
             case fx.HtlcFailed(_, b""):
                 failure = send.LocalRefusal("the channel was closed", key)
-            case fx.HtlcFailed(_, reason):
-                failure = send.ReturnPacket(reason)
+            case fx.HtlcFailed(_, reason, attribution):
+                failure = send.ReturnPacket(reason, attribution)
             case fx.HtlcMalformed(_, _, code):
                 failure = send.MalformedOnion(code)
             case fx.HtlcDropped():

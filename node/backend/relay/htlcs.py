@@ -50,7 +50,7 @@ class Payee(Protocol):
 class Payer(Protocol):
     """Owns HTLCs that are parts of our own payments."""
 
-    def part_fulfilled(self, key: HtlcKey, preimage: bytes) -> bool: ...
+    def part_fulfilled(self, key: HtlcKey, preimage: bytes, attribution: bytes | None = None) -> bool: ...
     def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None: ...
     def part_failed(
         self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped
@@ -285,7 +285,7 @@ class Htlcs:
         key = HtlcKey(record.channel.channel_id, True, effect.htlc_id)
         circuit = self.circuits.get(key)
         if circuit is None:
-            if self.payer.part_fulfilled(key, effect.preimage):
+            if self.payer.part_fulfilled(key, effect.preimage, effect.attribution):
                 return
             if effect.htlc_id in record.channel.given_up:
                 self.payer.closed_part_fulfilled(

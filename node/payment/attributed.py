@@ -1,0 +1,46 @@
+"""What a part's attribution data teaches its payer: which nodes were slow, and where a failure was garbled."""
+
+from msgspec.structs import replace
+
+from node.crypto.attribution import Attribution, verify
+from node.pathfinding.observations import HoldTime
+from node.payment.blame import Verdict, channels_of
+from node.payment.blinded import is_blinded
+from node.payment.route import Route
+
+
+def read(
+    route: Route, shared_secrets: tuple[bytes, ...], data: bytes | None, packet: bytes = b""
+) -> Attribution:
+    """Hold times are those of the route's own nodes: the hops inside a blinded path report none."""
+    if data is None:
+        return Attribution()
+    found = verify(shared_secrets, data, packet)
+    return replace(found, hold_times_ms=found.hold_times_ms[: len(route) - is_blinded(route)])
+
+
+def hold_times(route: Route, found: Attribution) -> tuple[HoldTime, ...]:
+    """What each relay added to the next node's time. The last one that reported may have waited for anybody after it."""
+    reported_ms = found.hold_times_ms
+    lessons: list[HoldTime] = []
+    start = 0
+    while start < len(reported_ms) - 1:
+        # BOLT 4: 0 may mean unknown, so the nodes that say 0 share the time of the node before them
+        end = next((hop for hop in range(start + 1, len(reported_ms)) if reported_ms[hop]), len(reported_ms))
+        added_ms = max(0, reported_ms[start] - sum(reported_ms[end : end + 1]))
+        relays = route[start : min(end, len(reported_ms) - 1)]
+        lessons += (HoldTime(hop.node_id, added_ms / 1_000 / (end - start)) for hop in relays)
+        start = end
+    return tuple(lessons)
+
+
+def judge(verdict: Verdict, route: Route, source: bytes, found: Attribution) -> Verdict:
+    """The verdict on a return packet, with what its attribution data adds."""
+    if verdict.onion_failure is None and found != Attribution():  # bolt4.errors.attribution_blame
+        # Avoided by this payment alone: the node at which the HMACs break may merely lack the feature.
+        hop = min(len(found.hold_times_ms), len(route) - 1)
+        reason = f"{verdict.reason}, attributed to hop {hop} or {hop + 1}"
+        verdict = replace(verdict, reason=reason, channels=(channels_of(route, source)[hop],))
+    if is_blinded(route):  # the introduction node delays its failure on purpose
+        return verdict
+    return replace(verdict, observations=(*verdict.observations, *hold_times(route, found)))
