@@ -83,6 +83,9 @@ CREATE TABLE sessions (
 CREATE TABLE peer_terms (channel_id BLOB PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE public_fundings (short_channel_id INTEGER PRIMARY KEY, txid BLOB NOT NULL);
 CREATE TABLE labels (txid BLOB PRIMARY KEY, label TEXT NOT NULL) WITHOUT ROWID;
+CREATE TABLE lsp_orders (alias INTEGER PRIMARY KEY, data BLOB NOT NULL);
+CREATE TABLE lsp_purchases (payment_hash BLOB PRIMARY KEY, node_id BLOB NOT NULL, fee_msat INTEGER NOT NULL,
+    expires_s INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE wallet_transactions (
     txid BLOB PRIMARY KEY, tx BLOB NOT NULL, time_s INTEGER NOT NULL, height INTEGER NOT NULL,
     block_hash BLOB NOT NULL, is_sent INTEGER NOT NULL
