@@ -13,6 +13,7 @@ import atheris
 ROOT = Path(__file__).parents[2]
 sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "support")]
 with atheris.instrument_imports(include=["node"]):
+    import fuzz_paths
     import fuzz_strangers
     from fuzz_channels import closed_channels, lives, said
     from fuzz_links import links
@@ -113,10 +114,13 @@ STRANGERS = (
     fuzz_strangers.onions,
     fuzz_strangers.blinded,
     fuzz_strangers.invoices,
+    *fuzz_paths.TARGETS,
 )
 TARGETS = {each.__name__: each for each in (transactions, spends, closes, messages, links, *STRANGERS)}
 CLOSED, LIVES = closed_channels(), lives()
-SEEDS = fuzz_strangers.SEEDS | {
+SEEDS = {
+    **fuzz_strangers.SEEDS,
+    **fuzz_paths.SEEDS,
     "messages": [bytes([place]) + raw for place, raw in enumerate(said())],
 }
 

@@ -110,7 +110,7 @@ class MessageWays:
             self._edges.level -= search.edges
         return found[choice % len(found)] if found else ()
 
-    def introduction_nodes(self, count: int, *, lasting: bool) -> list[bytes]:
+    def introduction_nodes(self, count: int, *, lasting: bool) -> list[NodeId]:
         """Where paths to us begin; never none.
 
         A public node begins them itself. The way to a peer may lead through us, and relays send no message back to
@@ -124,7 +124,7 @@ class MessageWays:
         public = [each for each in with_channel if self._relays(each)]
         if public:
             public.sort(key=lambda each: -self._graph.nodes[each].channels)
-            return [*public[:count]]
+            return public[:count]
         if len(with_channel) == 1:  # a wallet, whose provider the graph does not show
             return [with_channel[0], self._node_id][:count]
         others = [] if lasting else [each for each in reversed(peers) if self._relays(each)]
