@@ -81,16 +81,36 @@ def bench(
             metavar="PEERS:PAYMENTS", help="For `relay`: payers, and their payments in flight. Repeatable."
         ),
     ] = None,
+    graph: Annotated[
+        Path | None,
+        typer.Option(
+            help="For `payments`: a graph as CSV, describegraph or listchannels. Default: generated."
+        ),
+    ] = None,
+    seed: Annotated[int, typer.Option(min=0, help="For `payments`: the first seed.")] = 1,
+    seeds: Annotated[
+        int | None, typer.Option(min=1, help="For `payments`: how many seeds. Default: 10.")
+    ] = None,
+    count: Annotated[
+        int | None, typer.Option(min=1, help="For `payments`: how many of each amount and seed. Default: 10.")
+    ] = None,
+    remember: Annotated[
+        bool, typer.Option("--remember", help="For `payments`: one payer makes them all, and learns.")
+    ] = False,
 ) -> None:
     """Benchmark the node, beside this machine's limits measured in the same run."""
     chosen = list(dict.fromkeys(names or _possible()))
     unknown = [name for name in chosen if name not in BENCHMARKS]
     if unknown:
         _refuse(f"no benchmark {unknown[0]!r}; there are {', '.join(BENCHMARKS)}")
+    if "payments" not in chosen and (graph or seed != 1 or seeds or count or remember):
+        _refuse("--graph, --seed, --seeds, --count and --remember are for `payments`; name that benchmark")
     # a short path: Unix sockets live in it
     with tempfile.TemporaryDirectory(prefix="lnsim-bench-") as directory:
         plan = plans.quick(Path(directory)) if quick else plans.Plan(directory=Path(directory))
         plan = replace(plan, seconds=seconds or plan.seconds, database=database)
+        plan = replace(plan, graph_file=graph, first_seed=seed, remembers=remember)
+        plan = replace(plan, seeds=seeds or plan.seeds, payments=count or plan.payments)
         try:
             loads = tuple(dict.fromkeys(map(plans.Load.parse, load or ())))
             plan = replace(plan, rivals=choose(against or (), tune or ()), loads=loads)

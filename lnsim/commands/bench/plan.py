@@ -62,6 +62,11 @@ class Plan(Struct, frozen=True, kw_only=True):
     rivals: Mapping[str, Rival] = {}  # for `relay`: nodes that it starts itself
     loads: tuple[Load, ...] = ()  # of `relay`, in place of its own
     active_channels: int = 1_000  # for `active`
+    graph_file: Path | None = None  # for `payments`, in place of a generated graph
+    first_seed: int = 1
+    seeds: int = 10
+    payments: int = 10  # for each seed, model of balances and amount
+    remembers: bool = False  # one payer makes them all, and what it pays moves balances
 
     def scratch(self, name: str) -> Path:
         """An empty directory for one benchmark."""
@@ -80,6 +85,8 @@ def quick(directory: Path) -> Plan:
         signed_channels=300,
         idle_peers=300,
         routes=60,
+        seeds=2,
+        payments=5,
         closes=100,
         stored_channels=(10, 1_000),
         crowd=1_000,

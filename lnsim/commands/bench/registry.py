@@ -22,6 +22,7 @@ from lnsim.commands.bench import (
     store,
     wallet,
 )
+from lnsim.commands.bench.payments import comparison
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.commands.bench.relay import relays
 from lnsim.process.loop import run as run_loop
@@ -96,6 +97,12 @@ BENCHMARKS = {
         ),
         Benchmark("store", "database commits of 1 and of 100 updates", store.run),
         Benchmark("route", "routes found on the graph", route.run, graph=True),
+        Benchmark(
+            "payments",
+            "our payments on a graph with hidden balances, beside two reference senders",
+            comparison.run,
+            show=comparison.show,
+        ),
         Benchmark(
             "forwards",
             "payments through the cluster, by number in flight",

@@ -1,0 +1,1 @@
+"""`lnsim bench payments`: how many of our payments arrive on a graph with hidden balances."""

@@ -1,0 +1,144 @@
+"""The public graph as every sender knows it, generated or read from a file."""
+
+import io
+import lzma
+import warnings
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+from struct import pack
+
+import numpy as np
+
+from lnsim.commands.importer import formats
+from lnsim.scenario.graph_generator import REGTEST, shape
+from lnsim.scenario.model import Policy
+from node.crypto.hashes import sha256
+from node.crypto.keys import public_key
+from node.errors import Refused
+from node.gossip.graph import Graph
+from node.gossip.raw import CHANNEL_ANNOUNCEMENT, CHANNEL_UPDATE, DISABLE
+from node.pathfinding.topology import Ints
+
+FIRST_ID = 700_000 << 40  # the short_channel_id of channel 0
+MAX_MSAT = 21_000_000 * 100_000_000_000
+# what the columns of one direction can hold: enabled, htlc_min_msat, htlc_max_msat, base_msat, ppm, cltv_delta
+TERM_LIMITS = (1, MAX_MSAT, MAX_MSAT, (1 << 32) - 1, (1 << 32) - 1, (1 << 16) - 1)
+LIMITS = np.array(((1 << 31) - 1, (1 << 31) - 1, MAX_MSAT // 1000, *TERM_LIMITS, *TERM_LIMITS))
+COLUMNS = (
+    "node1, node2, capacity_sat, and for each direction "
+    "enabled, htlc_min_msat, htlc_max_msat, base_msat, ppm, cltv_delta"
+)
+
+
+class Network:
+    """Columns by edge. Edge 2i is channel i from its node with the lower number, and 2i + 1 is the way back."""
+
+    def __init__(self, rows: Ints) -> None:
+        """A row for each channel, with `COLUMNS`."""
+        rows = rows[rows[:, 0] != rows[:, 1]]
+        numbers, ends = np.unique(rows[:, :2], return_inverse=True)
+        ends = ends.reshape(-1, 2)
+        is_turned = ends[:, 0] > ends[:, 1]
+        terms = rows[:, 3:].reshape(-1, 2, len(TERM_LIMITS))
+        terms = np.where(is_turned[:, None, None], terms[:, ::-1], terms).reshape(-1, len(TERM_LIMITS))
+        ends.sort(axis=1)
+        self.nodes, self.channels = len(numbers), len(rows)
+        self.source, self.target = ends.ravel(), ends[:, ::-1].ravel()
+        self.capacity_msat = np.repeat(rows[:, 2] * 1000, 2)
+        enabled, self.minimum_msat, self.maximum_msat, self.base_msat, self.ppm, self.delta = terms.T.copy()
+        self.enabled = (enabled == 1) & (self.capacity_msat > 0)
+        pairs = np.unique(self.source * self.nodes + self.target)
+        self.is_relay = np.bincount(pairs // self.nodes, minlength=self.nodes) > 1  # it has two neighbours
+        self._parallel: dict[tuple[int, int], list[int]] = defaultdict(list)
+        for edge in np.flatnonzero(self.enabled).tolist():
+            self._parallel[self.source[edge], self.target[edge]].append(edge)
+
+    def beside(self, edge: int) -> list[int]:
+        """The enabled edges between the same two nodes, this one included."""
+        return self._parallel[self.source[edge], self.target[edge]]
+
+    def fee_msat(self, edge: int, amount_msat: int) -> int:
+        return int(self.base_msat[edge]) + amount_msat * int(self.ppm[edge]) // 1_000_000
+
+    def allows(self, edge: int, in_msat: int, out_msat: int) -> bool:
+        fits = self.minimum_msat[edge] <= out_msat <= self.maximum_msat[edge]
+        return bool(self.enabled[edge] and fits and in_msat - out_msat >= self.fee_msat(edge, out_msat))
+
+    def gossip(self) -> tuple[Graph, list[bytes]]:
+        """As a node holds it, unsigned, and the id of each node. Ids ascend with the numbers, so directions agree."""
+        ids = sorted(public_key(sha256(number.to_bytes(4, "big"))) for number in range(self.nodes))
+        graph = Graph(REGTEST)
+        columns = (self.delta, self.minimum_msat, self.base_msat, self.ppm, self.maximum_msat)
+        for edge, terms in enumerate(zip(*(column.tolist() for column in columns), strict=True)):
+            name = pack(">32sQ", REGTEST, FIRST_ID + edge // 2)
+            if not edge % 2:
+                ends = ids[self.source[edge]] + ids[self.target[edge]]
+                announcement = pack(">H258x", CHANNEL_ANNOUNCEMENT) + name + ends + bytes(66)
+                graph.add_channel(announcement, int(self.capacity_msat[edge]) // 1000)
+            flags = edge % 2 | (0 if self.enabled[edge] else DISABLE)
+            graph.add_update(pack(">H64x", CHANNEL_UPDATE) + name + pack(">IBBHQIIQ", 1, 1, flags, *terms))
+        return graph, ids
+
+
+def generated(seed: int, channels: int, nodes: int) -> Network:
+    drawn = shape(seed, channels, nodes)
+    columns = (drawn.htlc_minimum_msat, drawn.htlc_maximum_msat, drawn.base_msat, drawn.ppm, drawn.cltv_delta)
+    terms = np.column_stack((1 - drawn.disabled, *columns)).reshape(channels, -1)
+    return Network(np.column_stack((drawn.node_1, drawn.node_2, drawn.capacity_sat, terms)))
+
+
+def imported(path: Path) -> Network:
+    """From a CSV file, plain or .xz, or from what `lnsim import` reads. Raises Refused."""
+    is_table = {".csv", ".xz"}.intersection(suffix.lower() for suffix in path.suffixes[-1:])
+    rows = _table(path) if is_table else np.array(list(_exported(formats.read(path))), np.int64)
+    if not len(rows) or (rows[:, 0] == rows[:, 1]).all():
+        raise Refused(f"{path}: has no public channel; name a file with a graph")
+    return Network(rows)
+
+
+def _table(path: Path) -> Ints:
+    remedy = f"use a header line, then one line for each channel: {COLUMNS}"
+    try:
+        with lzma.open(path) if path.suffix.lower() == ".xz" else path.open("rb") as file:
+            data = file.read(formats.MAX_FILE_BYTES + 1)
+        if len(data) > formats.MAX_FILE_BYTES:
+            raise Refused(f"{path}: is larger than {formats.MAX_FILE_BYTES >> 20} MiB; use a smaller graph")
+        text = data.decode("utf-8-sig")
+        has_header = not text.lstrip('"')[:1].isdigit()
+        with warnings.catch_warnings(action="ignore"):  # of a file without rows, which the caller refuses
+            lines = io.StringIO(text, newline=None)
+            rows: Ints = np.loadtxt(
+                lines, np.int64, delimiter=",", skiprows=int(has_header), quotechar='"', ndmin=2
+            )
+    except OSError as error:
+        raise Refused(f"{path}: {error.strerror}; name a file with a graph") from error
+    except (ValueError, EOFError, lzma.LZMAError) as error:
+        raise Refused(f"{path}: {str(error)!r:.200}; {remedy}") from error
+    if not len(rows):
+        return rows
+    if rows.shape[1] != len(LIMITS):
+        raise Refused(f"{path}: has {rows.shape[1]} columns; {remedy}")
+    for row, column in np.argwhere((rows < 0) | (rows > LIMITS))[:1]:
+        raise Refused(
+            f"{path}: channel {row + 1}, column {column + 1}: {rows[row, column]} is out of range; "
+            f"use 0 to {LIMITS[column]}"
+        )
+    return rows
+
+
+def _exported(network: formats.Network) -> Iterator[list[int]]:
+    numbers: dict[str, int] = {}
+    for channel in network.channels:
+        if channel.is_public:
+            ends = (numbers.setdefault(node, len(numbers)) for node in channel.nodes)
+            one, two = (_terms(policy, channel.capacity_sat) for policy in channel.policies)
+            row = (*ends, channel.capacity_sat, *one, *two)
+            yield [max(0, min(value, most)) for value, most in zip(row, LIMITS.tolist(), strict=True)]
+
+
+def _terms(policy: Policy | None, capacity_sat: int) -> tuple[int, ...]:
+    if policy is None:
+        return (0,) * len(TERM_LIMITS)
+    sizes = policy.htlc_minimum_msat or 0, policy.htlc_maximum_msat or capacity_sat * 1000
+    return int(not policy.disabled), *sizes, policy.base_msat or 0, policy.ppm or 0, policy.cltv_delta or 0
