@@ -35,6 +35,7 @@ from node.backend.members.endpoint import JoinEndpoint
 from node.backend.members.membership import Membership
 from node.backend.payments.blinded_invoices import BlindedInvoices
 from node.backend.payments.intercepting import Intercepting
+from node.backend.payments.learned import Learned
 from node.backend.payments.pathfinding import Pathfinding
 from node.backend.payments.receiving import Receiving
 from node.backend.payments.sending import Sending
@@ -189,6 +190,7 @@ class Backend:
         self._build_graph()
         self._build_sessions()
         self.htlcs, self.receiving, self.sending = self._payments()
+        self.learned = Learned(journal, self.pathfinding.liquidity, self.sending.history)
         self.intercepting = Intercepting(runtime, journal, self.htlcs, self.receiving)
         self.openings = Openings(
             runtime,
@@ -403,6 +405,7 @@ class Backend:
             self.receiving,
             self.intercepting,
             self.sending,
+            self.learned,
             self.chain,
             self.keeper,
             self.dialler,

@@ -27,6 +27,7 @@ OFFLINE = 0.05  # the chance for a node of which nothing is known
 OFFLINE_IF_SEEN = 0.002
 OFFLINE_AT_MOST = 0.99  # its neighbours may lie
 BROKEN = 0.01  # the chance of unknown_next_peer for a channel to a node that is online
+MAX_HOLD_S = 600.0  # whatever a node reports
 HOLD_WEIGHT = 0.3  # of the newest hold time in a node's average
 
 _KEY = np.dtype([("id", ">u8"), ("direction", "u1")])
@@ -76,7 +77,10 @@ class Liquidity:
                 case HoldTime(node_id, hold_s):
                     node = self._node(node_id, now_s)
                     self.nodes.put(
-                        node_id, node._replace(hold_s=node.hold_s + HOLD_WEIGHT * (hold_s - node.hold_s))
+                        node_id,
+                        node._replace(
+                            hold_s=node.hold_s + HOLD_WEIGHT * (min(hold_s, MAX_HOLD_S) - node.hold_s)
+                        ),
                     )
                 case _:
                     assert_never(lesson)

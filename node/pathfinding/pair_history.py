@@ -4,11 +4,16 @@ Pathfinding weighs channels by `Liquidity`. This is the same experience by pairs
 and with the failures that say nothing about a balance.
 """
 
+from collections.abc import Sequence
+
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
+
+from node.pathfinding.records import Changed
 
 MAX_PAIRS = 20_000  # then the pair that was unused longest goes
 RECENT_S = 300.0  # for so long a failure keeps a pair out of the routes that a tool asks for
+NODE_ID_SIZE = 33
 
 Pair = tuple[bytes, bytes]  # from, to
 
@@ -26,10 +31,11 @@ class PairResult(Struct, frozen=True, kw_only=True):
 
 
 class PairHistory:
-    """Mutable, and in memory only."""
+    """Mutable."""
 
     def __init__(self) -> None:
         self.results: dict[Pair, PairResult] = {}
+        self.changed: Changed | None = None
 
     def get(self, pair: Pair) -> PairResult:
         return self.results.get(pair, PairResult())
@@ -56,8 +62,28 @@ class PairHistory:
     def put(self, pair: Pair, result: PairResult) -> None:
         self.results.pop(pair, None)
         self.results[pair] = result
+        self._tell(pair, astuple(result))
         if len(self.results) > MAX_PAIRS:
-            del self.results[next(iter(self.results))]
+            oldest = next(iter(self.results))
+            del self.results[oldest]
+            self._tell(oldest, None)
+
+    def restore(self, key: bytes, values: Sequence[float]) -> None:
+        """From what `changed` was told."""
+        success_msat, success_s, failure_msat, failure_s = values
+        self.results[key[:NODE_ID_SIZE], key[NODE_ID_SIZE:]] = PairResult(
+            success_msat=int(success_msat),
+            success_s=success_s,
+            failure_msat=int(failure_msat),
+            failure_s=failure_s,
+        )
+
+    def clear(self) -> None:
+        self.results.clear()
+
+    def _tell(self, pair: Pair, values: Sequence[float] | None) -> None:
+        if self.changed is not None:
+            self.changed(b"".join(pair), values)
 
     def just_failed(self, amount_msat: int, now_s: float) -> list[Pair]:
         return [pair for pair, result in self.results.items() if result.has_just_failed(amount_msat, now_s)]

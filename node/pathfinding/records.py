@@ -46,6 +46,13 @@ class Records:
         if self.changed is not None:
             self.changed(key, values)
 
+    def restore(self, key: bytes, values: Sequence[float]) -> None:
+        self.put(key, values)
+
+    def clear(self) -> None:
+        self._rows.clear()
+        self._placed_in, self._unplaced = None, []
+
     def rows_in(self, topology: Topology, size: int) -> Ints:
         """The row for each of the topology's `size` positions."""
         if self._placed_in is not topology.source:

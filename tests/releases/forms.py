@@ -13,6 +13,7 @@ from node.backend.chain.wallet.fundings import Notes
 from node.backend.chain.wallet.health import KnownAddress
 from node.backend.chain.wallet.leases import Lease
 from node.backend.graph.announcer import PeerTerms
+from node.backend.payments.learned import Stored
 from node.backend.payments.receiving import Received
 from node.backend.store.store import SCHEMA
 from node.channel.model import Channel
@@ -32,6 +33,7 @@ STORED = {
     "peer_terms": PeerTerms,
     "fees": Setting,
     "own_terms": History,
+    "learned": Stored,
     "meta": Notes,
     "meta wallet_address": KnownAddress,
     "meta leases": Lease,

@@ -98,6 +98,14 @@ class Diamond:
         await until(is_known)
 
     async def add(self, name) -> Member:
+        self.members.append(Member(await self._started(name)))
+        return self.members[-1]
+
+    async def restart(self, member) -> None:
+        await member.node.stop()
+        member.node = await self._started(member.node.backend.config.alias)
+
+    async def _started(self, name) -> Standalone:
         backend = BackendConfig(
             data_dir=str(self.world.directory / name),
             alias=name,
@@ -107,8 +115,7 @@ class Diamond:
         config = StandaloneConfig(listen="127.0.0.1:0", backend=backend)
         node = Standalone(config, self.world.process(name), self.chain.client(""), self.chain.hints())
         await node.start()
-        self.members.append(Member(node))
-        return self.members[-1]
+        return node
 
     async def open(self, one, other, **more) -> None:
         """1,000,000 sat, with 400,000 of them on the other side."""

@@ -16,6 +16,7 @@ from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_ages import GraphAges
 from node.backend.members.membership import Membership
 from node.backend.payments.intercepting import Intercepting
+from node.backend.payments.learned import Learned
 from node.backend.payments.pathfinding import Pathfinding
 from node.backend.payments.receiving import Receiving
 from node.backend.payments.sending import Sending
@@ -61,6 +62,7 @@ class Node(Protocol):
     graph: Graph
     graph_ages: GraphAges
     pathfinding: Pathfinding
+    learned: Learned
     announcer: Announcer
     recovery: Recovery
     membership: Membership

@@ -193,9 +193,9 @@ class Pathfinding:
             if busy_msat > 0:
                 self._busy_msat[channel] = busy_msat
 
-    def forget(self) -> None:
-        """All that was learned about balances."""
-        self._liquidity = Liquidity()
+    @property
+    def liquidity(self) -> Liquidity:
+        return self._liquidity
 
     def believe(self, pair: Pair, result: PairResult) -> None:
         """Take this for the balance of each public channel from one node to the other."""

@@ -145,6 +145,10 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         ),
     ),
     4: (  # 0.3.0.dev1
+        (
+            "CREATE TABLE learned (kind INTEGER NOT NULL, key BLOB NOT NULL, data BLOB NOT NULL, "
+            "PRIMARY KEY (kind, key)) WITHOUT ROWID"
+        ),
         "CREATE TABLE labels (txid BLOB PRIMARY KEY, label TEXT NOT NULL) WITHOUT ROWID",
         "CREATE TABLE lsp_orders (alias INTEGER PRIMARY KEY, data BLOB NOT NULL)",
         (

@@ -176,6 +176,14 @@ class LspPurchaseRow(NamedTuple):
     expires_s: int
 
 
+class LearnedRow(NamedTuple):
+    """What our payments showed of a channel, a node or a pair of nodes."""
+
+    kind: int  # payments.learned
+    key: bytes
+    data: bytes
+
+
 class PeerRow(NamedTuple):
     node_id: NodeId
     address: str
@@ -360,6 +368,7 @@ WALLET_TRANSACTIONS = Table("wallet_transactions", WalletTransactionRow)
 LABELS = Table("labels", LabelRow)
 LSP_ORDERS = Table("lsp_orders", LspOrderRow)
 LSP_PURCHASES = Table("lsp_purchases", LspPurchaseRow)
+LEARNED = Table("learned", LearnedRow, keys=2)
 PEERS = Table("peers", PeerRow)
 GOSSIP = Table("gossip", GossipRow, keys=2)
 PUBLIC_FUNDINGS = Table("public_fundings", PublicFundingRow)
@@ -386,6 +395,7 @@ TABLES: dict[str, Table[Any]] = {
             PUBLISHES,
             WALLET_TRANSACTIONS,
             LABELS,
+            LEARNED,
             PEERS,
             GOSSIP,
             PUBLIC_FUNDINGS,

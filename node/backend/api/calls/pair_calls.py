@@ -32,7 +32,7 @@ class PairCalls(Calls):
     async def pairs(self) -> list[View]:
         """List the last success and failure of this node's HTLCs between two nodes (mission control).
 
-        A time of 0 means never, and a failure of 0 msat holds for any amount. The history is lost at a restart.
+        A time of 0 means never, and a failure of 0 msat holds for any amount.
         """
         return await listed(_shown(*each) for each in tuple(self._node.sending.history.results.items()))
 
@@ -53,8 +53,7 @@ class PairCalls(Calls):
 
     async def resetpairs(self) -> View:
         """Forget all that past payments and `importpairs` showed about other nodes' channels."""
-        self._node.sending.history.results.clear()
-        self._node.pathfinding.forget()
+        self._node.learned.forget()
         return {}
 
     async def probability(self, *, source: str, target: str, amount_msat: int) -> View:

@@ -261,6 +261,7 @@ ROWS = {
     "public_fundings": (900_000 << 40 | 3_000 << 16 | 1, b"\xfftxid"),
     "peer_storage": (b"node", 800_000, b"\0sealed"),
     "wallet_transactions": (b"txid", b"\2\0tx", 1_760_000_000, 900_000, b"block", 1),
+    "learned": (2, b"key", b"\xffdata"),
     "labels": (b"txid", "rent"),
     "lsp_orders": (0x7FFFFE << 40, b"\xffdata"),
     "lsp_purchases": (b"hash", b"node", 1 << 40, 1_760_000_000),
