@@ -1,13 +1,12 @@
 """Fulfills and fails received HTLCs. Every answer passes here, so none can leak from a blinded path or lack attribution."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import Protocol
 
 from msgspec import Struct
 
-from node.backend.channels.channels import Channels
-from node.backend.relay.channel_htlcs import ChannelHtlcs
 from node.channel import events as ev
-from node.channel.model import Htlc, State
+from node.channel.model import Channel, Htlc, State
 from node.crypto.attribution import attribute
 from node.crypto.failures import wrap_failure
 from node.crypto.hashes import hmac_sha256, sha256
@@ -16,6 +15,11 @@ from node.payment.relay import INVALID_ONION_BLINDING
 from node.wire.bolt4 import InvalidOnionBlinding
 
 MAX_DELAY_SWEEPS = 3  # of half a second each, for a failure at the introduction node
+
+
+class Htlcs(Protocol):
+    def channel_of(self, key: HtlcKey) -> Channel | None: ...
+    def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.Release) -> None: ...
 
 
 class Arrival(Struct, frozen=True, gc=False):
@@ -27,23 +31,20 @@ class Arrival(Struct, frozen=True, gc=False):
 
 
 class Answers:
-    """Mutable; owned by `Htlcs`. The channels' HTLC limits bound it."""
+    """Mutable; owned by `htlcs.Htlcs`. The channels' HTLC limits bound it."""
 
-    def __init__(
-        self, channels: Channels, htlcs: ChannelHtlcs, now: Callable[[], float], node_secret: bytes
-    ) -> None:
-        self._channels = channels
+    def __init__(self, htlcs: Htlcs, now: Callable[[], float], node_secret: bytes) -> None:
         self._htlcs = htlcs
         self._now = now
         self._node_secret = node_secret
         self._arrivals: dict[HtlcKey, Arrival] = {}
         self._delayed: dict[HtlcKey, int] = {}  # sweeps until the failure is sent
 
-    def load(self) -> None:
-        for channel_id, record in self._channels.by_id.items():
-            for htlc in record.channel.received.values():
+    def load(self, channels: Iterable[Channel]) -> None:
+        for channel in channels:
+            for htlc in channel.received.values():
                 if htlc.onion and htlc.state is State.COMMITTED:
-                    self._arrivals[HtlcKey(channel_id, False, htlc.id)] = Arrival(b"", None)
+                    self._arrivals[HtlcKey(channel.channel_id, False, htlc.id)] = Arrival(b"", None)
 
     def arrived(
         self, key: HtlcKey, shared_secret: bytes, blinded_onion_hash: bytes, since_s: float | None = None
@@ -70,7 +71,8 @@ class Answers:
 
     def fail(self, effect: FailHtlc) -> None:
         key = effect.key
-        htlc, arrival = self._htlcs.received(key), self._arrivals.get(key)
+        channel, arrival = self._htlcs.channel_of(key), self._arrivals.get(key)
+        htlc = None if channel is None else channel.received.get(key.htlc_id)
         event: ev.Fail | ev.FailMalformed
         if htlc is not None and htlc.path_key is not None:  # bolt2.removal.our_path_key
             event = ev.FailMalformed(key.htlc_id, _onion_hash(htlc, arrival), INVALID_ONION_BLINDING)
@@ -104,8 +106,8 @@ class Answers:
         for key, sweeps in delayed.items():
             if sweeps > 1:
                 self._delayed[key] = sweeps - 1
-            elif (record := self._channels.by_id.get(key.channel_id)) is not None:
-                self._channels.apply_all([record], ev.Release(key.htlc_id))
+            else:
+                self._htlcs.answer(key, ev.Release(key.htlc_id))
 
     def _held_ms(self, arrival: Arrival) -> int:
         """BOLT 4: 0 also stands for unknown."""

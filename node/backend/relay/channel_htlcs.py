@@ -49,7 +49,7 @@ class ChannelHtlcs:
                 return HtlcKey(channel_id, True, effect.value)
         raise AssertionError("a channel answers every Add")
 
-    def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed) -> None:
+    def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.Release) -> None:
         record = self._channels.by_id.get(key.channel_id)
         if record is None:  # the channel is history, and with it the HTLC
             return

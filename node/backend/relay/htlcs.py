@@ -89,7 +89,7 @@ class Htlcs:
         self._node_secret = node_secret
         self._lookup = lookup
         self._htlcs = htlcs = ChannelHtlcs(channels, chain)
-        self._answers = answers = Answers(channels, htlcs, books.now, node_secret)
+        self._answers = answers = Answers(htlcs, books.now, node_secret)
         self.offer, self.settle, self.fail = htlcs.offer, answers.settle, answers.fail
         self.channel_of, self.is_claimable = htlcs.channel_of, htlcs.is_claimable
         self._history = ForwardHistory(channels, books, lookup)
@@ -133,7 +133,7 @@ class Htlcs:
         return self.height + self._chain().missed_blocks
 
     def load(self, store: Store) -> None:
-        self._answers.load()
+        self._answers.load(record.channel for record in self._channels.by_id.values())
         self.forwards.load(store)
         self.replay_log.load(store, self._channels.by_id.values())
         self._history.load(store)
