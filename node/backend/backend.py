@@ -33,6 +33,7 @@ from node.backend.link.links import FrontendLink
 from node.backend.link.shared_limits import SharedLimits
 from node.backend.members.endpoint import JoinEndpoint
 from node.backend.members.membership import Membership
+from node.backend.offers.offers import Offers
 from node.backend.payments.blinded_invoices import BlindedInvoices
 from node.backend.payments.intercepting import Intercepting
 from node.backend.payments.learned import Learned
@@ -206,6 +207,7 @@ class Backend:
             runtime, journal, self.switchboard, channels, self.handshakes, self.graph, self._reconnects
         )
         self.messenger = self.switchboard.messenger = self._messenger()
+        self.offers = self._offers()
         self._past = Past(journal)
         self.arrears = Arrears(runtime, channels)
         self.recovery = Recovery(
@@ -324,6 +326,20 @@ class Backend:
         )
         return Messenger(self.runtime, self.journal, self._secret, self.node_id, self.config.limits, ways)
 
+    def _offers(self) -> Offers:
+        return Offers(
+            self.runtime,
+            self.journal,
+            self.store,
+            self.books,
+            self.receiving,
+            self.sending,
+            self.messenger,
+            self.graph,
+            self._secret,
+            lambda: self.chain.outlook.check_htlcs(),  # noqa: PLW0108 - the chain is not there yet
+        )
+
     def _reconnects(self) -> bool:
         return self.config.reconnect and not self.stop_requested.is_set()
 
@@ -359,7 +375,7 @@ class Backend:
             self._load()
             self.chain.fundings.load(self.store, is_older=self._restored)
         if self._restored:
-            parts = (self.channels, self.checkpoints, self.sending, self.recovery.backups)
+            parts = (self.channels, self.checkpoints, self.sending, self.offers, self.recovery.backups)
             self.store.commit([statement for part in parts for statement in part.restored()])
         identity.remember(self.store, self.node_id)
         self._resume(tip.height, await self.chain.recall())
@@ -406,6 +422,7 @@ class Backend:
             self.intercepting,
             self.sending,
             self.learned,
+            self.offers,
             self.chain,
             self.keeper,
             self.dialler,

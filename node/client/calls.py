@@ -205,6 +205,98 @@ class Calls:
         """Pay a node without an invoice, as `pay` does."""
 
     @TypedCall
+    def createoffer(
+        self,
+        amount_msat: int | None = None,
+        description: str = "",
+        *,
+        issuer: str = "",
+        expiry_s: int | None = None,
+        quantity_max: int | None = None,
+        blinded: bool | None = None,
+    ) -> r.Offer:
+        """Create a BOLT 12 offer, which can be paid any number of times."""
+
+    @TypedCall
+    def offer(self, offer_id: str) -> r.Offer:
+        """Look up one of the node's offers."""
+
+    @TypedCall
+    def offers(
+        self, *, after: int | None = None, before: int | None = None, count: int = 1_000
+    ) -> list[r.Offer]:
+        """List the node's offers, ordered as `invoices` are."""
+
+    @TypedCall
+    def offerqr(self, offer_id: str) -> r.QrCode:
+        """Return the QR code of one of the node's offers."""
+
+    @TypedCall
+    def disableoffer(self, offer_id: str) -> r.Offer:
+        """Refuse all further payments of an offer."""
+
+    @TypedCall
+    def decodebolt12(self, bolt12: str) -> r.DecodedBolt12:
+        """Decode a BOLT 12 offer, refund, invoice request or invoice."""
+
+    @TypedCall
+    def fetchinvoice(
+        self,
+        offer: str,
+        *,
+        amount_msat: int | None = None,
+        quantity: int | None = None,
+        payer_note: str = "",
+        timeout_s: float = 30.0,
+    ) -> r.DecodedBolt12:
+        """Request an invoice for an offer; `pay` pays its `bolt12`."""
+
+    @TypedCall
+    def payoffer(
+        self,
+        offer: str,
+        *,
+        amount_msat: int | None = None,
+        quantity: int | None = None,
+        payer_note: str = "",
+        max_fee_msat: int | None = None,
+        max_parts: int = 8,
+        timeout_s: float = 60.0,
+        key: str = "",
+        attempt_id: str = "",
+    ) -> r.OfferPaymentResult:
+        """Pay an offer, as `pay` does. Each call is a new payment: retry only with the same `key`."""
+
+    @TypedCall
+    def createrefund(
+        self,
+        amount_msat: int,
+        description: str,
+        *,
+        issuer: str = "",
+        expiry_s: int = 3_600,
+        max_fee_msat: int | None = None,
+        blinded: bool | None = None,
+        signed: bool = False,
+        key: str = "",
+    ) -> r.Refund:
+        """Create a BOLT 12 refund, which the node pays once, to whoever claims it first."""
+
+    @TypedCall
+    def refunds(
+        self, *, after: int | None = None, before: int | None = None, count: int = 1_000
+    ) -> list[r.Refund]:
+        """List the node's refunds, ordered as `invoices` are."""
+
+    @TypedCall
+    def disablerefund(self, refund_id: str) -> r.Refund:
+        """Disable a refund. A payment that has begun goes on."""
+
+    @TypedCall
+    def claimrefund(self, refund: str, *, timeout_s: float = 60.0) -> r.RefundClaim:
+        """Claim somebody else's refund, and wait to be paid."""
+
+    @TypedCall
     def payment(self, payment_hash: str) -> r.Payment:
         """Look up an outgoing payment."""
 

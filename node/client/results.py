@@ -187,7 +187,16 @@ class InvoiceHtlc(Struct, frozen=True):
     accountable: int | None
 
 
-class Invoice(Struct, frozen=True):
+class _OfferPaidToUs(Struct, frozen=True, kw_only=True):
+    """Keyword-only, so that these come after the fields of events."""
+
+    offer_id: str | None = None
+    payer_id: str | None = None
+    payer_note: str = ""
+    quantity: int | None = None
+
+
+class Invoice(_OfferPaidToUs, frozen=True):
     """An invoice or a received keysend. `state` is open, held, settled, cancelled, or stranded (on-chain claims pending)."""
 
     payment_hash: str
@@ -251,7 +260,14 @@ class PaymentResult(Struct, frozen=True):
         return self.status == "settled"
 
 
-class Payment(Struct, frozen=True):
+class _OfferPaidByUs(Struct, frozen=True, kw_only=True):
+    """Keyword-only, as above."""
+
+    offer_id: str | None = None
+    bolt12: str = ""
+
+
+class Payment(_OfferPaidByUs, frozen=True):
     """An outgoing payment: `status` is running, settled or failed."""
 
     number: int
@@ -280,6 +296,87 @@ class Payment(Struct, frozen=True):
     def settled(self) -> bool:
         """Whether the payee was paid."""
         return self.status == "settled"
+
+
+class Offer(Struct, frozen=True):
+    """A BOLT 12 offer of the node: `bolt12` is what payers need. `state` is active, disabled or expired."""
+
+    offer_id: str
+    bolt12: str
+    uri: str
+    state: str
+    amount_msat: int | None
+    description: str
+    issuer: str
+    quantity_max: int | None
+    expires_at_s: int | None
+    blinded: bool
+    payments: int
+    received_msat: int
+    number: int
+    created_s: float
+
+
+class QrCode(Struct, frozen=True):
+    """`image` is a `data:` URI of an SVG image."""
+
+    image: str
+
+
+class DecodedBolt12(Struct, frozen=True):
+    """`type` is offer, refund, invoice_request or invoice. `paths` is their count. Its texts are somebody else's."""
+
+    type: str
+    bolt12: str
+    offer_id: str | None
+    networks: list[str]
+    amount_msat: int | None
+    currency: str | None
+    currency_amount: int | None
+    description: str
+    issuer: str
+    node_id: str | None
+    paths: int
+    quantity_max: int | None
+    expires_at_s: int | None
+    quantity: int | None
+    payer_id: str | None
+    payer_note: str
+    payment_hash: str | None
+
+
+class OfferPaymentResult(PaymentResult, frozen=True, kw_only=True):
+    """How the payment of an offer ended. `bolt12` is the invoice, which with the preimage proves the payment."""
+
+    offer_id: str
+    amount_msat: int
+    bolt12: str
+
+
+class Refund(Struct, frozen=True):
+    """A BOLT 12 refund of the node: whoever has `bolt12` can claim it. `state` is open, paying, paid, disabled or expired."""
+
+    refund_id: str
+    bolt12: str
+    state: str
+    amount_msat: int
+    max_fee_msat: int
+    description: str
+    issuer: str
+    expires_at_s: int
+    blinded: bool
+    payment_hash: str | None
+    number: int
+    created_s: float
+
+
+class RefundClaim(Struct, frozen=True):
+    """The invoice that was sent for somebody else's refund, and whether it was paid in time."""
+
+    payment_hash: str
+    bolt12: str
+    amount_msat: int
+    paid: bool
 
 
 class Forward(Struct, frozen=True):

@@ -14,6 +14,7 @@ from node.operations import (
     history,
     maintenance,
     members,
+    offers,
     psbt,
     recovery,
     routing,
@@ -33,6 +34,7 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 def register(app: typer.Typer) -> None:
     launch.register(app)
     daily.register(app)
+    offers.register(app)
     history.register(app)
     wallet.register(app)
     coins.register(app)

@@ -16,6 +16,8 @@ from node.inputs.amounts import parse_msat, parse_sat
 from node.inputs.text import printable, quoted
 from node.operations.asking import Node, asks
 from node.operations.records import MESSAGE_TYPE, custom_records, purpose
+from node.payment.bolt12 import pasted
+from node.payment.bolt12.text import INVOICE, OFFER
 from node.payment.request import peer_text
 
 PIPED_WIDTH = 160  # columns for who is no terminal: nothing is cut short in a log or a pipe
@@ -23,6 +25,7 @@ SAT = 1_000  # msat
 KW_PER_VBYTE = 250  # a feerate of one satoshi a virtual byte, by a thousand units of weight
 ANSWER_MARGIN_S = 10.0  # beyond the time that a payment may take
 LOOKUP_S = 5.0
+FETCH_S = 30.0  # for the invoice of an offer
 OPEN_ANSWER_S = 90.0  # the slowest peer has a minute
 CLOSED_PHASES = ("closing", "force_closed", "data_loss")  # nothing more is negotiated in them
 SHOWN = 20  # payments and invoices, unless more are asked for
@@ -261,10 +264,13 @@ def _close_outcome(channel: dict[str, Any], *, force: bool) -> str:
 def pay(
     node: Node,
     bolt11: Annotated[
-        str, typer.Argument(metavar="INVOICE", help="A BOLT 11 invoice, or a lightning: or bitcoin: URI.")
+        str,
+        typer.Argument(
+            metavar="INVOICE", help="An invoice, a BOLT 12 offer, or a lightning: or bitcoin: URI."
+        ),
     ],
     sat: Annotated[
-        str | None, typer.Option(metavar="AMOUNT", help="Amount, for an invoice without one.")
+        str | None, typer.Option(metavar="AMOUNT", help="Amount, for an invoice or offer without one.")
     ] = None,
     max_fee_sat: MaxFee = None,
     by: Annotated[
@@ -275,17 +281,44 @@ def pay(
     ] = 60.0,
     yes: Yes = False,
     as_json: AsJson = False,
+    quantity: Annotated[
+        int | None, typer.Option(min=1, help="Number of items, for an offer. Default: 1.")
+    ] = None,
+    note: Annotated[str, typer.Option(metavar="TEXT", help="A note for the issuer of an offer.")] = "",
 ) -> None:
-    """Pay an invoice. An invoice is never paid twice."""
+    """Pay an invoice or an offer. An invoice is never paid twice; an offer is paid anew each time."""
     limits = {} if max_fee_sat is None else {"max_fee_msat": parse_msat(max_fee_sat, "--max-fee-sat")}
     amount = {} if sat is None else {"amount_msat": parse_msat(sat, "--sat")}
-    wanted = node("decode", bolt11=bolt11)
+    prefix = pasted.prefix_of(bolt11, "bolt11")
+    if prefix != OFFER and (note or quantity is not None):
+        raise Refused("--note and --quantity apply only to an offer; leave them out")
+    is_bolt12 = prefix in (OFFER, INVOICE)
+    wanted = node("decodebolt12", bolt12=bolt11) if is_bolt12 else node("decode", bolt11=bolt11)
+    way = {} if by is None else {"out_channel": find_channel(node("channels"), by)["channel_id"]}
+    if prefix == OFFER:
+        if wanted["currency"] is not None and yes and not amount:
+            raise Refused(
+                f"the offer is in {quoted(wanted['currency'], 8)}, so its issuer would choose the amount; "
+                "pass --sat, or confirm the amount without --yes"
+            )
+        terms: dict[str, Any] = {
+            "offer": bolt11,
+            "quantity": quantity,
+            "payer_note": note,
+            "timeout_s": min(timeout_s, FETCH_S),
+        }
+        with waiting("requesting an invoice"):
+            wanted = node("fetchinvoice", **terms, **amount)
+        bolt11 = wanted["bolt12"]
     asked_msat = amount.get("amount_msat", wanted["amount_msat"])
     if asked_msat is None:
         raise Refused("the invoice has no amount; pass --sat")
-    way = {} if by is None else {"out_channel": find_channel(node("channels"), by)["channel_id"]}
-    text = f" for {quoted(wanted['description'])}" if wanted["description"] else ""
-    ask_first(f"Pay {shown_sat(asked_msat)} sat to {wanted['node_id']}{text}?", yes=yes)
+    items = f"{wanted['quantity']} of " if (wanted.get("quantity") or 1) > 1 else ""
+    text = f" for {items}{quoted(wanted['description'])}" if wanted["description"] else ""
+    issuer = f", who claims to be {quoted(wanted['issuer'], 60)}," if wanted.get("issuer") else ""
+    ask_first(
+        f"Pay {shown_sat(asked_msat)} sat to {wanted['node_id']}{issuer}{text}".rstrip(",") + "?", yes=yes
+    )
     with _unless_in_flight(node, wanted["payment_hash"]):
         _pay(node, "pay", timeout_s, as_json=as_json, bolt11=bolt11, **amount, **limits, **way)
 

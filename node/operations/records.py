@@ -33,7 +33,7 @@ def purpose(payment: Mapping[str, Any]) -> str:
     records = dict(payment.get("custom_records") or {})
     message = _readable(records.pop(MESSAGE_TYPE, ""))
     others = (f"{number}={_readable(value)}" for number, value in records.items())
-    return "; ".join(filter(None, (payment.get("description"), message, *others)))
+    return "; ".join(filter(None, (payment.get("description"), payment.get("payer_note"), message, *others)))
 
 
 def _readable(hexed: str) -> str:

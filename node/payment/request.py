@@ -14,13 +14,18 @@ from node.payment import invoice as bolt11
 MAX_CHARACTERS = 3 * bolt11.MAX_INVOICE_LENGTH  # a URI may carry an offer and a label beside the invoice
 ASK = "ask the payee for a BOLT 11 invoice"
 
+BOLT12_KINDS = {
+    "lno": "a BOLT 12 offer; pay it with `payoffer` (`lnnode pay`)",
+    "lnr": "a BOLT 12 invoice request; claim a refund with `claimrefund` (`lnnode refund claim`)",
+    "lni": "a BOLT 12 invoice; pay it with `pay` (`lnnode pay`)",
+}
+
 _INVISIBLE = re.compile(r"[\s\u00ad\u200b-\u200f\u2060\ufeff]+")  # mail and chat programs wrap long words
 _ENCLOSING = "\"'`<>\u2018\u2019\u201c\u201d"
 _SCHEME = re.compile(r"^lightning:(//)?", re.IGNORECASE)
 _INVOICE = re.compile(r"ln(bc|tb|sb)[0-9a-z]+")
 _UNPAYABLE = (
-    (r"lno1.*", f"a BOLT 12 offer, which this node cannot pay; {ASK}"),
-    (r"ln[ir]1.*", f"a BOLT 12 invoice or invoice request, which this node cannot pay; {ASK}"),
+    *((f"{prefix}1.*", kind) for prefix, kind in BOLT12_KINDS.items()),
     (r"lnurl.*|keyauth:.*", f"an LNURL, which this node cannot pay; {ASK}"),
     (r"[^@:/]+@[^@:/]+", f"a Lightning address (or BIP 353 name), which this node cannot pay; {ASK}"),
     (r"https?:.*", f"a web link or an LNURL, which this node cannot pay; {ASK}"),

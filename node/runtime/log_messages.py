@@ -47,6 +47,8 @@ MESSAGES = {
     "htlc_outcome_unknown": "The outcome of an HTLC is unknown after data loss.",
     "internal_error": "An internal error occurred; please report it.",
     "join_refused": "A request to join the cluster was refused.",
+    "invoice_request_refused": "No invoice could be made for one of our offers, usually because no channel is usable.",
+    "refund_not_paid": "An invoice for one of our refunds was not paid.",
     "keysends_not_checked": "Keysend payments were failed back because the database could not be read.",
     "late_preimage_not_recorded": "A preimage that arrived after its payment ended could not be recorded.",
     "leading": "This backend acquired the lease and is the leader.",

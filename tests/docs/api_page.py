@@ -18,6 +18,7 @@ from ledgers import EmbeddedLedger
 from markup import page, table
 from road import Road
 from strangers import Strangers
+from world_line import on_a_line
 
 from lnsim.chain.embedded import EmbeddedNode
 from node.backend.api.calls.route_calls import GivenHop
@@ -67,6 +68,7 @@ TITLES = {
     "UpkeepCalls": "Wallet status, rescan and migration", "PsbtCalls": "PSBT funding", "SigningCalls": "Signed messages",
     "DetailCalls": "Details for dashboards", "BackupCalls": "Channel backups", "MessageCalls": "Custom messages",
     "ForwardCalls": "HTLC interceptor", "LedgerCalls": "Accounts",
+    "OfferCalls": "Offers", "RefundCalls": "Refunds",
 }  # fmt: skip
 PASSWORDS = {"api_read_password": READS, "allowance.password": SPENDS, "api_onion_password": TELLS}
 # These return the result of the same function as another call does.
@@ -138,9 +140,36 @@ async def upkeep_responses(road: Road) -> dict[str, object]:
     return found
 
 
+def offer_responses() -> dict[str, object]:
+    """From whole nodes in a world, since offers need a second one that answers."""
+    found = {}
+
+    async def story(line) -> None:
+        async def ask(who: str, name: str, **arguments):
+            found[name] = await getattr(line[who], name)(**arguments)
+            return found[name]
+
+        made = await ask("bob", "createoffer", amount_msat=5_000, description="tea")
+        await ask("alice", "decodebolt12", bolt12=made["bolt12"])
+        for name in ("fetchinvoice", "payoffer"):
+            await ask("alice", name, offer=made["bolt12"])
+        for name in ("offer", "offerqr", "disableoffer"):
+            await ask("bob", name, offer_id=made["offer_id"])
+        refund = await ask("bob", "createrefund", amount_msat=5_000, description="cold tea")
+        await ask("alice", "claimrefund", refund=refund["bolt12"])
+        await ask("bob", "disablerefund", refund_id=refund["refund_id"])
+        for name in ("offers", "refunds"):
+            await ask("bob", name)
+
+    on_a_line(story)
+    return found
+
+
 async def responses(road: Road) -> dict[str, object]:
     """One of every call. Those that need arguments, or a certain moment, are made here; the others at the end."""
-    found = await member_responses(road) | await upkeep_responses(road)
+    found = (
+        await member_responses(road) | await upkeep_responses(road) | await asyncio.to_thread(offer_responses)
+    )
 
     async def ask(name: str, **arguments):
         found[name] = await road.ask(name, **arguments)

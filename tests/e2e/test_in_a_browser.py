@@ -77,3 +77,21 @@ async def test_a_frontend_is_drained_by_keyboard_alone(cluster, page):
     states = {each["id"]: each["state"] for each in (await cluster.api.call("cluster"))["frontends"]}
     assert states == {"f1": states["f1"], "f2": "serving"}
     assert states["f1"] in ("draining", "drained")
+
+
+async def test_an_offer_is_created_shown_and_disabled(cluster, page):
+    await shows(page, "document.getElementById('new-offer').hidden", False)
+    await page.value(
+        "const form = document.getElementById('new-offer');"
+        "form.elements.description.value = '<b>tea</b>'; form.elements.sat.value = 21; form.requestSubmit()"
+    )
+    await shows(page, "document.getElementById('offer').open", True)
+    (made,) = await cluster.api.call("offers")
+    assert made["amount_msat"] == 21_000
+    assert await page.value("document.getElementById('offer-text').textContent") == made["bolt12"]
+    assert await page.value("document.getElementById('offer-qr').decode().then(() => true)")
+    await page.value("document.getElementById('offer').close()")
+    await shows(page, "document.querySelector('#offers bdi')?.textContent", "<b>tea</b>")
+    await page.value("document.querySelector('#offers button:last-child').click()")
+    await page.value("document.querySelector('#question .do').click()")
+    await shows(page, "document.querySelector('#offers td:nth-child(6)').textContent", "disabled")

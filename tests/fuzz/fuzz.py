@@ -13,6 +13,7 @@ import atheris
 ROOT = Path(__file__).parents[2]
 sys.path[:0] = [str(ROOT), str(ROOT / "tests" / "support")]
 with atheris.instrument_imports(include=["node"]):
+    import fuzz_bolt12
     import fuzz_paths
     import fuzz_strangers
     from fuzz_channels import closed_channels, lives, said
@@ -115,12 +116,15 @@ STRANGERS = (
     fuzz_strangers.blinded,
     fuzz_strangers.invoices,
     *fuzz_paths.TARGETS,
+    fuzz_bolt12.bolt12_strings,
+    fuzz_bolt12.bolt12_streams,
 )
 TARGETS = {each.__name__: each for each in (transactions, spends, closes, messages, links, *STRANGERS)}
 CLOSED, LIVES = closed_channels(), lives()
 SEEDS = {
     **fuzz_strangers.SEEDS,
     **fuzz_paths.SEEDS,
+    **fuzz_bolt12.SEEDS,
     "messages": [bytes([place]) + raw for place, raw in enumerate(said())],
 }
 

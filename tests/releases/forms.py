@@ -13,6 +13,8 @@ from node.backend.chain.wallet.fundings import Notes
 from node.backend.chain.wallet.health import KnownAddress
 from node.backend.chain.wallet.leases import Lease
 from node.backend.graph.announcer import PeerTerms
+from node.backend.offers.issuing import OwnOffer
+from node.backend.offers.refunding import OwnRefund
 from node.backend.payments.learned import Stored
 from node.backend.payments.receiving import Received
 from node.backend.store.store import SCHEMA
@@ -29,6 +31,8 @@ STORED = {
     "gone_htlcs": tuple[GoneHtlc, ...],
     "forwards": Forward,
     "invoices": Received,
+    "offers": OwnOffer,
+    "refunds": OwnRefund,
     "payments": Payment,
     "peer_terms": PeerTerms,
     "fees": Setting,

@@ -13,9 +13,11 @@ from node.backend.api.calls.ledger_calls import LedgerCalls
 from node.backend.api.calls.lookup_calls import LookupCalls
 from node.backend.api.calls.member_calls import MemberCalls
 from node.backend.api.calls.message_calls import MessageCalls
+from node.backend.api.calls.offer_calls import OfferCalls
 from node.backend.api.calls.pair_calls import PairCalls
 from node.backend.api.calls.payment_calls import PaymentCalls
 from node.backend.api.calls.psbt_calls import PsbtCalls
+from node.backend.api.calls.refund_calls import RefundCalls
 from node.backend.api.calls.route_calls import RouteCalls
 from node.backend.api.calls.signing_calls import SigningCalls
 from node.backend.api.calls.upkeep_calls import UpkeepCalls
@@ -28,6 +30,8 @@ class Commands(
     PsbtCalls,
     ChannelCalls,
     PaymentCalls,
+    OfferCalls,
+    RefundCalls,
     AttemptCalls,
     RouteCalls,
     PairCalls,
@@ -89,6 +93,10 @@ READS = frozenset(
         "verifymessage",
         "received",
         "decode",
+        "decodebolt12",
+        "offers",
+        "offer",
+        "offerqr",
         "fees",
         "routes",
         "buildroute",

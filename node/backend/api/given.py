@@ -20,6 +20,7 @@ T = TypeVar("T")
 
 DEFAULT_FEE_PPM = 10_000  # of the amount, where a payment names no limit
 DEFAULT_FEE_MSAT = 10_000
+MAX_ATTEMPT_ID = 64  # characters, stored with the payment
 
 
 def hexed(text: str, name: str, size: int = 32) -> bytes:
@@ -115,6 +116,12 @@ def paged(entries: Iterable[T], page: Page, number: Callable[[T], int]) -> list[
     found = [entry for entry in entries if (page.after or 0) < number(entry) < page.before]
     found.sort(key=number, reverse=page.after is None)
     return found[: page.most]
+
+
+def attempt_id(text: str) -> str:
+    if len(text) > MAX_ATTEMPT_ID:
+        raise Invalid(f"attempt_id: has {len(text)} characters; use at most {MAX_ATTEMPT_ID}")
+    return text
 
 
 def fee_limit(amount_msat: int) -> int:

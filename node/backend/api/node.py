@@ -15,6 +15,7 @@ from node.backend.channels.openings import Openings
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_ages import GraphAges
 from node.backend.members.membership import Membership
+from node.backend.offers.offers import Offers
 from node.backend.payments.intercepting import Intercepting
 from node.backend.payments.learned import Learned
 from node.backend.payments.pathfinding import Pathfinding
@@ -59,6 +60,7 @@ class Node(Protocol):
     sending: Sending
     receiving: Receiving
     intercepting: Intercepting
+    offers: Offers
     graph: Graph
     graph_ages: GraphAges
     pathfinding: Pathfinding

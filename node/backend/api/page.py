@@ -16,7 +16,7 @@ from node.backend.api.api import Api
 from node.backend.api.commands import READS, Commands
 from node.runtime.config.web import WebConfig
 
-CONTROLS = frozenset({"drain", "undrain"})
+CONTROLS = frozenset({"drain", "undrain", "createoffer", "disableoffer"})
 HEADER, SAYS = b"x-asked-by", b"page"
 FILES = {"": "text/html", "page.css": "text/css", "page.js": "text/javascript"}
 HEADERS = {

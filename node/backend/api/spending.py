@@ -9,7 +9,7 @@ from node.backend.books.allowance import Allowance
 from node.errors import Refused
 from node.payment.send import Payment
 
-SPENDS = READS | {"invoice", "pay", "keysend", "startpayment"}
+SPENDS = READS | {"invoice", "pay", "keysend", "startpayment", "fetchinvoice", "payoffer"}
 
 
 class LimitedCommands(Commands):

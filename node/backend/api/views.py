@@ -23,6 +23,7 @@ from node.errors import ErrorCode
 from node.gossip.graph import KnownChannel, KnownNode
 from node.gossip.raw import node_addresses
 from node.payment import send
+from node.payment.bolt12 import origin
 from node.payment.custom_records import CustomRecords
 from node.payment.htlc import HtlcKey
 from node.payment.invoice_htlcs import InvoiceHtlc
@@ -178,6 +179,19 @@ def received(row: Received, now_s: float = 0.0) -> View:
         "lost_msat": state.lost_msat,
         "custom_records": _records(row.custom_records),
         "htlcs": [_invoice_htlc(each, row) for each in row.htlcs],
+        **_origin(row.origin),
+    }
+
+
+def _origin(data: bytes) -> View:
+    """Of a payment for one of our offers; a refund that we claimed has a `payer_id` alone."""
+    found = origin.decode(data) if data else None
+    of_offer = None if found is None or found.is_refund else found
+    return {
+        "offer_id": of_offer and of_offer.id.hex(),
+        "payer_id": found and found.payer_id.hex(),
+        "payer_note": of_offer.text if of_offer else "",
+        "quantity": of_offer and of_offer.quantity,
     }
 
 
@@ -287,6 +301,8 @@ def payment(value: send.Payment, number: int) -> View:
         "bolt11": value.bolt11,
         "description": value.description,
         "custom_records": _records(value.custom_records),
+        "offer_id": value.offer_id.hex() or None,
+        "bolt12": value.bolt12,
     }
 
 

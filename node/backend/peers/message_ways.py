@@ -110,13 +110,13 @@ class MessageWays:
             self._edges.level -= search.edges
         return found[choice % len(found)] if found else ()
 
-    def introduction_nodes(self, count: int, *, lasting: bool) -> list[NodeId]:
+    def introduction_nodes(self, count: int, *, lasting: bool, hidden: bool = False) -> list[NodeId]:
         """Where paths to us begin; never none.
 
-        A public node begins them itself. The way to a peer may lead through us, and relays send no message back to
-        where it came from.
+        A public node begins them itself, unless `hidden`. The way to a peer may lead through us, and relays send no
+        message back to where it came from.
         """
-        if self._relays(self._node_id):
+        if self._relays(self._node_id) and not hidden:
             return [self._node_id]
         among = self._channels.by_peer if lasting else self._switchboard.peers
         peers = list(islice(filter(self.session_of, among), MAX_CANDIDATES))

@@ -82,12 +82,12 @@ class Messenger:
         self._handlers[number] = handler
 
     def paths_to_us(
-        self, path_id: bytes, *, count: int = 2, lasting: bool = False
+        self, path_id: bytes, *, count: int = 2, lasting: bool = False, hidden: bool = False
     ) -> tuple[BlindedPath, ...]:
         """At least one. They name nodes only, so they outlive sessions, frontends and this backend."""
         return tuple(
             path_over(self._runtime.entropy(32), list(dict.fromkeys((first, self._node_id))), path_id)
-            for first in self.ways.introduction_nodes(count, lasting=lasting)
+            for first in self.ways.introduction_nodes(count, lasting=lasting, hidden=hidden)
         )
 
     def blinded_secret(self, path_key: bytes) -> bytes:

@@ -91,6 +91,7 @@ _OF_A_FORWARD = (
     "in_channel INTEGER NOT NULL, out_channel INTEGER NOT NULL, in_msat INTEGER NOT NULL, out_msat INTEGER NOT NULL, "
     "took_ms INTEGER NOT NULL, failure TEXT NOT NULL"
 )
+_OF_AN_OFFER = "id BLOB PRIMARY KEY, made INTEGER NOT NULL, kept_until_s INTEGER NOT NULL, data BLOB NOT NULL"
 _DAYS = (
     "CREATE TABLE days (day INTEGER PRIMARY KEY, forwarded INTEGER NOT NULL, not_forwarded INTEGER NOT NULL, "
     "forwarded_msat INTEGER NOT NULL, forward_fees_msat INTEGER NOT NULL, "
@@ -155,6 +156,10 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
             "CREATE TABLE lsp_purchases (payment_hash BLOB PRIMARY KEY, node_id BLOB NOT NULL, "
             "fee_msat INTEGER NOT NULL, expires_s INTEGER NOT NULL) WITHOUT ROWID"
         ),
+        f"CREATE TABLE offers ({_OF_AN_OFFER})",
+        "CREATE INDEX offers_made ON offers (made)",
+        f"CREATE TABLE refunds ({_OF_AN_OFFER})",
+        "CREATE INDEX refunds_made ON refunds (made)",
         (
             "CREATE TABLE members (name TEXT PRIMARY KEY, role TEXT NOT NULL, managed INTEGER NOT NULL, "
             "joined_s INTEGER NOT NULL, host TEXT NOT NULL, source TEXT NOT NULL, ports TEXT NOT NULL, "

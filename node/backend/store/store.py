@@ -83,6 +83,10 @@ CREATE TABLE sessions (
 CREATE TABLE peer_terms (channel_id BLOB PRIMARY KEY, data BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE public_fundings (short_channel_id INTEGER PRIMARY KEY, txid BLOB NOT NULL);
 CREATE TABLE learned (kind INTEGER NOT NULL, key BLOB NOT NULL, data BLOB NOT NULL, PRIMARY KEY (kind, key)) WITHOUT ROWID;
+CREATE TABLE offers (id BLOB PRIMARY KEY, made INTEGER NOT NULL, kept_until_s INTEGER NOT NULL, data BLOB NOT NULL);
+CREATE INDEX offers_made ON offers (made);
+CREATE TABLE refunds (id BLOB PRIMARY KEY, made INTEGER NOT NULL, kept_until_s INTEGER NOT NULL, data BLOB NOT NULL);
+CREATE INDEX refunds_made ON refunds (made);
 CREATE TABLE labels (txid BLOB PRIMARY KEY, label TEXT NOT NULL) WITHOUT ROWID;
 CREATE TABLE lsp_orders (alias INTEGER PRIMARY KEY, data BLOB NOT NULL);
 CREATE TABLE lsp_purchases (payment_hash BLOB PRIMARY KEY, node_id BLOB NOT NULL, fee_msat INTEGER NOT NULL,

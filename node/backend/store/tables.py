@@ -125,6 +125,15 @@ def secret_tag(payment_secret: bytes) -> int:
     return int.from_bytes(payment_secret[:7], "big") + 1
 
 
+class OfferRow(NamedTuple):
+    """A BOLT 12 offer or refund of ours."""
+
+    id: bytes
+    made: int  # books.numbers
+    kept_until_s: int  # in memory
+    data: bytes  # issuing.OwnOffer or refunding.OwnRefund
+
+
 class PaymentRow(NamedTuple):
     payment_hash: bytes
     running: int
@@ -361,6 +370,8 @@ NOT_FORWARDED = Table("not_forwarded", NotForwardedRow)
 DAYS = Table("days", DayRow)
 ASKED = Table("asked", AskedRow)
 INVOICES = Table("invoices", InvoiceRow)
+OFFERS = Table("offers", OfferRow)
+REFUNDS = Table("refunds", OfferRow)
 PAYMENTS = Table("payments", PaymentRow)
 PARTS = Table("payment_parts", PartRow, keys=2)
 PUBLISHES = Table("publishes", PublishRow)
@@ -387,6 +398,7 @@ TABLES: dict[str, Table[Any]] = {
     for table in (
         *(MEMBERS, TOKENS, REVOCATIONS),
         *(LSP_ORDERS, LSP_PURCHASES),
+        *(OFFERS, REFUNDS),
         *(META, CHANNELS, REVOKED, GONE_HTLCS, FORWARDS, FORWARDED, NOT_FORWARDED, DAYS, ASKED),
         *(
             INVOICES,

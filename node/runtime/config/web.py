@@ -11,9 +11,12 @@ from node.runtime.config.section import Section, about
 class WebConfig(Section, frozen=True):
     listen: Annotated[str, about("HOST:PORT of the web dashboard. If empty, off.")] = ""
     password: Annotated[str, about("Password of the dashboard; the user name is ignored.")] = ""
-    controls: Annotated[bool, about("Allow the dashboard to drain frontends. Otherwise it is read-only.")] = (
-        False
-    )
+    controls: Annotated[
+        bool,
+        about(
+            "Allow the dashboard to drain frontends, and to create and disable offers. Otherwise it is read-only."
+        ),
+    ] = False
 
 
 def check_web(web: WebConfig, network: str, source: str) -> None:

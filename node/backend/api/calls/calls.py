@@ -16,6 +16,8 @@ from node.errors import Already, ErrorCode, Refused
 from node.gossip.raw import node_features
 from node.pathfinding.pair_history import Pair
 from node.pathfinding.topology import needs_unknown
+from node.payment.bolt12 import invoice as bolt12
+from node.payment.bolt12 import paying
 from node.payment.invoice import HintHop
 from node.payment.order import WayIn
 from node.payment.send import Payment
@@ -90,6 +92,20 @@ class Calls:
                 error_code=ErrorCode.CHANNEL_UNAVAILABLE,
             )
         return WayIn(record.channel.channel_id, last)
+
+    def _bolt12_payment(
+        self, invoice: bolt12.Invoice, max_fee_msat: int | None, max_parts: int, deadline_s: float
+    ) -> Payment:
+        node, now_s = self._node, self._node.runtime.now()
+        bolt12.check_payable(invoice, node.graph.chain_hash, now_s)
+        return paying.payment(
+            invoice,
+            source=node.node_id,
+            max_fee_msat=given.fee_limit(invoice.amount_msat) if max_fee_msat is None else max_fee_msat,
+            max_parts=max_parts,
+            now_s=now_s,
+            deadline_s=deadline_s,
+        )
 
     @asynccontextmanager
     async def _paying(self, payment_hash: bytes | None) -> AsyncIterator[None]:

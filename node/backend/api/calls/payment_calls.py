@@ -16,12 +16,13 @@ from node.channel.limits import receivable_msat
 from node.crypto.hashes import sha256
 from node.errors import Invalid, Missing
 from node.payment import order
+from node.payment.bolt12 import invoice as bolt12
+from node.payment.bolt12 import pasted, text
 from node.payment.fallback import fallback_of
 from node.payment.invoice import Invoice
 from node.payment.request import invoice_text
 
 MAX_EXTRA_EXPIRY_DELTA = 144  # BOLT 7, recommendations for routing: hides how far away the payee is
-MAX_ATTEMPT_ID = 64  # characters, stored with the payment
 MAX_PREIMAGES = 1_000  # asked for at once
 
 
@@ -122,7 +123,16 @@ class PaymentCalls(Calls):
         `key` is an idempotency key. `out_channel` fixes the first hop. Paying one of this node's own invoices
         requires `in_channel`, the last hop. `attempt_id` is returned by `payment` and in events, to tell this
         attempt from earlier ones for the same invoice. `custom_records` are as for `keysend`.
+
+        `bolt11` may also be a BOLT 12 invoice from `fetchinvoice`. An offer is paid with `payoffer`.
         """
+        if pasted.prefix_of(bolt11, "bolt11") == text.INVOICE:
+            if in_channel is not None or custom_records:
+                raise Invalid("in_channel, custom_records: do not apply to a BOLT 12 invoice; leave them out")
+            found, limits = pasted.parse_invoice(bolt11, "bolt11"), (max_fee_msat, max_parts, timeout_s)
+            work = partial(self._pay_bolt12, found, amount_msat, *limits, out_channel, attempt_id)
+            async with self._paying(found.payment_hash):
+                return await self._node.once.run(key, "pay", (bolt11, amount_msat), work)
         invoice, ends = given.invoice(bolt11), (out_channel, in_channel)
         limits, notes = (
             (max_fee_msat, max_parts, timeout_s),
@@ -131,6 +141,25 @@ class PaymentCalls(Calls):
         work = partial(self._pay, invoice, amount_msat, *limits, ends, *notes)
         async with self._paying(invoice.payment_hash):
             return await self._node.once.run(key, "pay", (bolt11, amount_msat), work)
+
+    async def _pay_bolt12(
+        self,
+        invoice: bolt12.Invoice,
+        amount_msat: int | None,
+        max_fee_msat: int | None,
+        max_parts: int,
+        timeout_s: float,
+        out_channel: str | None,
+        attempt_id: str,
+    ) -> View:
+        if amount_msat not in (None, invoice.amount_msat):
+            raise Invalid(
+                f"amount_msat: {amount_msat} is not the invoice's {invoice.amount_msat} msat; leave it out"
+            )
+        payment = self._bolt12_payment(invoice, max_fee_msat, max_parts, self._node.runtime.now() + timeout_s)
+        return await self._run(
+            replace(payment, attempt_id=given.attempt_id(attempt_id), first_channels=self._first(out_channel))
+        )
 
     async def _pay(
         self,
@@ -161,7 +190,7 @@ class PaymentCalls(Calls):
         )
         records = given_routes.custom_records(custom_records)
         return await self._run(
-            replace(payment, attempt_id=_attempt_id(attempt_id), custom_records=records, bolt11=bolt11)
+            replace(payment, attempt_id=given.attempt_id(attempt_id), custom_records=records, bolt11=bolt11)
         )
 
     async def keysend(
@@ -209,7 +238,7 @@ class PaymentCalls(Calls):
             deadline_s=now_s + timeout_s,
         )
         records = given_routes.custom_records(custom_records)
-        payment = replace(payment, attempt_id=_attempt_id(attempt_id), custom_records=records)
+        payment = replace(payment, attempt_id=given.attempt_id(attempt_id), custom_records=records)
         return await self._run(payment, hash_is_given=preimage is not None)
 
     async def received(self, *, payment_hash: str | None = None, payment_secret: str | None = None) -> View:
@@ -233,7 +262,7 @@ class PaymentCalls(Calls):
         raise Missing("payment_secret: no invoice has it")
 
     async def decode(self, *, bolt11: str) -> View:
-        """Decode a BOLT 11 invoice."""
+        """Decode a BOLT 11 invoice; `decodebolt12` decodes offers."""
         invoice = given.invoice(bolt11)
         return {
             "network": invoice.network,
@@ -255,9 +284,3 @@ class PaymentCalls(Calls):
             "channels": await listed(map(views.known_channel, tuple(graph.channels.values()))),
             "nodes": await listed(map(views.known_node, tuple(graph.nodes.values()))),
         }
-
-
-def _attempt_id(text: str) -> str:
-    if len(text) > MAX_ATTEMPT_ID:
-        raise Invalid(f"attempt_id: has {len(text)} characters; use at most {MAX_ATTEMPT_ID}")
-    return text

@@ -4,6 +4,7 @@ const EVERY_MS = 1000;      // the cluster
 const CHANNELS_MS = 4000;   // lists may be long
 const SPAN_S = 120;         // of the curves
 const MOST_CHANNELS = 200;
+const MOST_OFFERS = 50;
 const MOST_NEWS = 40;
 const MOST_NOTES = 4;
 const MESSAGE_TYPE = 34349334;  // the custom record of a keysend's chat message
@@ -212,6 +213,76 @@ async function showWallet() {
   ] : []).map(([name, value]) => element("div", {}, ...pairs([[name, count.format(value)]]))));
 }
 
+// offers
+
+const price = (offer) => (offer.amount_msat === null ? "any" : count.format(offer.amount_msat / 1000));
+let shownOffers = "";
+
+async function withOffers(work) {
+  $("offer-error").hidden = true;
+  try {
+    await work();
+    await showOffers();
+  } catch (error) {
+    $("offer-error").textContent = error.message;
+    $("offer-error").hidden = false;
+  }
+}
+
+async function showCode(offer) {
+  $("offer-qr").src = (await ask("offerqr", { offer_id: offer.offer_id })).image;
+  $("offer-title").replaceChildren(element("bdi", {}, offer.description || "Offer"), " ",
+    element("small", {}, offer.amount_msat === null ? "any amount" : `${price(offer)} sat`));
+  $("offer-text").textContent = offer.bolt12;
+  $("offer-copy").textContent = "Copy";
+  $("offer").showModal();
+}
+
+async function disable(offer) {
+  if (await question(`Disable offer ${offer.offer_id.slice(0, 16)}? Nobody can pay it any more, and this cannot be undone.`)) {
+    await ask("disableoffer", { offer_id: offer.offer_id });
+  }
+}
+
+function offerRow(offer) {
+  const button = (text, work) => element("button", { type: "button", onclick: () => withOffers(() => work(offer)) }, text);
+  const buttons = offer.state === "active" ? [button("QR code", showCode), " ", controls ? button("Disable", disable) : ""] : [];
+  return element("tr", {},
+    element("td", {}, element("code", {}, offer.offer_id.slice(0, 16))),
+    element("td", { class: "bar", title: offer.description }, element("bdi", {}, offer.description)),
+    ...[price(offer), count.format(offer.payments), sat(offer.received_msat)].map((text) => element("td", { class: "number" }, text)),
+    element("td", {}, offer.state), element("td", {}, ...buttons));
+}
+
+async function showOffers() {
+  const offers = await ask("offers", { count: MOST_OFFERS });
+  const now = JSON.stringify(offers);
+  if (now === shownOffers) return;  // a button that has the focus keeps it
+  shownOffers = now;
+  $("offers-section").hidden = !offers.length && !controls;
+  $("new-offer").hidden = !controls;
+  $("offer-count").textContent = offers.length < MOST_OFFERS ? offers.length : `the newest ${MOST_OFFERS}`;
+  const numbers = ["sat", "payments", "received, sat"];
+  const head = ["offer", "for", ...numbers, "state", ""].map((name) => element("th", numbers.includes(name) ? { class: "number" } : {}, name));
+  $("offers").replaceChildren(...(offers.length ? [element("tr", {}, ...head), ...offers.map(offerRow)] : []));
+}
+
+$("new-offer").onsubmit = (event) => {
+  event.preventDefault();
+  const { description, sat: amount } = event.target.elements;
+  withOffers(async () => {
+    const offer = await ask("createoffer", { description: description.value, amount_msat: amount.value ? `${amount.valueAsNumber}sat` : null });
+    event.target.reset();
+    await showCode(offer);
+  });
+};
+
+$("offer-copy").onclick = async () => {
+  getSelection().selectAllChildren($("offer-text"));  // a page without TLS has no clipboard
+  const isCopied = await navigator.clipboard?.writeText($("offer-text").textContent).then(() => true, () => false);
+  $("offer-copy").textContent = isCopied ? "Copied" : "Selected";
+};
+
 // channels
 
 const BALANCE = ["local", "", "remote"];
@@ -284,7 +355,7 @@ function hear(event) {
   }
   if (event.kind === "invoice" && event.paid) {
     passed++;
-    const text = event.description || message(event);
+    const text = [event.description, event.payer_note].filter(Boolean).join("; ") || message(event);
     return pass("settled", `received${text ? `: ${text}` : ""}`, `${sat(event.received_msat)} sat`);
   }
 }
@@ -327,4 +398,5 @@ again(showCluster, EVERY_MS);
 again(showNode, EVERY_MS);
 again(showChannels, CHANNELS_MS);
 again(showWallet, CHANNELS_MS);
+again(showOffers, CHANNELS_MS);
 again(listen, EVERY_MS);

@@ -117,6 +117,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "invoice", "settle", "cancel", "pay", "keysend", "onion_address", "bump", "recover",
         "newaddress", "withdraw", "signmessage", "setfees", "rebalance", "sendtoroute", "note", "openmany",
         "intercept", "answerforward",
+        "createoffer", "disableoffer", "fetchinvoice", "payoffer", "createrefund", "refunds", "disablerefund", "claimrefund",
         "startpayment", "startpart", "cancelpayment", "deletepayments", "preimages", "importpairs", "resetpairs",
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",
         "openpsbt", "fundpsbt", "cancelpsbt", "revoketoken",

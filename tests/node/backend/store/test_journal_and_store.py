@@ -262,6 +262,8 @@ ROWS = {
     "peer_storage": (b"node", 800_000, b"\0sealed"),
     "wallet_transactions": (b"txid", b"\2\0tx", 1_760_000_000, 900_000, b"block", 1),
     "learned": (2, b"key", b"\xffdata"),
+    "offers": (b"id", 1_760_000_000_000_000, (1 << 63) - 1, b"\xffdata"),
+    "refunds": (b"id", 1_760_000_000_000_000, 1_760_003_600, b"\xffdata"),
     "labels": (b"txid", "rent"),
     "lsp_orders": (0x7FFFFE << 40, b"\xffdata"),
     "lsp_purchases": (b"hash", b"node", 1 << 40, 1_760_000_000),

@@ -1,0 +1,1 @@
+"""BOLT 12 offers and refunds: ours, and those of others."""

@@ -1,0 +1,72 @@
+"""How strangers reach our offers and refunds, and which of their messages get an answer."""
+
+import hmac
+
+from node.backend.peers.messenger import Messenger
+from node.errors import ErrorCode, Invalid, MalformedMessage, Refused
+from node.gossip.graph import Graph
+from node.payment.bolt12 import invoice_error
+from node.payment.bolt12.keyring import Keyring
+from node.payment.onion_messages import Delivered
+from node.runtime.bucket import Bucket
+from node.runtime.runtime import Runtime
+from node.wire.blinding import BlindedPath
+from node.wire.bolt12 import INVOICE_ERROR
+from node.wire.codec import split_tlvs
+
+MAX_EXPIRY_S = 10 * 365 * 86_400
+ANSWERS_PER_S, MAX_SAVED_ANSWERS = 50, 200  # for all senders together; each costs a few milliseconds
+MAX_CONTENT_BYTES = 8_192  # a request comes back inside its invoice, and both must fit an onion message
+# TLV types: the metadata, and the paths whose path_id follows from it
+OF_OFFER, OF_REFUND = (4, 16), (0, 90)
+
+
+class FrontDoor:
+    def __init__(self, runtime: Runtime, messenger: Messenger, keyring: Keyring, graph: Graph) -> None:
+        self._runtime = runtime
+        self._messenger = messenger
+        self._keyring = keyring
+        self._graph = graph
+        self._answers = Bucket(MAX_SAVED_ANSWERS, runtime.monotonic())
+
+    def paths(self, metadata: bytes, blinded: bool | None) -> tuple[BlindedPath, ...]:
+        """For a new offer or refund; without any, it names the node. Raises Refused."""
+        node_id = self._keyring.node_id
+        # bolt12.offer_writer.paths
+        if blinded is False or (blinded is None and node_id in self._graph.nodes):
+            return ()
+        found = self._messenger.paths_to_us(self._keyring.path_id(metadata), lasting=True, hidden=True)
+        paths = tuple(path for path in found if path.first_node_id != node_id)
+        if blinded and not paths:
+            raise Refused(
+                "blinded: needs a connected channel peer that is public and relays onion messages; "
+                "open a channel with one, or leave it out",
+                error_code=ErrorCode.CHANNEL_UNAVAILABLE,
+            )
+        return paths
+
+    def expires_at_s(self, expiry_s: int) -> int:
+        if not 0 < expiry_s <= MAX_EXPIRY_S:
+            raise Invalid(f"expiry_s: {expiry_s} is out of range; use 1 to {MAX_EXPIRY_S}")
+        return int(self._runtime.now()) + expiry_s
+
+    def admit(self, message: Delivered, types: tuple[int, int]) -> None:
+        """Raises Refused or MalformedMessage for a message that gets no answer, not even an error.
+
+        An error would tell that a blinded offer is ours. So the message alone decides, and not what we have issued.
+        """
+        if len(message.content) > MAX_CONTENT_BYTES:
+            raise Refused(f"it has more than {MAX_CONTENT_BYTES} bytes")
+        records = dict(split_tlvs(message.content))
+        metadata, paths = types
+        expected = self._keyring.path_id(records.get(metadata, b"")) if paths in records else b""
+        # bolt12.request_reader.arrival, bolt12.invoice_reader.refund_path
+        if not hmac.compare_digest(message.path_id or b"", expected):
+            raise Refused("it did not arrive by the way that it names")
+        if self._answers.refill(self._runtime.monotonic(), ANSWERS_PER_S, MAX_SAVED_ANSWERS) < 1:
+            raise Refused(f"more than {ANSWERS_PER_S} arrive in a second")
+        self._answers.level -= 1
+
+    def refuse(self, message: Delivered, error: Refused | MalformedMessage) -> None:
+        if message.reply_path is not None:
+            self._messenger.reply(message.reply_path, INVOICE_ERROR, invoice_error.write(error))

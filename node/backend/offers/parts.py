@@ -1,0 +1,51 @@
+"""What offers and refunds use of the backend."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from node.backend.books.books import Books
+from node.backend.offers.exchanges import Exchanges
+from node.backend.offers.front_door import FrontDoor
+from node.backend.payments.receiving import Receiving
+from node.backend.payments.sending import Sending
+from node.backend.peers.messenger import Messenger
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.payment.bolt12 import invoice, origin
+from node.payment.bolt12.keyring import Keyring
+from node.payment.bolt12.request import InvoiceRequest
+from node.runtime.runtime import Runtime
+
+
+class Parts(NamedTuple):
+    runtime: Runtime
+    journal: Journal
+    store: Store
+    books: Books
+    receiving: Receiving
+    sending: Sending
+    messenger: Messenger
+    exchanges: Exchanges
+    door: FrontDoor
+    keyring: Keyring
+    chain_hash: bytes
+    check_chain: Callable[[], None]  # raises Refused while no HTLC may be offered
+
+    def invoice(
+        self, asked: InvoiceRequest, amount_msat: int, secret: bytes, *, is_hidden: bool
+    ) -> tuple[bytes, bytes]:
+        """The payment hash and the TLV stream of a new invoice. Nothing is stored. Raises Refused."""
+        # bolt12.invoice_writer.other_ways: the preimage follows from the path_id
+        issued = self.receiving.blinded_invoice(
+            amount_msat, invoice.DEFAULT_EXPIRY_S, origin.encode(asked), hidden=is_hidden
+        )
+        return issued.payment_hash, invoice.write(
+            asked,
+            secret=secret,
+            amount_msat=amount_msat,
+            payment_hash=issued.payment_hash,
+            created_at_s=issued.created_at_s,
+            expiry_s=issued.expiry_s,
+            paths=issued.paths,
+            payinfos=issued.payinfos,
+        )

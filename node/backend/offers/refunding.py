@@ -1,0 +1,179 @@
+"""Our refunds: each pays the first valid invoice for it, and another only after that payment has failed for certain."""
+
+import asyncio
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from node.backend.offers.front_door import OF_REFUND
+from node.backend.offers.parts import Parts
+from node.backend.offers.shelf import Entry, Shelf, row_of
+from node.backend.store.store import Statements
+from node.backend.store.tables import REFUNDS
+from node.crypto.keys import public_key
+from node.errors import MalformedMessage, Missing, Refused
+from node.payment import send
+from node.payment.bolt12 import invoice, paying, records, request
+from node.payment.bolt12.invoice import Invoice
+from node.payment.bolt12.keyring import METADATA_SIZE
+from node.payment.onion_messages import Delivered
+from node.runtime import logs
+from node.wire.bolt12 import RequestFields
+from node.wire.codec import decode_tlvs
+
+MAX_TRIES = 10  # payments for one refund: each leaves a row, and whoever has the refund can make them fail
+MAX_PARTS, PAYMENT_TIMEOUT_S = 8, 60.0
+
+log = logs.get("offers")
+
+
+class OwnRefund(Entry, frozen=True, kw_only=True):
+    max_fee_msat: int
+    payment_hash: bytes | None = None  # of the last payment begun; stored in one transaction with it
+    tries: int = 0
+
+    @property
+    def request(self) -> request.InvoiceRequest:
+        return request.InvoiceRequest(self.raw, decode_tlvs(RequestFields, self.raw))
+
+
+class Claimed(NamedTuple):
+    """An invoice for a refund that is being checked or paid."""
+
+    payment_hash: bytes
+    decided: asyncio.Event  # its payment has begun, or will not
+
+
+class Refunding:
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
+        self.shelf = Shelf(parts.runtime, parts.journal, parts.store, REFUNDS, OwnRefund)
+        self._busy: dict[bytes, Claimed] = {}  # by refund
+
+    def restored(self) -> Statements:
+        """After `load`, of an older copy: any refund may have been paid since, so none is paid any more."""
+        kept, now_s = self.shelf.kept, self._parts.runtime.now()
+        ended = [replace(each, disabled_s=now_s) for each in kept.values() if each.disabled_s is None]
+        kept.update((each.id, each) for each in ended)
+        return [(REFUNDS.put, [row_of(each) for each in ended])]
+
+    async def create(
+        self,
+        *,
+        amount_msat: int,
+        description: str,
+        issuer: str,
+        expiry_s: int,
+        max_fee_msat: int,
+        blinded: bool | None,
+        signed: bool,
+    ) -> OwnRefund:
+        """Durable on return. Raises Refused."""
+        parts, metadata = self._parts, self._parts.runtime.entropy(METADATA_SIZE)
+        expires_at_s, paths = parts.door.expires_at_s(expiry_s), parts.door.paths(metadata, blinded)
+        secret = parts.keyring.secret(metadata, is_hidden=bool(paths))
+        made = request.refund(
+            chain_hash=parts.chain_hash,
+            metadata=metadata,
+            payer_id=public_key(secret),
+            amount_msat=amount_msat,
+            description=description,
+            expires_at_s=expires_at_s,
+            issuer=issuer,
+            paths=paths,
+        )
+        own = OwnRefund(
+            id=made.request_id,
+            raw=records.signed(request.NAME, made.raw, secret) if signed else made.raw,
+            number=parts.books.numbers.draw(),
+            created_s=parts.runtime.now(),
+            expires_at_s=expires_at_s,
+            max_fee_msat=max_fee_msat,
+        )
+        await self.shelf.add(own)
+        return own
+
+    async def disable(self, refund_id: bytes) -> OwnRefund:
+        """No payment begins after this; one that has begun goes on. Durable on return. Raises Refused."""
+        while (claimed := self._busy.get(refund_id)) is not None and not claimed.decided.is_set():
+            await claimed.decided.wait()
+        own = await self.shelf.find(refund_id)
+        if own is None:
+            raise Missing(f"refund_id: no such refund: {refund_id.hex()}; `refunds` lists them")
+        if own.disabled_s is None:
+            own = replace(own, disabled_s=self._parts.runtime.now())
+            self.shelf.write(own)
+        await self._parts.journal.stored()
+        return own
+
+    async def state(self, own: OwnRefund) -> str:
+        """open, paying, paid, disabled or expired. Raises Refused if the database does not answer."""
+        found = None if own.payment_hash is None else await self._parts.sending.find(own.payment_hash)
+        if found is not None and found[1].phase is send.Phase.SETTLED:
+            return "paid"
+        # a part that was written off with its channel may still bring the preimage
+        if found is not None and (found[1].is_running or found[1].closed_parts):
+            return "paying"
+        if own.disabled_s is not None or own.tries >= MAX_TRIES:
+            return "disabled"
+        return "expired" if own.is_expired(self._parts.runtime.now()) else "open"
+
+    def take(self, message: Delivered) -> None:
+        """An invoice that no request of ours waits for. Raises Refused or MalformedMessage for one that is ignored."""
+        parts = self._parts
+        parts.door.admit(message, OF_REFUND)
+        try:
+            own = self.shelf.kept.get(request.id_of(message.content))  # bolt12.invoice_reader.copy
+            if own is None:
+                raise Refused("the refund is unknown")  # noqa: TRY301 - answered as all other refusals
+            found = invoice.read(message.content)
+            invoice.check_payable(found, parts.chain_hash, parts.runtime.now())
+        except (Refused, MalformedMessage) as error:
+            parts.door.refuse(message, error)
+            return
+        if own.id not in self._busy:
+            self._busy[own.id] = Claimed(found.payment_hash, asyncio.Event())
+            parts.runtime.spawn(self._serve(own.id, found, message), "refund")
+        elif self._busy[own.id].payment_hash != found.payment_hash:
+            parts.door.refuse(message, Refused("the refund is being paid to another invoice"))
+
+    async def _serve(self, refund_id: bytes, found: Invoice, message: Delivered) -> None:
+        try:
+            refusal = await self._pay(refund_id, found)
+        except Refused as error:
+            log.warning("refund_not_paid", refund_id=refund_id.hex(), error=str(error))
+            refusal = "the payer cannot pay this invoice"  # our channels and limits are not its business
+        finally:
+            self._busy.pop(refund_id).decided.set()
+        if refusal:
+            self._parts.door.refuse(message, Refused(refusal))
+
+    async def _pay(self, refund_id: bytes, found: Invoice) -> str:
+        """What the sender is told, unless the invoice is paid or being paid. Raises Refused."""
+        parts, own = self._parts, self.shelf.kept[refund_id]
+        state = await self.state(own)
+        if own.payment_hash == found.payment_hash and state in ("paying", "paid"):
+            return ""
+        if state != "open":
+            return f"the refund is {'being paid' if state == 'paying' else state}"
+        parts.check_chain()
+        now_s = parts.runtime.now()
+        payment = paying.payment(
+            found,
+            source=parts.keyring.node_id,
+            max_fee_msat=own.max_fee_msat,
+            max_parts=MAX_PARTS,
+            now_s=now_s,
+            deadline_s=now_s + PAYMENT_TIMEOUT_S,
+        )
+        _, result = await parts.sending.pay(payment, begun=partial(self._begun, refund_id))
+        if result.preimage is None:
+            raise Refused(result.reason)
+        return ""
+
+    def _begun(self, refund_id: bytes, payment: send.Payment) -> None:
+        """In the turn, and so in the transaction, in which the payment begins."""
+        own = self.shelf.kept[refund_id]
+        self.shelf.write(replace(own, payment_hash=payment.payment_hash, tries=own.tries + 1))
+        self._busy[refund_id].decided.set()

@@ -1,0 +1,23 @@
+"""Invoice errors: why a request or an invoice was refused."""
+
+from node.errors import MalformedMessage, Refused
+from node.inputs.text import quoted
+from node.payment.bolt12.request import Rejected
+from node.wire.bolt12 import InvoiceError
+from node.wire.codec import decode_tlvs, encode_tlvs
+
+
+def write(error: Refused | MalformedMessage) -> bytes:
+    """A stranger reads the error's message."""
+    field = error.field if isinstance(error, Rejected) else None
+    return encode_tlvs(InvoiceError(erroneous_field=field, error=str(error)))  # bolt12.error_writer.text
+
+
+def reason(raw: bytes) -> str:
+    """Somebody else's error, quoted and shortened for a message of ours."""
+    try:
+        error = decode_tlvs(InvoiceError, raw)
+    except MalformedMessage:
+        return "the invoice_error is unreadable"
+    field = "" if error.erroneous_field is None else f" (TLV type {error.erroneous_field})"
+    return (quoted(error.error) if error.error else "no reason given") + field

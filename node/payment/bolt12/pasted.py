@@ -1,0 +1,67 @@
+"""BOLT 12 strings as people paste them: bare, wrapped over lines, or in a `lightning:` link or a BIP 321 URI."""
+
+from node.errors import Invalid, MalformedMessage
+from node.inputs.amounts import MSAT_PER
+from node.inputs.text import quoted
+from node.payment.bolt12 import invoice, offer, request, text
+from node.payment.bolt12.invoice import Invoice
+from node.payment.bolt12.offer import Offer
+from node.payment.bolt12.request import InvoiceRequest
+from node.payment.request import BOLT12_KINDS, unwrapped
+
+
+def prefix_of(pasted: str, field: str) -> str | None:
+    """None unless it is a BOLT 12 string. Of a URI that has both, the BOLT 11 invoice counts. Raises Invalid."""
+    start = unwrapped(pasted, field, ("lightning", "lno"))[0].lower().replace("+", "")[:4]
+    return next((prefix for prefix in BOLT12_KINDS if start == f"{prefix}1"), None)
+
+
+def parse(pasted: str, field: str) -> Offer | InvoiceRequest | Invoice:
+    """Raises Invalid."""
+    bare = unwrapped(pasted, field, ("lno", "lightning"))[0]
+    if prefix_of(bare, field) is None:
+        raise Invalid(
+            f"{field}: {quoted(bare, 24)} is not a BOLT 12 string, which begins with lno1, lnr1 or lni1"
+        )
+    try:
+        prefix, raw = text.decode(bare)
+        if prefix == text.OFFER:
+            return offer.read(raw)
+        return request.read(raw) if prefix == text.REQUEST else invoice.read(raw)
+    except MalformedMessage as error:
+        raise Invalid(f"{field}: is not valid: {error}; check that it was copied whole") from error
+
+
+def parse_offer(pasted: str, field: str = "offer") -> Offer:
+    if not isinstance(found := parse(pasted, field), Offer):
+        raise _other_kind(found, field)
+    return found
+
+
+def parse_refund(pasted: str, field: str = "refund") -> InvoiceRequest:
+    if not isinstance(found := parse(pasted, field), InvoiceRequest):
+        raise _other_kind(found, field)
+    return found
+
+
+def parse_invoice(pasted: str, field: str) -> Invoice:
+    if not isinstance(found := parse(pasted, field), Invoice):
+        raise _other_kind(found, field)
+    return found
+
+
+def uri_amount_msat(pasted: str, wanted: Offer, field: str = "offer") -> int | None:
+    """What a URI around an offer asks for, unless the offer says it itself. Raises Invalid if they differ."""
+    asked_msat, terms = unwrapped(pasted, field, ("lno", "lightning"))[1], wanted.fields
+    if not asked_msat or terms.offer_amount is None or terms.offer_currency is not None:
+        return asked_msat or None
+    if abs(terms.offer_amount - asked_msat) >= MSAT_PER["sat"]:  # a URI rounds to satoshis
+        raise Invalid(
+            f"{field}: the URI asks for {asked_msat:,} msat and its offer for {terms.offer_amount:,}; "
+            "ask the payee which is right"
+        )
+    return None
+
+
+def _other_kind(found: Offer | InvoiceRequest | Invoice, field: str) -> Invalid:
+    return Invalid(f"{field}: is {BOLT12_KINDS[found.text[:3]]}")

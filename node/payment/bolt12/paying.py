@@ -1,0 +1,33 @@
+"""The payment of a BOLT 12 invoice."""
+
+from msgspec.structs import replace
+
+from node.errors import Invalid
+from node.payment.blinded import PaymentPath
+from node.payment.bolt12.invoice import Invoice
+from node.payment.bolt12.offer import MAX_DESCRIPTION_BYTES
+from node.payment.order import pay_blinded
+from node.payment.send import Payment
+
+
+def payment(
+    invoice: Invoice, *, source: bytes, max_fee_msat: int, max_parts: int, now_s: float, deadline_s: float
+) -> Payment:
+    """For exactly the invoice's amount. Raises Refused where none of its paths can be used."""
+    if invoice.node_id == source:
+        raise Invalid("the invoice is this node's own; use `rebalance` to move funds between its channels")
+    made = pay_blinded(
+        [PaymentPath(*each) for each in invoice.paths],
+        source=source,
+        destination=invoice.node_id,
+        payment_hash=invoice.payment_hash,
+        amount_msat=invoice.amount_msat,
+        max_fee_msat=max_fee_msat,
+        max_parts=max_parts if invoice.allows_mpp else 1,  # bolt12.invoice_reader.mpp
+        now_s=now_s,
+        deadline_s=deadline_s,
+        description=(invoice.fields.offer_description or "")[:MAX_DESCRIPTION_BYTES],
+    )
+    if invoice.offer_id is None:
+        return made  # the invoice repeats the refund, which whoever may list payments could then claim
+    return replace(made, offer_id=invoice.offer_id, bolt12=invoice.text)

@@ -1,0 +1,125 @@
+"""Refunds between whole nodes: Carol pays, and Alice or Bob claims."""
+
+import asyncio
+
+import pytest
+from bolt12_forms import an_invoice
+from in_process_cli import lnnode
+from world_line import elapse, on_a_line
+
+from node.backend.api.commands import READS
+from node.backend.api.spending import SPENDS
+from node.errors import ErrorCode, Refused
+from node.operations import offers
+from node.payment.bolt12 import pasted
+from node.wire.bolt12 import INVOICE
+
+COLD_TEA = {"amount_msat": 5_000_000, "description": "cold tea"}
+
+
+async def claimed(line, name, made):
+    """Whether it was paid, or else why not."""
+    try:
+        return (await line[name].claimrefund(refund=made["bolt12"]))["paid"]
+    except Refused as error:
+        return str(error)
+
+
+async def states(line):
+    return [each["state"] for each in await line["carol"].refunds()]
+
+
+def test_a_refund_is_paid_once_whoever_claims_it():
+    async def story(line):
+        # bolt12.refund_reader.destination
+        for options in ({}, {"blinded": True, "signed": True}):
+            made = await line["carol"].createrefund(**COLD_TEA, **options)
+            outcomes = await asyncio.gather(
+                *(claimed(line, name, made) for name in ("alice", "bob", "alice"))
+            )
+            assert outcomes.count(True) == 1, outcomes
+        await line.restart("carol")
+        await line.connect("carol", "bob")
+        assert "the refund is paid" in await claimed(line, "alice", made)
+        assert "own" in await claimed(line, "carol", made)
+        assert await states(line) == ["paid"] * 2
+        assert [(each["amount_msat"], each["bolt12"]) for each in await line["carol"].payments()] == [
+            (5_000_000, "")
+        ] * 2
+        received = [each for name in ("alice", "bob") for each in await line[name].invoices()]
+        assert [(each["description"], each["offer_id"]) for each in received] == [("cold tea", None)] * 2
+
+    on_a_line(story)
+
+
+def test_a_refund_outlives_bad_invoices_and_a_failed_payment(monkeypatch):
+    monkeypatch.setattr("node.backend.offers.refunding.MAX_TRIES", 2)
+
+    async def story(line):
+        alice = line.nodes["alice"].backend
+        made = await line["carol"].createrefund(**COLD_TEA, blinded=True)
+        refund, secret = pasted.parse_refund(made["bolt12"]), b"S" * 32
+        (path,), now_s = refund.fields.invreq_paths, int(line.world.now())
+        honest = alice.offers.parts.invoice(refund, 5_000_000, secret, is_hidden=False)[1]
+        for to, content in (
+            (line.id("carol"), honest),  # bolt12.invoice_reader.refund_path
+            (path, an_invoice(refund.raw, invoice_created_at=now_s, invoice_amount=5_000_001)),
+            (path, an_invoice(refund.raw, invoice_created_at=now_s, invoice_amount=9**9, invreq_amount=9**9)),
+            (path, an_invoice(refund.raw, invoice_created_at=1, invoice_amount=5_000_000)),
+        ):
+            await alice.messenger.send(to, INVOICE, content)
+        await elapse(1)
+        assert await line["carol"].payments() == []
+
+        unpayable = an_invoice(refund.raw, invoice_created_at=now_s, invoice_amount=5_000_000)
+        await alice.messenger.send(path, INVOICE, unpayable)
+        await elapse(1)
+        assert ([each["status"] for each in await line["carol"].payments()], await states(line)) == (
+            ["failed"],
+            ["open"],
+        )
+        for _ in range(3):
+            await alice.messenger.send(path, INVOICE, honest)
+            await elapse(1)
+        assert (len(await line["alice"].invoices()), await states(line)) == (1, ["paid"])
+
+        too_much = await line["carol"].createrefund(amount_msat=900_000_000, description="more than she has")
+        for says in ("cannot pay", "cannot pay", "disabled"):
+            assert says in await claimed(line, "bob", too_much)
+
+    on_a_line(story)
+
+
+def test_a_refund_ends_when_disabled_expired_or_restored():
+    async def story(line):
+        def carol(call, **arguments):
+            return getattr(line["carol"], call)(**arguments)
+
+        await lnnode(carol, offers.create_refund, "5k", "cold tea", yes=True)
+        (disabled,) = await line["carol"].refunds()
+        assert "is disabled" in await lnnode(carol, offers.disable_refund, disabled["refund_id"][:6])
+        assert "the refund is disabled" in await claimed(line, "alice", disabled)
+
+        brief = await line["carol"].createrefund(**COLD_TEA, expiry_s=2, key="once")
+        assert await line["carol"].createrefund(**COLD_TEA, expiry_s=2, key="once") == brief
+        alice, refund = line.nodes["alice"].backend, pasted.parse_refund(brief["bolt12"])
+        await elapse(3)
+        late = alice.offers.parts.invoice(refund, 5_000_000, b"S" * 32, is_hidden=False)[1]
+        await alice.messenger.send(line.id("carol"), INVOICE, late)
+        with pytest.raises(Refused) as refused:
+            await line["alice"].claimrefund(refund=brief["bolt12"])
+        assert refused.value.error_code is ErrorCode.OFFER_EXPIRED
+        await elapse(1)
+        assert await states(line) == ["expired", "disabled"]
+
+        in_doubt, node = await line["carol"].createrefund(**COLD_TEA), line.nodes["carol"].backend
+        node.store.commit(node.offers.restored())
+        assert "the refund is disabled" in await claimed(line, "alice", in_doubt)
+        assert (await states(line))[0] == "disabled"
+        assert await line["carol"].payments() == []
+
+    on_a_line(story)
+
+
+def test_only_the_owner_makes_or_sees_a_refund():
+    assert not {"createrefund", "refunds", "disablerefund"} & (READS | SPENDS)
