@@ -31,6 +31,7 @@ from node.backend.graph.public_outputs import PublicOutputs
 from node.backend.link.greeting import Callers
 from node.backend.link.links import FrontendLink
 from node.backend.link.shared_limits import SharedLimits
+from node.backend.lsp.lsp import Lsp
 from node.backend.members.endpoint import JoinEndpoint
 from node.backend.members.membership import Membership
 from node.backend.offers.offers import Offers
@@ -130,7 +131,8 @@ class Backend:
             self._watermark.check(store.found)
         self.chain_hash = identity.CHAIN_HASHES[config.network]
         self.invoice_network = identity.INVOICE_NETWORKS[config.network]
-        self.features = features.FEATURES.to_bytes()
+        self._features = features.offered(is_lsp=bool(config.lsp.protocols))
+        self.features = self._features.to_bytes()
         self.dialling = dialling(config.tor)
         self.limits = Limits(
             flush_interval_s=config.flush_interval_s,
@@ -175,7 +177,7 @@ class Backend:
         Where two need each other, the first is handed the way to the second, so that a part that is missing here is
         missing for the type checker, too. The chain is there once the backend has started.
         """
-        runtime, config, offered = self.runtime, self.config, features.FEATURES
+        runtime, config, offered = self.runtime, self.config, self._features
         policy = Policy(
             max_dust_exposure_msat=config.channels.max_dust_exposure_msat,
             max_push_ppm=identity.MAX_PUSH_PPM[config.network],
@@ -208,6 +210,7 @@ class Backend:
         )
         self.messenger = self.switchboard.messenger = self._messenger()
         self.offers = self._offers()
+        self.lsp = self._lsp()
         self._past = Past(journal)
         self.arrears = Arrears(runtime, channels)
         self.recovery = Recovery(
@@ -245,7 +248,7 @@ class Backend:
             runtime, journal, self.graph, outputs, self.node_id, self.pathfinding, outputs
         )
         self.announcer = Announcer(
-            runtime, journal, channels, self.keeper, config, self._secret, self.node_id, features.FEATURES
+            runtime, journal, channels, self.keeper, config, self._secret, self.node_id, self._features
         )
 
     def _build_sessions(self) -> None:
@@ -260,7 +263,7 @@ class Backend:
             self.books.events,
             channels,
             self.checkpoints,
-            features.FEATURES,
+            self._features,
             max_strangers=config.channels.max_peers_without_channels,
             dialling=self.dialling,
             opener=lambda: self.openings,
@@ -338,6 +341,22 @@ class Backend:
             self.graph,
             self._secret,
             lambda: self.chain.outlook.check_htlcs(),  # noqa: PLW0108 - the chain is not there yet
+        )
+
+    def _lsp(self) -> Lsp:
+        return Lsp(
+            self.runtime,
+            self.journal,
+            self.config,
+            self._secret,
+            self.channels,
+            self.books.events,
+            self.switchboard,
+            self.openings,
+            self.announcer,
+            self.htlcs,
+            self.receiving,
+            chain=lambda: self.chain,
         )
 
     def _reconnects(self) -> bool:
@@ -420,6 +439,7 @@ class Backend:
             self.htlcs,
             self.receiving,
             self.intercepting,
+            self.lsp,
             self.sending,
             self.learned,
             self.offers,
@@ -443,6 +463,7 @@ class Backend:
         self.htlcs.resume()
         self.chain.resume()
         self.announcer.resume(self.channels.by_id.values())
+        self.lsp.resume()
         self.channels.resume_htlcs()
         self.sending.resume()
 
@@ -542,6 +563,7 @@ class Backend:
             for part in (self.receiving, self.sending, self.switchboard, self.htlcs, self.dialler):
                 part.sweep()
             self.intercepting.sweep()
+            self.lsp.sweep()
             self.openings.sweep()
             self.recovery.sweep()
             self._past.sweep()

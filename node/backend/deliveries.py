@@ -69,6 +69,8 @@ class ChannelNews:
     def ready(self, record: Record) -> None:
         self._switchboard.channel_ready(record)
         self._announcer.ready(record, self._switchboard.session_of(record.node_id))
+        if record.channel.is_zero_conf:  # the payment that it was opened for waits
+            self._channels.decider.usable(record)
 
     def funding_moved(self, record: Record) -> None:
         self._announcer.index(record)

@@ -24,3 +24,7 @@ FEATURES = Features.of(
         Feature.KEYSEND,
     ),
 )
+
+
+def offered(*, is_lsp: bool) -> Features:
+    return FEATURES | Features.of(optional=(Feature.OPTION_SUPPORTS_LSPS,)) if is_lsp else FEATURES

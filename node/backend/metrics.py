@@ -7,6 +7,7 @@ from prometheus_client.metrics_core import Metric
 
 from node.backend.api.bitcoinds import statuses
 from node.backend.api.cluster import graph_sequence, sessions
+from node.backend.api.lsp_views import state_of
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.failover import STANDINGS
 from node.backend.chain.outlook import CAUSES
@@ -32,6 +33,7 @@ def gather(node: Backend) -> Iterator[Metric]:
     yield from _peers(node)
     yield from _channels(node)
     yield from _payments(node)
+    yield from _lsp(node)
     yield from _store_and_chain(node)
     yield from _bitcoinds(node)
     yield from _closes(node)
@@ -136,6 +138,22 @@ def _payments(node: Backend) -> Iterator[Metric]:
     yield gauge("lnnode_payments_pending", "outgoing payments in flight", node.sending.pending)
     yield counter("lnnode_payments_received", "payments received", since.received)
     yield counter("lnnode_payments_received_msat", "value of payments received", since.received_msat)
+
+
+def _lsp(node: Backend) -> Iterator[Metric]:
+    lsp, now_s = node.lsp, node.runtime.now()
+    states = Counter((order.protocol, state_of(order, now_s)) for order in lsp.orders)
+    yield gauges("lnnode_lsp_orders", "orders of wallets", ("protocol", "state"), list(states.items()))
+    about = "channels opened for wallets and not paid for"
+    yield gauge("lnnode_lsp_unpaid_channels", about, len(lsp.orders.unpaid))
+    yield counters("lnnode_lsp_fee_msat", "opening fees earned", ("protocol",), _rows(lsp.orders.earned_msat))
+    yield counters("lnnode_lsp_requests", "LSPS requests", ("outcome",), _rows(lsp.transport.outcomes))
+    held: Rows = [(("channel",), len(lsp.jit)), (("peer",), len(lsp.holds))]
+    yield gauges(
+        "lnnode_lsp_held_htlcs", "HTLCs that wait for a JIT channel or an offline peer", ("waits_for",), held
+    )
+    about = "forwards that were held for an offline peer"
+    yield counters("lnnode_lsp_holds", about, ("outcome",), _rows(lsp.holds.outcomes))
 
 
 def _store_and_chain(node: Backend) -> Iterator[Metric]:

@@ -12,6 +12,7 @@ from node.operations import (
     daily,
     database,
     history,
+    lsp,
     maintenance,
     members,
     offers,
@@ -41,6 +42,7 @@ def register(app: typer.Typer) -> None:
     wallet_upkeep.register(app)
     app.add_typer(psbt.app, name="psbt", rich_help_panel="On-chain wallet")
     routing.register(app)
+    app.add_typer(lsp.app, name="lsp", rich_help_panel="Accounting")
     maintenance.register(app)
     members.register(app)
     render.register(app)

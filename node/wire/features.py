@@ -36,6 +36,7 @@ class Feature(IntEnum):
     OPTION_ZEROCONF = 50
     OPTION_SIMPLE_CLOSE = 60
     OPTION_SPLICE = 62
+    OPTION_SUPPORTS_LSPS = 728  # bLIP 50
 
 
 # BOLT 9: the transitive dependencies of its table

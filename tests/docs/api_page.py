@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec.inspect as mi
 from backend_bench import START_S, Bench
+from crash_world import World
 from field_pages import default, leaves, type_name
 from incoming_payments import AMOUNT_MSAT, PREIMAGE, pay
 from ledgers import EmbeddedLedger
@@ -34,7 +35,8 @@ from node.link import frames
 from node.link.messages import DRAINS
 from node.payment import invoice as bolt11
 from node.runtime.config.cluster import ClusterConfig
-from node.runtime.config.model import BackendConfig
+from node.runtime.config.lsp import LspConfig
+from node.runtime.config.model import BackendConfig, ChannelConfig
 from node.runtime.membership.joining import join, parse_token
 from node.runtime.runtime import SystemRuntime
 from node.standalone import open_store
@@ -67,7 +69,7 @@ TITLES = {
     "WalletCalls": "Wallet and message signing", "CoinCalls": "UTXOs and transactions", "LookupCalls": "Lookups",
     "UpkeepCalls": "Wallet status, rescan and migration", "PsbtCalls": "PSBT funding", "SigningCalls": "Signed messages",
     "DetailCalls": "Details for dashboards", "BackupCalls": "Channel backups", "MessageCalls": "Custom messages",
-    "ForwardCalls": "HTLC interceptor", "LedgerCalls": "Accounts",
+    "ForwardCalls": "HTLC interceptor", "LedgerCalls": "Accounts", "LspCalls": "LSP",
     "OfferCalls": "Offers", "RefundCalls": "Refunds",
 }  # fmt: skip
 PASSWORDS = {"api_read_password": READS, "allowance.password": SPENDS, "api_onion_password": TELLS}
@@ -165,10 +167,37 @@ def offer_responses() -> dict[str, object]:
     return found
 
 
+async def lsp_responses(road: Road) -> dict[str, object]:
+    """From a wallet and its LSP."""
+    world = World(
+        road.bench.directory.with_name("lsp"),
+        road.bench.chain,
+        settings={"B": {"lsp": LspConfig(lsps2=True)}},
+    )
+    await world["B"].start()
+    lsp = world["B"].backend
+    world.settings["C"] = {"channels": ChannelConfig(zero_conf_peers=(lsp.node_id.hex(),))}
+    for name in "AC":
+        await world[name].start()
+    world.join()
+    await world.quiet()
+    wallet = world["C"].backend.commands
+    made = await wallet.lsp_invoice(
+        node_id=lsp.node_id.hex(), amount_msat=AMOUNT_MSAT, max_fee_msat=AMOUNT_MSAT
+    )
+    found = {"lsp_invoice": made, "lsp_orders": await lsp.commands.lsp_orders()}
+    for node in world.nodes.values():
+        node.kill()
+    return found
+
+
 async def responses(road: Road) -> dict[str, object]:
     """One of every call. Those that need arguments, or a certain moment, are made here; the others at the end."""
     found = (
-        await member_responses(road) | await upkeep_responses(road) | await asyncio.to_thread(offer_responses)
+        await member_responses(road)
+        | await upkeep_responses(road)
+        | await lsp_responses(road)
+        | await asyncio.to_thread(offer_responses)
     )
 
     async def ask(name: str, **arguments):

@@ -21,6 +21,8 @@ def error_codes() -> str:
 
 def feature_bits() -> str:
     def support(feature: Feature) -> str:
+        if feature is Feature.OPTION_SUPPORTS_LSPS:
+            return "optional, if `lsp.lsps1` or `lsp.lsps2` is set"
         return (
             "required" if FEATURES.requires(feature) else "optional" if FEATURES.supports(feature) else "no"
         )

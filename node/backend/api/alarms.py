@@ -9,6 +9,7 @@ from node.backend.api.views import View
 from node.backend.api.wallet_alarms import reserve_remedy, wallet_troubles
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
 from node.channel.model import ENDED, SAT, Phase
+from node.payment.lsps.order import State
 
 LATE_BLOCKS = 12  # two hours: enough to pay more, little enough to wake somebody
 MAX_NAMED = 5  # channels in one alarm
@@ -22,6 +23,7 @@ def alarms(node: Node) -> Iterator[View]:
     yield from _wallet(node)
     yield from _closes(node)
     yield from _zero_conf(node)
+    yield from _lsp(node)
     for node_id in node.switchboard.link_resets.persistent:
         yield _alarm(
             f"peer {node_id.hex()} keeps sending errors for a channel that it has not closed",
@@ -57,6 +59,16 @@ def _zero_conf(node: Node) -> Iterator[View]:
             f"unconfirmed after {LATE_BLOCKS} blocks, and may be double-spent: "
             + _named([ch.channel_id for ch in theirs]),
             "spend the balance over these channels, and take their peers out of channels.zero_conf_peers",
+        )
+
+
+def _lsp(node: Node) -> Iterator[View]:
+    failed = sum(order.state is State.FAILED for order in node.lsp.orders.unpaid.values())
+    if failed >= node.config.lsp.max_unpaid_channels:
+        yield _alarm(
+            f"no JIT channels are opened: clients have not paid for {failed}, which is lsp.max_unpaid_channels",
+            "`lnnode lsp orders --state failed` shows them; each counts for a day. Set lsp.tokens, or raise the limit",
+            urgent=False,
         )
 
 

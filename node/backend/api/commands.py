@@ -11,6 +11,7 @@ from node.backend.api.calls.fee_calls import FeeCalls
 from node.backend.api.calls.forward_calls import ForwardCalls
 from node.backend.api.calls.ledger_calls import LedgerCalls
 from node.backend.api.calls.lookup_calls import LookupCalls
+from node.backend.api.calls.lsp_calls import LspCalls
 from node.backend.api.calls.member_calls import MemberCalls
 from node.backend.api.calls.message_calls import MessageCalls
 from node.backend.api.calls.offer_calls import OfferCalls
@@ -47,6 +48,7 @@ class Commands(
     BackupCalls,
     MessageCalls,
     ForwardCalls,
+    LspCalls,
 ):
     """Every method raises Refused with a sentence for the user."""
 
@@ -71,6 +73,7 @@ READS = frozenset(
         "addresses",
         "channels",
         "psbtopens",
+        "lsp_orders",
         "closes",
         "htlcs",
         "invoices",

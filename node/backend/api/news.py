@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator
 
 from node.backend.api import htlc_views, views
+from node.backend.api.lsp_views import order_view
 from node.backend.api.views import View
 from node.backend.books.events import Event, Missed, Reader
 from node.backend.books.htlc_events import HtlcEvent
@@ -11,6 +12,7 @@ from node.backend.payments.receiving import Received
 from node.backend.payments.sending import Progress
 from node.backend.peers.peer import Peer
 from node.backend.store.tables import EndedForwardRow
+from node.payment.lsps.order import Order
 from node.payment.send import Payment
 
 
@@ -38,6 +40,8 @@ def _view(what: object, number: int, channels: Channels) -> View:
             return views.received(what)
         case Record():
             return views.channel(what, channels)
+        case Order():
+            return order_view(what, channels)
         case Peer():
             return views.peer(what, len(channels.of_peer(what.node_id)))
         case int():

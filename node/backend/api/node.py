@@ -14,6 +14,7 @@ from node.backend.channels.channels import Channels
 from node.backend.channels.openings import Openings
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_ages import GraphAges
+from node.backend.lsp.lsp import Lsp
 from node.backend.members.membership import Membership
 from node.backend.offers.offers import Offers
 from node.backend.payments.intercepting import Intercepting
@@ -60,6 +61,7 @@ class Node(Protocol):
     sending: Sending
     receiving: Receiving
     intercepting: Intercepting
+    lsp: Lsp
     offers: Offers
     graph: Graph
     graph_ages: GraphAges

@@ -11,8 +11,8 @@ from node.backend.store.journal import Journal
 from node.errors import ErrorCode, Invalid, Refused
 
 KINDS = ("forward", "payment", "invoice", "channel", "peer", "block", "note")
-# Several for each payment or forward, so only for those who ask for them by name
-DETAILED_KINDS = ("attempt", "htlc")
+# Several for each payment or forward, or at a stranger's will, so only for those who ask for them by name
+DETAILED_KINDS = ("attempt", "htlc", "lsp_order", "lsp_hold")
 MAX_READERS = 32  # of them the operator's tools are a handful; each costs every event a copy
 MAX_UNREAD = 10_000  # events of one reader: some seconds of a busy node, a few megabytes
 BEAT_S = 15.0  # without news: a reader sees that we are there, and we that it is

@@ -14,7 +14,7 @@ from node.backend.payments.invoice_rows import InvoiceRows
 from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import OPEN_INVOICES, InvoiceRow, secret_tag
+from node.backend.store.tables import INVOICES, OPEN_INVOICES, InvoiceRow, secret_tag
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.channel.model import ENDED, Channel
 from node.channel.onchain.received import outcomes
@@ -266,6 +266,17 @@ class Receiving:
     def unsettled(self) -> list[Received]:
         """Invoices that may still be paid, and those whose payment is held; the newest last."""
         return [row for row in self._open.values() if not row.is_unstored]
+
+    def held(self) -> dict[bytes, Received]:
+        """Hold invoices that are paid in full, and wait to be settled or cancelled."""
+        rows = (self._open[payment_hash] for payment_hash in self._waiting)
+        return {row.payment_hash: row for row in rows if row.state.phase is receive.Phase.HELD}
+
+    def delete_unpaid(self, payment_hash: bytes) -> None:
+        """An expired invoice that a stranger had us make, and that was never settled."""
+        if payment_hash not in self._waiting:
+            self._open.pop(payment_hash, None)
+            self._journal.write(INVOICES.delete, payment_hash)
 
     def _forget_expired(self) -> None:
         """Nothing is accepted for them any more; the database still has them."""

@@ -84,7 +84,8 @@ class Forwards:
             if circuit.preimage is not None and record is not None:
                 self._channels.apply_all([record], ev.Fulfill(circuit.upstream.htlc_id, circuit.preimage))
 
-    def begin(self, htlc: relay.IncomingHtlc, decision: relay.Forward) -> None:
+    def begin(self, htlc: relay.IncomingHtlc, decision: relay.Forward, extra_fee_msat: int = 0) -> None:
+        """`extra_fee_msat`: by how much the amount is below what the next onion says."""
         circuit = forward.Forward(
             upstream=htlc.key,
             shared_secret=decision.shared_secret,
@@ -105,6 +106,8 @@ class Forwards:
             decision.path_key,
             is_accountable=htlc.is_accountable,
         )
+        if extra_fee_msat:
+            add = msgspec.structs.replace(add, extra_fee_msat=extra_fee_msat)
         downstream = self._htlcs.offer(decision.channel_id, add)
         if isinstance(downstream, str):
             log.debug("not_offered", payment_hash=htlc.payment_hash, reason=downstream)

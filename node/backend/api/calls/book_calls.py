@@ -133,6 +133,7 @@ class BookCalls(Calls):
         Two more kinds come only if named in `kinds`. `attempt` is a payment as in `paymentdetails`, whenever it or one
         of its HTLCs begins or ends. `htlc` is one HTLC that was sent, received or forwarded (`role`); its `change` is
         `offered`, `settled`, `failed` (beyond this node), `refused` (by this node, with `failure` and `detail`) or
-        `removed` (an incoming HTLC is finally resolved).
+        `removed` (an incoming HTLC is finally resolved). So do `lsp_order`, an order as in `lsp_orders` that is new or
+        has a new state, and `lsp_hold`, an offline peer for which a forward is held.
         """
         return told(self._node.books.events.read(kinds or ()), self._node.channels)

@@ -39,7 +39,11 @@ class ChannelWatches:
         self.lost_sat = 0  # in this life: what others took from closed channels that was ours
 
     def is_spent_unseen(self, channel_id: ChannelId) -> bool:
-        return self._watcher.is_spent_unseen((SPENDING, channel_id))
+        if not self._watcher.is_spent_unseen((SPENDING, channel_id)):
+            return False
+        record = self._channels.by_id.get(channel_id)
+        # an unconfirmed funding is missing from the UTXO set too
+        return record is None or not (record.channel.is_zero_conf and not record.channel.depth)
 
     def resume(self, seen: int | None) -> None:
         """After a restart. `seen`: the height up to which the channels were told everything."""

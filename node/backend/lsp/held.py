@@ -1,0 +1,20 @@
+"""What every forward that waits for a client has in common.
+
+Nothing is stored: it is a received HTLC without an answer, which is decided anew after a restart.
+"""
+
+from node.backend.payments.intercepting import Held
+from node.channel.deadlines import CONFIRMATION_BLOCKS
+
+MAX_HELD = 2_000  # of each kind, some 3 KB each
+# Before the outgoing HTLC would expire. The incoming one expires a cltv_expiry_delta later.
+RELEASE_BLOCKS = CONFIRMATION_BLOCKS
+
+
+def is_near_expiry(held: Held, height: int) -> bool:
+    return height + RELEASE_BLOCKS >= (held.opened.payload.outgoing_cltv_value or 0)
+
+
+def amount_msat(held: Held) -> int:
+    """What the payer asks us to forward."""
+    return held.opened.payload.amt_to_forward or 0

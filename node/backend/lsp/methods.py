@@ -1,0 +1,171 @@
+"""The JSON-RPC methods that clients call. Each raises LspsRefused."""
+
+import hmac
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from node.backend.channels.openings import Openings
+from node.backend.link.session import Session
+from node.backend.lsp.orders import Orders
+from node.backend.lsp.prepaid import PrepaidChannels
+from node.channel.model import SAT
+from node.channel.open_checks import LARGE_FUNDING_SAT
+from node.crypto.hashes import hmac_sha256
+from node.payment.lsps import lsps1, lsps2, rpc
+from node.payment.lsps.order import Jit, Order, Prepaid, State
+from node.payment.lsps.rpc import Code, Json, LspsRefused, NoParams, Request, params_of, time_text
+from node.runtime.config.model import BackendConfig
+from node.runtime.runtime import Runtime
+from node.wire.features import Feature
+
+BLOCK_S = 600
+
+Method = Callable[[Session, Request], Awaitable[Json]]
+
+
+class Methods:
+    def __init__(
+        self,
+        runtime: Runtime,
+        config: BackendConfig,
+        node_secret: bytes,
+        openings: Openings,
+        orders: Orders,
+        prepaid: PrepaidChannels,
+    ) -> None:
+        self._runtime = runtime
+        self._config = config.lsp
+        self._cltv_delta = config.fees.cltv_delta
+        self._key = hmac_sha256(node_secret, b"lsps2 promise")
+        self._openings = openings
+        self._orders = orders
+        self._prepaid = prepaid
+        self.by_name: dict[str, Method] = {}
+        if config.lsp.protocols:
+            self.by_name["lsps0.list_protocols"] = self._protocols
+        if config.lsp.lsps1:
+            self.by_name["lsps1.get_info"] = self._get_options
+            self.by_name["lsps1.create_order"] = self._create_order
+            self.by_name["lsps1.get_order"] = self._get_order
+        if config.lsp.lsps2:
+            self.by_name["lsps2.get_info"] = self._get_menu
+            self.by_name["lsps2.buy"] = self._buy
+
+    async def _protocols(self, _: Session, request: Request) -> Json:
+        params_of(request, NoParams)
+        return {"protocols": self._config.protocols}
+
+    def _check_token(self, token: str | None, code: Code) -> None:
+        given = (token or "").encode()
+        if not any(hmac.compare_digest(given, each.encode()) for each in self._config.tokens or ("",)):
+            raise LspsRefused(code, "token: is not recognized" if token else "token: is required")
+
+    def _max_channel_sat(self, session: Session) -> int:
+        takes_large = session.features.supports(Feature.OPTION_SUPPORT_LARGE_CHANNEL)
+        most_sat = self._config.max_channel_sat
+        return most_sat if takes_large else min(most_sat, LARGE_FUNDING_SAT - 1)
+
+    def _order(self, session: Session, terms: Jit | Prepaid, expires_s: float) -> Order:
+        alias, now_s = self._openings.new_alias(), self._runtime.now()
+        return Order(alias=alias, node_id=session.node_id, terms=terms, created_s=now_s, expires_s=expires_s)
+
+    # LSPS2
+
+    async def _get_menu(self, session: Session, request: Request) -> Json:
+        self._check_token(params_of(request, lsps2.GetInfo).token, Code.LSPS2_UNRECOGNIZED_TOKEN)
+        config = self._config
+        quote = lsps2.Quote(
+            min_fee_msat=str(config.min_fee_msat),
+            proportional=config.fee_ppm,
+            valid_until=time_text(self._runtime.now() + config.valid_s),
+            min_lifetime=config.lifetime_blocks,
+            max_client_to_self_delay=config.max_to_self_delay,
+            min_payment_size_msat=str(config.min_payment_msat),
+            max_payment_size_msat=str(
+                min(config.max_payment_msat, self._max_channel_sat(session) // 2 * SAT)
+            ),
+        )
+        return msgspec.structs.asdict(lsps2.Menu([lsps2.promised(quote, self._key, session.node_id)]))
+
+    async def _buy(self, session: Session, request: Request) -> Json:
+        asked = params_of(request, lsps2.Buy)
+        quote, size = asked.opening_fee_params, asked.payment_size_msat
+        until_s = lsps2.check_quote(quote, self._key, session.node_id, self._runtime.now())
+        if size is not None and (refusal := lsps2.size_refusal(quote, int(size))):
+            raise refusal
+        if not all(map(session.features.supports, (Feature.OPTION_ZEROCONF, Feature.OPTION_SCID_ALIAS))):
+            raise LspsRefused(
+                Code.CLIENT_REJECTED, "a JIT channel needs option_zeroconf and option_scid_alias"
+            )
+        order = self._order(
+            session, Jit(quote, None if size is None else int(size), self._cltv_delta), until_s
+        )
+        self._orders.add(order)
+        return msgspec.structs.asdict(lsps2.Bought(rpc.scid_text(order.alias), self._cltv_delta))
+
+    # LSPS1
+
+    def _options(self, session: Session) -> Json:
+        most_sat = self._max_channel_sat(session)
+        return lsps1.options(
+            min(self._config.min_channel_sat, most_sat), most_sat, self._config.lifetime_blocks
+        )
+
+    async def _get_options(self, session: Session, request: Request) -> Json:
+        params_of(request, NoParams)
+        return self._options(session)
+
+    async def _create_order(self, session: Session, request: Request) -> Json:
+        asked, config = params_of(request, lsps1.CreateOrder), self._config
+        self._check_token(asked.token, Code.LSPS1_UNRECOGNIZED_TOKEN)
+        lsps1.check_order(asked, self._options(session))
+        fee_msat = lsps2.opening_fee_msat(
+            int(asked.lsp_balance_sat) * SAT, config.min_fee_msat, config.fee_ppm
+        )
+        terms = Prepaid(asked, -(-fee_msat // SAT), self._runtime.entropy(32))
+        order = self._order(session, terms, self._runtime.now() + config.valid_s)
+        return self._shown(await self._prepaid.create(order))
+
+    async def _get_order(self, session: Session, request: Request) -> Json:
+        order_id = params_of(request, lsps1.GetOrder).order_id
+        is_hex = len(order_id) == 16 and not order_id.strip("0123456789abcdef")
+        order = self._orders.get(int(order_id, 16)) if is_hex else None
+        if order is None or order.node_id != session.node_id or not isinstance(order.terms, Prepaid):
+            raise LspsRefused(Code.NOT_FOUND, "order_id: you have no such order")
+        return self._shown(order)
+
+    def _shown(self, order: Order) -> Json:
+        assert isinstance(order.terms, Prepaid)
+        asked, fee_sat = msgspec.structs.asdict(order.terms.asked), str(order.terms.fee_sat)
+        del asked["refund_onchain_address"]
+        if order.state is State.PAID:
+            states = "COMPLETED", "PAID"
+        elif order.state is State.OPENED:
+            states = "COMPLETED", "HOLD"
+        elif self._prepaid.is_held(order):
+            states = "CREATED", "HOLD"
+        elif order.state is State.FAILED or self._runtime.now() > order.expires_s:
+            states = "FAILED", "REFUNDED"
+        else:
+            states = "CREATED", "EXPECT_PAYMENT"
+        invoice = {
+            "state": states[1],
+            "expires_at": time_text(order.expires_s),
+            "fee_total_sat": fee_sat,
+            "order_total_sat": fee_sat,
+            "invoice": order.terms.bolt11,
+        }
+        channel = {
+            "funded_at": time_text(order.opened_s),
+            "funding_outpoint": order.funding_outpoint,
+            "expires_at": time_text(order.opened_s + order.lifetime_blocks * BLOCK_S),
+        }
+        return asked | {
+            "order_id": order.order_id,
+            "token": asked["token"] or "",
+            "created_at": time_text(order.created_s),
+            "order_state": states[0],
+            "payment": {"bolt11": invoice},
+            "channel": None if order.channel_id is None else channel,
+        }

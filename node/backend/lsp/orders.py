@@ -1,0 +1,135 @@
+"""The orders of both protocols: stored, bounded, and tied to their channels."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from node.backend.books.events import Events
+from node.backend.chain.wallet.fundings import named
+from node.backend.channels.channels import Channels, Record
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import LSP_ORDERS, LspOrderRow
+from node.payment.lsps.order import Order, State
+from node.payment.lsps.rpc import Code, LspsRefused
+from node.runtime import logs
+from node.runtime.bucket import Bucket
+from node.runtime.config.lsp import LspConfig
+from node.runtime.runtime import Runtime
+from node.wire.ids import NodeId
+
+MAX_PER_CLIENT = 20  # orders without a channel
+NEW_PER_S, NEW_BURST = 100.0, 1_000.0  # over all clients: node ids cost nothing, and each order is a write
+KEPT_S = 600.0  # after its expiry, so that a client can still ask what became of it
+KEPT_WITH_CHANNEL_S = 86_400.0  # after its expiry, and for as long as the channel is there
+
+log = logs.get("lsp")
+
+
+class Orders:
+    def __init__(
+        self, runtime: Runtime, journal: Journal, channels: Channels, events: Events, config: LspConfig
+    ) -> None:
+        self._runtime = runtime
+        self._journal = journal
+        self._channels = channels
+        self._events = events
+        self._config = config
+        self._by_alias: dict[int, Order] = {}
+        self._without_channel = Counter[NodeId]()
+        self._new = Bucket(NEW_BURST, runtime.monotonic())
+        self.unpaid: dict[int, Order] = {}
+        self.earned_msat = Counter(lsps1=0, lsps2=0)  # since the start
+
+    def __iter__(self) -> Iterator[Order]:
+        return iter(list(self._by_alias.values()))
+
+    def get(self, alias: int) -> Order | None:
+        return self._by_alias.get(alias)
+
+    def load(self, store: Store) -> None:
+        stored = (msgpack.decode(row.data, type=Order) for row in LSP_ORDERS.all.read(store))
+        for order in sorted(stored, key=lambda each: (each.created_s, each.alias)):
+            self._enter(order)
+
+    def add(self, order: Order) -> None:
+        """Raises LspsRefused."""
+        if any(o.node_id == order.node_id and o.state is State.FAILED for o in self.unpaid.values()):
+            raise LspsRefused(
+                Code.CLIENT_REJECTED, "a channel was opened for you and not paid for; try tomorrow"
+            )
+        if self._without_channel[order.node_id] >= MAX_PER_CLIENT:
+            raise LspsRefused(Code.CLIENT_REJECTED, f"you have {MAX_PER_CLIENT} open orders; let some expire")
+        if self._without_channel.total() >= self._config.max_orders:
+            raise LspsRefused(Code.CLIENT_REJECTED, "too many orders are open; try again later")
+        if self._new.refill(self._runtime.monotonic(), NEW_PER_S, NEW_BURST) < 1:
+            raise LspsRefused(Code.RATE_LIMITED, "too many orders at once; try again in a second")
+        self._new.level -= 1
+        self.put(order)
+
+    def put(self, order: Order) -> Order:
+        before = self._by_alias.get(order.alias)
+        if before is not None:
+            self._uncount(before)
+            self.earned_msat[order.protocol] += order.paid_msat - before.paid_msat
+        self._enter(order)
+        self._journal.write(LSP_ORDERS.put, *LspOrderRow(order.alias, msgpack.encode(order)))
+        if before is None or before.state is not order.state:
+            peer, state = order.node_id.hex(), order.state.value
+            log.info("lsp_order", order=order.order_id, peer=peer, state=state, failure=order.failure)
+            self._events.tell("lsp_order", order)
+        return order
+
+    def fail(self, order: Order, why: str, height: int) -> Order:
+        return self.put(replace(order, state=State.FAILED, failure=why, failed_height=height))
+
+    def _enter(self, order: Order) -> None:
+        self._by_alias[order.alias] = order
+        if order.channel_id is None:
+            self._without_channel[order.node_id] += 1
+        elif order.is_unpaid:
+            self.unpaid[order.alias] = order
+
+    def _uncount(self, order: Order) -> None:
+        self.unpaid.pop(order.alias, None)
+        if order.channel_id is None:
+            self._without_channel[order.node_id] -= 1
+            if not self._without_channel[order.node_id]:
+                del self._without_channel[order.node_id]
+
+    def channel(self, order: Order) -> Record | None:
+        """Once its funding is signed, and until it is resolved on-chain."""
+        for record in self._channels.of_peer(order.node_id):
+            if record.channel.alias == order.alias and record.channel.local_commit is not None:
+                return record
+        return None
+
+    def current(self, order: Order) -> Order:
+        """As it is now. The channel is what says that it was opened, so no order is opened twice."""
+        order = self._by_alias.get(order.alias, order)
+        if order.channel_id is not None or (record := self.channel(order)) is None:
+            return order
+        channel, funding = record.channel, record.channel.funded.funding
+        opened = replace(
+            order,
+            state=State.OPENED,
+            channel_id=channel.channel_id,
+            funding_outpoint=named((funding.txid, funding.output_index)),
+            capacity_sat=channel.funding_sat,
+            opened_s=self._runtime.now(),
+        )
+        return self.put(opened)
+
+    def prune(self, deleted: Callable[[Order], None]) -> None:
+        now_s = self._runtime.now()
+        for known in self:
+            if now_s < known.expires_s + KEPT_S or known.channel_id in self._channels.by_id:
+                continue
+            order = self.current(known)
+            is_kept = order.channel_id is not None and now_s < order.expires_s + KEPT_WITH_CHANNEL_S
+            if not is_kept and self.channel(order) is None:
+                self._uncount(self._by_alias.pop(order.alias))
+                self._journal.write(LSP_ORDERS.delete, order.alias)
+                deleted(order)

@@ -1,0 +1,135 @@
+"""LSPS1: a hold invoice for each order, settled once the channel is funded, and cancelled if it cannot be."""
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from node.backend.channels.openings import Choices
+from node.backend.link.session import Session
+from node.backend.lsp.orders import Orders
+from node.backend.lsp.supply import Supply
+from node.backend.payments.receiving import Receiving, Sale
+from node.backend.relay.htlcs import Htlcs
+from node.channel.deadlines import CONFIRMATION_BLOCKS
+from node.channel.model import Channel
+from node.errors import ErrorCode, Refused
+from node.payment.lsps.order import Order, Prepaid, State
+from node.runtime import logs
+from node.runtime.config.lsp import LspConfig
+from node.runtime.runtime import Runtime
+from node.wire.ids import NodeId
+
+GONE = frozenset({ErrorCode.INVOICE_NOT_HELD, ErrorCode.HOLD_EXPIRED, ErrorCode.NOT_FOUND})
+
+log = logs.get("lsp")
+
+
+class PrepaidChannels:
+    def __init__(
+        self,
+        runtime: Runtime,
+        session_of: Callable[[NodeId], Session | None],
+        htlcs: Htlcs,
+        receiving: Receiving,
+        orders: Orders,
+        supply: Supply,
+        config: LspConfig,
+    ) -> None:
+        self._runtime = runtime
+        self._session_of = session_of
+        self._htlcs = htlcs
+        self._receiving = receiving
+        self._orders = orders
+        self._supply = supply
+        self._config = config
+        self._by_hash: dict[bytes, int] = {}
+        self._busy: dict[int, None] = {}
+
+    def resume(self) -> None:
+        self._by_hash = {o.terms.payment_hash: o.alias for o in self._orders if isinstance(o.terms, Prepaid)}
+
+    async def create(self, order: Order) -> Order:
+        """With its invoice. The order comes first: it counts against the limits, and has the invoice deleted. Raises Refused."""
+        terms = _terms(order)
+        self._orders.add(order)
+        self._by_hash[terms.payment_hash] = order.alias
+        about = f"Channel of {terms.asked.lsp_balance_sat} sat, LSPS1 order {order.order_id}"
+        sale = Sale.of(terms.preimage, hold=True)
+        row = await self._receiving.invoice(order.fee_msat, about, self._config.valid_s, sale)
+        return self._orders.put(replace(order, terms=replace(terms, bolt11=row.bolt11)))
+
+    def deleted(self, order: Order) -> None:
+        if isinstance(order.terms, Prepaid):
+            del self._by_hash[order.terms.payment_hash]
+            if order.channel_id is None:
+                self._receiving.delete_unpaid(order.terms.payment_hash)
+
+    def is_held(self, order: Order) -> bool:
+        return _terms(order).payment_hash in self._receiving.held()
+
+    def sweep(self) -> None:
+        if not self._by_hash:
+            return
+        held = [self._by_hash[each] for each in self._receiving.held() if each in self._by_hash]
+        # also those whose invoice is held no more: it may have been settled just before we were killed
+        opened = [alias for alias, order in self._orders.unpaid.items() if order.state is State.OPENED]
+        for alias in (*held, *opened):
+            order = self._orders.get(alias)
+            if order is not None and isinstance(order.terms, Prepaid) and alias not in self._busy:
+                self._busy[alias] = None
+                self._runtime.spawn(self._advance(order), "prepaid channel")
+
+    async def _advance(self, order: Order) -> None:
+        try:
+            if self._orders.current(order).state is State.WAITING:
+                await self._open(order)
+            order = self._orders.current(order)
+            if order.state is State.OPENED:
+                await self._settle(order)
+            elif order.state is State.FAILED:
+                await self._receiving.cancel(_terms(order).payment_hash)
+        except Refused as error:  # the next sweep tries again
+            log.debug("lsp_not_settled", order=order.order_id, error=str(error))
+        finally:
+            del self._busy[order.alias]
+
+    async def _open(self, order: Order) -> None:
+        if self._runtime.now() >= order.expires_s:
+            self._orders.fail(order, "the client did not connect in time", self._htlcs.height)
+            return
+        session, asked = self._session_of(order.node_id), _terms(order).asked
+        if session is None:
+            return
+        choices = Choices(allows_zero_conf=True, max_to_self_delay=self._config.max_to_self_delay)
+        objection, announce = partial(self._objection, order), asked.announce_channel
+        try:
+            await self._supply.open(
+                order, session, int(asked.lsp_balance_sat), choices, objection, announce=announce
+            )
+        except Refused as error:
+            log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))
+            if self._session_of(order.node_id) is session and not self._htlcs.resting:  # else on its return
+                self._orders.fail(order, str(error), self._htlcs.height)
+
+    def _objection(self, order: Order, _: Channel) -> str:
+        row = self._receiving.held().get(_terms(order).payment_hash)
+        if row is None or row.is_in_doubt or row.state.stranded_msat:
+            return "the payment is gone"
+        is_late = self._htlcs.late_height + CONFIRMATION_BLOCKS >= (row.state.release_height or 0)
+        return "the payment is about to expire" if is_late else ""
+
+    async def _settle(self, order: Order) -> None:
+        try:
+            await self._receiving.settle(_terms(order).preimage)
+        except Refused as error:
+            if error.error_code not in GONE:
+                raise
+            self._orders.fail(order, "the payment was failed back before it was settled", self._htlcs.height)
+        else:
+            self._orders.put(replace(order, state=State.PAID, paid_msat=order.fee_msat or 0))
+
+
+def _terms(order: Order) -> Prepaid:
+    assert isinstance(order.terms, Prepaid), "only these have an invoice"
+    return order.terms

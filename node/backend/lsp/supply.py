@@ -1,0 +1,79 @@
+"""Opens the channel of an order, and closes it again where it was never paid for."""
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.channels.batch import Batch, Purse, Wants
+from node.backend.channels.channels import Channels
+from node.backend.channels.openings import Choices, Openings
+from node.backend.link.session import Session
+from node.backend.lsp.orders import Orders
+from node.backend.relay.channel_htlcs import INTERNAL
+from node.channel import events as ev
+from node.channel.feerates import for_close
+from node.channel.model import ENDED, Channel, Phase
+from node.errors import Refused
+from node.payment.lsps.order import Order, State
+from node.wire.features import Feature
+
+FORCE_CLOSE_BLOCKS = 144  # for the client of an unpaid channel to agree to its close
+
+
+class Supply:
+    def __init__(
+        self, channels: Channels, openings: Openings, orders: Orders, chain: Callable[[], ChannelsOnChain]
+    ) -> None:
+        self._channels = channels
+        self._openings = openings
+        self._orders = orders
+        self._chain = chain
+
+    async def open(
+        self,
+        order: Order,
+        session: Session,
+        capacity_sat: int,
+        choices: Choices,
+        objection: Callable[[Channel], str],
+        *,
+        announce: bool = False,
+    ) -> None:
+        """`objection`: why not to fund it after all, once the client has said its limits. Raises Refused."""
+        chain = self._chain()
+
+        def fund(wants: Wants) -> None:
+            ((record, _),) = wants
+            if why := objection(record.channel):
+                self._channels.tell(lambda: self._channels.apply_all([record], ev.Abandon(why)))
+            else:
+                chain.fund(wants, Purse())
+
+        async with chain.reserve.promise(capacity_sat):
+            if self._channels.delivery.session_of(order.node_id) is not session:
+                raise Refused("the client has disconnected")
+            anchors = session.features.supports(Feature.OPTION_ANCHORS)
+            await self._openings.open(
+                session,
+                funding_sat=capacity_sat,
+                push_msat=0,
+                feerate_per_kw=chain.commitment_feerate(anchors=anchors),
+                announce=announce,
+                kind=None,
+                batch=Batch(self._channels, 1, fund),
+                choices=replace(choices, alias=order.alias, memo=f"{order.protocol} order {order.order_id}"),
+            )
+
+    def sweep(self) -> None:
+        chain = self._chain()
+        for order in list(self._orders.unpaid.values()):
+            record = self._orders.channel(order) if order.state is State.FAILED else None
+            if record is None or record.channel.phase in ENDED or record.channel.phase is Phase.CLOSING:
+                continue
+            channel = record.channel
+            if chain.height >= order.failed_height + FORCE_CLOSE_BLOCKS and not channel.to_close:
+                self._channels.apply_all([record], ev.ForceClose(INTERNAL, "the opening fee was not paid"))
+            elif channel.closing is None:
+                feerates = for_close(channel, self._channels.policy)
+                self._channels.apply_all([record], ev.Shutdown(INTERNAL, chain.shutdown_script, feerates))

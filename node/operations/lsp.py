@@ -1,0 +1,47 @@
+"""`lnnode lsp`: the channels that wallets have ordered."""
+
+from datetime import UTC, datetime
+from typing import Annotated, Any
+
+import typer
+
+from node.operations.asking import Node, asks
+from node.operations.daily import SHOWN, AsJson, Count, print_json, print_table, shown_sat
+
+app = typer.Typer(no_args_is_help=True)
+
+
+@app.callback()
+def _lsp() -> None:
+    """Show the channels sold to wallets (LSPS1, LSPS2)."""
+
+
+@app.command()
+@asks
+def orders(
+    node: Node,
+    state: Annotated[str, typer.Option(help="Only these: waiting, expired, opened, paid or failed.")] = "",
+    count: Count = SHOWN,
+    as_json: AsJson = False,
+) -> None:
+    """List the orders of wallets, with their channels and fees in sat."""
+    found = node("lsp_orders", state=state)[:count]
+    if as_json:
+        print_json(found)
+        return
+    columns = ("created", "protocol", "client", "state", "capacity", "fee", "paid", "note")
+    print_table(columns, map(_row, reversed(found)), "no orders", aside=("note",))
+
+
+def _row(order: dict[str, Any]) -> tuple[str, ...]:
+    height = order["keep_until_height"]
+    return (
+        datetime.fromtimestamp(order["created_s"], UTC).strftime("%Y-%m-%d %H:%M"),
+        order["protocol"],
+        order["node_id"][:16],
+        order["state"],
+        f"{order['capacity_sat']:,}" if order["capacity_sat"] else "-",
+        shown_sat(order["fee_msat"]) if order["fee_msat"] else "-",
+        shown_sat(order["paid_msat"]),
+        order["failure"] or (f"keep open until block {height}" if height else ""),
+    )
