@@ -22,7 +22,7 @@ class Line:
         self.chain = EmbeddedNode(self.world.now, datadir=self.world.directory)
         self.nodes = {}
 
-    async def start(self, name, **changes):
+    async def start(self, name, *, accept_older=False, **changes):
         backend = BackendConfig(
             data_dir=str(self.world.directory / name),
             alias=name,
@@ -30,7 +30,13 @@ class Line:
             channels=ChannelConfig(minimum_depth=1),
         )
         config = StandaloneConfig(listen="127.0.0.1:0", backend=replace(backend, **changes))
-        node = Standalone(config, self.world.process(name), self.chain.client(""), self.chain.hints())
+        node = Standalone(
+            config,
+            self.world.process(name),
+            self.chain.client(""),
+            self.chain.hints(),
+            accept_older=accept_older,
+        )
         self.nodes[name] = node
         await node.start()
 

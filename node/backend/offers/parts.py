@@ -11,6 +11,7 @@ from node.backend.payments.sending import Sending
 from node.backend.peers.messenger import Messenger
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
+from node.errors import Refused
 from node.payment.bolt12 import invoice, origin
 from node.payment.bolt12.keyring import Keyring
 from node.payment.bolt12.request import InvoiceRequest
@@ -39,6 +40,9 @@ class Parts(NamedTuple):
         issued = self.receiving.blinded_invoice(
             amount_msat, invoice.DEFAULT_EXPIRY_S, origin.encode(asked), hidden=is_hidden
         )
+        if is_hidden and any(path.first_node_id == self.keyring.node_id for path in issued.paths):
+            # else a request for an amount that no channel carries would have us name ourselves
+            raise Refused("no channel peer can take a blinded payment of this amount")
         return issued.payment_hash, invoice.write(
             asked,
             secret=secret,

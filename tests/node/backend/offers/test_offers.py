@@ -293,6 +293,12 @@ def test_a_blinded_offer_does_not_give_its_issuer_away():
             assert await ask_raw(line, to, a_request(wanted)) == []
         assert len(await ask_raw(line, its_path, a_request(hidden))) == 1
 
+        await line["bob"].setfees(htlc_minimum_msat=9_000_000)
+        await line.until(
+            lambda: {each.htlc_minimum_msat for each in line.updates_of("bob", "carol")} == {9_000_000}, 900
+        )
+        assert "cannot receive" in str(await refusal(line["dave"].fetchinvoice(offer=hidden.text)))
+
         await line.start("erin")
         assert (
             await refusal(line["erin"].createoffer(blinded=True))

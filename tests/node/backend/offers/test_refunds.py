@@ -9,6 +9,7 @@ from world_line import elapse, on_a_line
 
 from node.backend.api.commands import READS
 from node.backend.api.spending import SPENDS
+from node.backend.store.sqlite_store import DATABASE
 from node.errors import ErrorCode, Refused
 from node.operations import offers
 from node.payment.bolt12 import pasted
@@ -111,12 +112,15 @@ def test_a_refund_ends_when_disabled_expired_or_restored():
         assert refused.value.error_code is ErrorCode.OFFER_EXPIRED
         await elapse(1)
         assert await states(line) == ["expired", "disabled"]
-
-        in_doubt, node = await line["carol"].createrefund(**COLD_TEA), line.nodes["carol"].backend
-        node.store.commit(node.offers.restored())
-        assert "the refund is disabled" in await claimed(line, "alice", in_doubt)
-        assert (await states(line))[0] == "disabled"
         assert await line["carol"].payments() == []
+
+        forgotten, copy = await line["carol"].createrefund(**COLD_TEA), line.world.directory / "copy"
+        await line["carol"].backup(target=str(copy))
+        assert await claimed(line, "alice", forgotten) is True
+        await line.nodes["carol"].stop()
+        copy.replace(line.world.directory / "carol" / DATABASE)
+        await line.start("carol", accept_older=True)
+        assert ((await states(line))[0], await line["carol"].payments()) == ("disabled", [])
 
     on_a_line(story)
 
