@@ -7,6 +7,7 @@ from msgspec import Struct
 from rich.console import RenderableType
 
 from lnsim.commands.bench import (
+    attribution,
     busy,
     closes,
     crowd,
@@ -120,6 +121,12 @@ BENCHMARKS = {
             "a forward with onion replay protection, over one without",
             onion_replay.run,
             (Goal(("1", "ratio"), at_most=1.03), Goal(("100", "ratio"), at_most=1.03)),
+        ),
+        Benchmark(
+            "attribution",
+            "a forward with route blinding and attribution data supported, over one without",
+            attribution.run,
+            (Goal(("1", "plain"), at_most=1.03), Goal(("100", "plain"), at_most=1.03)),
         ),
         Benchmark(
             "relay",

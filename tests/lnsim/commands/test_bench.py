@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from rich.console import Console
 from typer.testing import CliRunner
 
-from lnsim.commands.bench import onion_replay
+from lnsim.commands.bench import attribution, onion_replay
 from lnsim.commands.bench.command import _show, app
 from lnsim.commands.bench.measure import MIN_ROUNDS, Timed, compare, percentile
 from lnsim.commands.bench.plan import Load, Plan
@@ -120,6 +120,13 @@ def test_forwards_and_what_replay_protection_adds_to_them(plan):
     added = asyncio.run(onion_replay.beside(plan, {"3": figures["3"] | {"fsyncs": 0.05}}))
     assert added["3"].keys() == {"forward_cpu_ms", "added_cpu_ms", "ratio"}
     assert added["3"]["forward_cpu_ms"] == figures["3"]["backend_cpu_ms"]
+
+
+def test_what_attribution_adds_to_a_forward():
+    figures = attribution.beside({"3": {"backend_cpu_ms": 1_000.0}})
+    assert figures.keys() == {"plain_added_ms", "attributed_added_ms", "3"}
+    assert figures["3"].keys() == {"forward_cpu_ms", "plain", "attributed"}
+    assert figures["3"]["attributed"] > 1
 
 
 @pytest.mark.e2e
@@ -249,6 +256,7 @@ def test_every_benchmark_is_tested():
     assert BENCHMARKS.keys() == {
         *KEYS,
         "active",
+        "attribution",
         "channels",
         "crowd",
         "forwards",
