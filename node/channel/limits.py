@@ -163,6 +163,11 @@ def is_underpaid(ch: Channel, policy: Policy) -> bool:
 def exceeds_dust(ch: Channel, htlc: Htlc, local_view: View, policy: Policy) -> bool:
     """Whether a received HTLC takes what we could lose in dust beyond the limit; it is then to be failed."""
     remote_dust = views.dust(ch, local=False)
+    if (
+        local_view.dust_msat == ch.local_view.dust_msat
+        and htlc.amount_msat >= remote_dust.exposed_received_msat
+    ):
+        return False
     remote_view = views.enter(ch.remote_view, htlc, remote_dust, offered=False)
     return local_view.dust_msat > max(
         ch.local_view.dust_msat, policy.max_dust_exposure_msat

@@ -1,11 +1,13 @@
-"""The hashes of the BOLTs, each one call into C."""
+"""The hashes of the BOLTs."""
 
-import hmac
 from hashlib import sha256 as _sha256
 
 import wallycore
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+_BLOCK_SIZE = 64
+_INNER_PAD, _OUTER_PAD = (bytes(byte ^ pad for byte in range(256)) for pad in (0x36, 0x5C))
 
 
 def sha256(data: bytes) -> bytes:
@@ -27,7 +29,11 @@ def hash160(data: bytes) -> bytes:
 
 
 def hmac_sha256(key: bytes, data: bytes) -> bytes:
-    return hmac.digest(key, data, "sha256")
+    """RFC 2104. `hmac.digest` has OpenSSL look the algorithm up at every call, which takes longer than the hashing."""
+    block = (key if len(key) <= _BLOCK_SIZE else sha256(key)).ljust(_BLOCK_SIZE, b"\0")
+    return _sha256(
+        block.translate(_OUTER_PAD) + _sha256(block.translate(_INNER_PAD) + data).digest()
+    ).digest()
 
 
 def hkdf(secret: bytes, info: bytes, length: int = 32) -> bytes:

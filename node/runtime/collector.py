@@ -2,6 +2,9 @@
 
 import gc
 
+# Between two collections. With Python's 700, a batch of HTLCs is looked through several times before it ends.
+YOUNG_OBJECTS = 10_000
+
 
 def spare() -> None:
     """What is there now is there for good: never look through it again. To be called once a process is ready.
@@ -10,3 +13,4 @@ def spare() -> None:
     """
     gc.collect()
     gc.freeze()
+    gc.set_threshold(YOUNG_OBJECTS)

@@ -174,7 +174,9 @@ class _Codec:
         self.whole_stream = issubclass(cls, TlvStream)
 
     def encode(self, value: Any) -> bytes:
-        out = [self.prefix, *(part.encode(value) for part in self.parts)]
+        out = [self.prefix]
+        for part in self.parts:
+            out.append(part.encode(value))  # noqa: PERF401 - a comprehension costs a call, and most have one part
         for number, name, field in self.tlvs:
             item = getattr(value, name)
             if item is not None:

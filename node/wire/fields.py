@@ -187,7 +187,7 @@ def encode_bigsize(value: int) -> bytes:
 
 def decode_bigsize(data: bytes, offset: int) -> tuple[int, int]:
     """The value and the offset after it; MalformedMessage where it is cut or not minimal."""
-    first = take(data, offset, offset + 1)[0]
+    first = data[offset] if offset < len(data) else take(data, offset, offset + 1)[0]
     if first < 0xFD:
         return first, offset + 1
     size = 1 << (first - 0xFC)

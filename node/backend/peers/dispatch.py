@@ -86,6 +86,8 @@ class Dispatcher:
     def _dispatch(self, session: Session, raw: bytes) -> None:
         message = decode(raw)
         match message:
+            case bolt2.ChannelMessage():
+                self._to_channel(session, message.channel_id, message)
             case Unknown():
                 self.custom_messages.receive(session.node_id, message)
             case bolt1.Error():
@@ -101,8 +103,6 @@ class Dispatcher:
                 self._to_channel(session, message.temporary_channel_id, message)
             case ChannelUpdate():
                 self._private_update(session, message, raw)
-            case bolt2.ChannelMessage():
-                self._to_channel(session, message.channel_id, message)
             case _:
                 raise PeerFault(f"{type(message).__name__} is not for a backend")
 

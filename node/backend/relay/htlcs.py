@@ -13,6 +13,7 @@ from node.backend.relay.answers import Answers
 from node.backend.relay.channel_htlcs import ChainView, ChannelHtlcs
 from node.backend.relay.forward_history import EARNED_MSAT, ForwardHistory
 from node.backend.relay.forwards import Forwards
+from node.backend.relay.peeler import Peeler
 from node.backend.relay.replay_log import ReplayLog
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -86,7 +87,7 @@ class Htlcs:
         """
         self._channels = channels
         self._events = books.events
-        self._node_secret = node_secret
+        self._peeler = Peeler(node_secret, _incoming)
         self._lookup = lookup
         self._htlcs = htlcs = ChannelHtlcs(channels, chain)
         self._answers = answers = Answers(htlcs, books.now, node_secret)
@@ -171,7 +172,7 @@ class Htlcs:
         if record.channel.unproven:  # not even an interceptor is asked: it may pay for the preimage
             self._unconfirmed.setdefault(record, []).append((effect, seen))
             return
-        opened = seen or relay.peel(htlc, self._node_secret)
+        opened = seen or self._peeler.peel(record, htlc)
         if isinstance(opened, relay.FailMalformed):
             self._htlcs.answer(
                 htlc.key, ev.FailMalformed(htlc.key.htlc_id, opened.sha256_of_onion, opened.failure_code)

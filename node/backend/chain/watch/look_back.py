@@ -101,7 +101,8 @@ class LookBack:
 
     def is_spent(self, key: Key) -> bool:
         """Whether the watched output has left the UTXO set, and the block that spent it is not found yet."""
-        searches = (*self._active, *self._parked)
+        if not (searches := (*self._active, *self._parked)):  # asked twice for every forward
+            return False
         return any(key in each.spent and key in each.since for each in searches) and self._watches.waits(key)
 
     def add(self, top: BlockId, since: Mapping[Key, int]) -> None:
