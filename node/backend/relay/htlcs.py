@@ -28,10 +28,10 @@ from node.channel.model import (
     Phase,
 )
 from node.payment import relay
-from node.payment.htlc import FailHtlc, HtlcKey
+from node.payment.htlc import FailHtlc, HtlcKey, fail_htlc
 from node.runtime import logs
 from node.wire.bolt2 import ACCOUNTABLE
-from node.wire.bolt4 import TemporaryChannelFailure
+from node.wire.bolt4 import Failure, TemporaryChannelFailure
 from node.wire.ids import ChannelId, NodeId
 
 MAX_WAITING = 1_000  # forwards to peers that are away for a moment: more than that is no moment's work
@@ -63,6 +63,20 @@ class Payer(Protocol):
     def pays_us(self, payment_hash: bytes) -> bool:
         """Whether a payment of ours to ourselves is under way with this hash."""
         ...
+
+
+class Provider(Protocol):
+    """Has a use for some HTLCs that would fail: opens a channel for them, or waits for a wallet."""
+
+    def takes(
+        self,
+        record: Record,
+        effect: fx.HtlcReady,
+        htlc: relay.IncomingHtlc,
+        opened: relay.Opened,
+        failure: Failure,
+    ) -> bool: ...
+    def usable(self, record: Record) -> None: ...
 
 
 # Whoever wants to decide about a forward first; whether it waits for that now.
@@ -102,6 +116,7 @@ class Htlcs:
         # received before our start, until the peer has confirmed that they are still there
         self._unconfirmed: dict[Record, list[tuple[fx.HtlcReady, relay.Opened | None]]] = {}
         self.intercept: Intercept | None = None
+        self.provider: Provider | None = None
         self._is_expected = is_expected
         self._payee = payee
         self._payer = payer
@@ -197,6 +212,10 @@ class Htlcs:
                 self.forwards.begin(htlc, decision)
             case relay.Final():
                 self.payee.part_arrived(htlc, decision)
+            case relay.Fail(_, why) if self.provider and self.provider.takes(
+                record, effect, htlc, opened, why
+            ):
+                pass
             case relay.Fail(_, TemporaryChannelFailure()) if self._can_wait(opened, htlc.key.channel_id):
                 self._waiting[htlc.key] = (record, effect, opened)
             case relay.Fail(reason, failure):
@@ -221,6 +240,11 @@ class Htlcs:
             opened = replace(opened, payload=replace(opened.payload, short_channel_id=alias))
         return self.replay_log.screen(htlc, opened, self.height)
 
+    def refuse(self, htlc: relay.IncomingHtlc, opened: relay.Opened, failure: Failure) -> None:
+        """Fail a forward that the provider took."""
+        self._history.refused(htlc, opened.payload, failure)
+        self.fail(fail_htlc(htlc.key, opened.shared_secret, failure))
+
     def _can_wait(self, opened: relay.Opened, came_by: ChannelId) -> bool:
         """Whether the next peer lost its session a moment ago. To fail at once would have the payer avoid us for long."""
         scid = opened.payload.short_channel_id
@@ -238,6 +262,8 @@ class Htlcs:
         """A peer is back: what waited for it, or for another, is decided anew."""
         self._decide_confirmed(record)
         self._decide_waiting()
+        if self.provider is not None:
+            self.provider.usable(record)
 
     def sweep(self) -> None:
         """Now and then: a peer that did not come back is waited for no longer."""

@@ -42,7 +42,7 @@ class LspsRefused(Refused):
     def __init__(self, rpc_code: Code, message: str, **data: object) -> None:
         super().__init__(message)
         self.rpc_code = rpc_code
-        self.data = {"message": message, **data}
+        self.data = data
 
 
 class Request(Struct, frozen=True):
@@ -108,7 +108,9 @@ def result(request_id: str | int, value: Json) -> bytes:
 
 
 def error(request_id: str | int | None, refusal: LspsRefused) -> bytes:
-    said = {"code": int(refusal.rpc_code), "message": str(refusal), "data": refusal.data}
+    said: Json = {"code": int(refusal.rpc_code), "message": str(refusal)}
+    if refusal.data:  # only where it says more: LDK cannot read an error whose data is an object
+        said["data"] = {"message": str(refusal), **refusal.data}
     return msgspec.json.encode({"jsonrpc": "2.0", "id": request_id, "error": said})
 
 

@@ -1,0 +1,172 @@
+"""LSPS2: Bob opens a channel to Carol when Alice first pays her."""
+
+import asyncio
+
+import pytest
+from lsp_line import AMOUNT_MSAT, FEE_MSAT, with_an_lsp
+from msgspec.structs import replace
+from wallets import rpc
+from world_line import elapse
+
+from node.backend import metrics
+from node.backend.api.given import short_channel_id
+from node.backend.lsp import jit
+from node.backend.lsp.supply import FORCE_CLOSE_BLOCKS
+from node.backend.payments.receiving import Sale
+from node.backend.store.tables import LspPurchaseRow
+from node.errors import Refused
+from node.payment.invoice_fields import HintHop
+
+
+async def bought(line, amount_msat, size_msat, *, agreed_msat=10**7, cltv_delta=80):
+    """An invoice of Carol's for an order of another size, or of none."""
+    (quote,) = (await line.call("lsps2.get_info"))["opening_fee_params_menu"]
+    size = None if size_msat is None else str(size_msat)
+    order = await line.call("lsps2.buy", opening_fee_params=quote, payment_size_msat=size)
+    hint = HintHop(line.id("bob"), short_channel_id(order["jit_channel_scid"], ""), 0, 0, cltv_delta)
+    carol = line.nodes["carol"].backend
+    row = await carol.receiving.invoice(amount_msat, "", 3_600, Sale(), route_hints=((hint,),))
+    carol.lsp.purchases.add(LspPurchaseRow(row.payment_hash, line.id("bob"), agreed_msat, 1 << 40))
+    return {"bolt11": row.bolt11}
+
+
+async def is_paid(line, invoice):
+    return (await line.paying(invoice, timeout_s=1))["status"] == "settled"
+
+
+async def never_claim(line, name):
+    invoice = await line.jit_invoice(name)
+    await line[name].cancel(payment_hash=invoice["payment_hash"])
+    assert not await is_paid(line, invoice)
+    return invoice
+
+
+@with_an_lsp()
+async def test_the_first_payment_opens_the_channel_and_pays_for_it(line):
+    invoice = await line.jit_invoice()
+    assert (invoice["fee_msat"], await line.states(), await line.sold()) == (FEE_MSAT, ["waiting"], [])
+    assert await is_paid(line, invoice)
+    received = await line["carol"].received(payment_hash=invoice["payment_hash"])
+    assert received["received_msat"] == AMOUNT_MSAT - FEE_MSAT
+    (channel,), (forward,) = await line.sold(), await line["bob"].forwards()
+    assert (channel["capacity_sat"], channel["depth"], channel["announce"]) == (600_000, 0, False)
+    assert (forward["fee_msat"], forward["out_channel"]) == (FEE_MSAT, channel["alias"])
+
+    assert await is_paid(line, await line["carol"].invoice(amount_msat=5_000_000))
+    assert (await line["bob"].forwards())[0]["fee_msat"] == 2_000  # the routing fee
+    line.chain.mine(1)
+    await line.until(lambda: line.nodes["bob"].backend.chain.height == line.chain.chain.height)
+    await line.restart("bob", **line.settings)
+    (order,) = await line["bob"].lsp_orders(state="paid", node_id=line.id("carol").hex())
+    assert (order["paid_msat"], order["channel_id"]) == (FEE_MSAT, channel["channel_id"])
+    assert order["keep_until_height"] == line.chain.chain.height + 4_032
+
+
+@with_an_lsp()
+async def test_the_parts_of_a_payment_open_one_channel_and_share_the_fee(line):
+    await line.start("dave")
+    await line.connect("dave", "bob")
+    for _ in range(2):
+        await line["dave"].open(node_id=line.id("bob").hex(), funding_sat=200_000, announce=False)
+    line.chain.mine(1)
+    records = line.nodes["dave"].backend.channels.by_id.values()
+    await line.until(lambda: all(each.channel.is_usable for each in records))
+    paid = await line["dave"].pay(bolt11=(await line.jit_invoice())["bolt11"])
+    fees = [each["fee_msat"] for each in await line["bob"].forwards()]
+    assert (paid["status"], len(await line.sold()), await line.states()) == ("settled", 1, ["paid"])
+    assert (len(fees) > 1, all(fees), sum(fees)) == (True, True, FEE_MSAT)
+    (earned,) = (
+        each for each in metrics.gather(line.nodes["bob"].backend) if each.name == "lnnode_lsp_fee_msat"
+    )
+    assert {each.labels["protocol"]: each.value for each in earned.samples} == {"lsps1": 0, "lsps2": FEE_MSAT}
+
+
+@with_an_lsp()
+async def test_an_order_without_an_amount_takes_its_fee_of_what_comes(line):
+    assert not await is_paid(line, await bought(line, 9_999_999, None))
+    assert (await line.failures(), await line.sold()) == (["unknown_next_peer"], [])
+    assert await is_paid(line, await bought(line, 20_000_000, None))
+    (order,) = await line["bob"].lsp_orders(state="paid")
+    assert (order["paid_msat"], order["capacity_sat"]) == (2_000_000, 100_000)
+
+
+@with_an_lsp()
+async def test_what_does_not_fit_its_order_opens_nothing(line):
+    began_s = line.world.now()
+    assert not await is_paid(line, await bought(line, AMOUNT_MSAT - 1, AMOUNT_MSAT))
+    assert jit.PARTS_S <= line.world.now() - began_s < jit.PARTS_S + 5
+    assert not await is_paid(line, await bought(line, 2 * AMOUNT_MSAT + 1, AMOUNT_MSAT))
+    assert not await is_paid(line, await bought(line, AMOUNT_MSAT, AMOUNT_MSAT, cltv_delta=40))
+    assert (await line.failures())[:3] == [
+        "temporary_channel_failure",
+        "unknown_next_peer",
+        "incorrect_cltv_expiry",
+    ]
+    assert await line.sold() == []
+
+
+@with_an_lsp()
+async def test_a_client_that_refuses_or_could_not_take_the_payment_costs_nothing(line):
+    await line.wallet("dave", max_htlc_value_in_flight_msat=AMOUNT_MSAT // 2)
+    assert not await is_paid(line, await line.jit_invoice("dave"))
+    invoice = await line.jit_invoice()
+    channels = line.nodes["carol"].backend.channels
+    channels.policy = replace(channels.policy, max_funding_sat=100_000)
+    assert not await is_paid(line, invoice)
+    assert await line.failures() == ["temporary_channel_failure", "unknown_next_peer"]
+    assert rpc(line.chain, "getrawmempool") == []
+
+
+@with_an_lsp()
+async def test_a_payment_waits_for_a_client_that_is_offline_also_across_a_restart(line):
+    invoice = await line.jit_invoice()
+    await line.leave("carol")
+    paying = line.paying(invoice)
+    await line.until(lambda: len(line.lsp.jit) == 1)
+    await line.restart("bob", **line.settings)
+    await line.connect("alice", "bob")
+    await line.wallet("carol")
+    assert (await paying)["status"] == "settled"
+
+
+@with_an_lsp()
+async def test_two_invoices_of_one_client_are_paid_one_after_the_other(line):
+    invoices = [await line.jit_invoice() for _ in range(2)]
+    paid = await asyncio.gather(*map(line.paying, invoices))
+    assert [each["status"] for each in paid] == ["settled"] * 2
+    assert await line.states() == ["paid"] * 2
+
+
+@with_an_lsp(valid_s=60, max_unpaid_channels=2)
+async def test_clients_that_never_claim_get_few_channels_and_cannot_use_them(line):
+    for name in ("dave", "erin"):
+        await line.wallet(name)
+    invoice = await never_claim(line, "carol")
+    assert not await is_paid(line, invoice)  # repeated
+    await never_claim(line, "carol")
+    assert not await is_paid(line, await line["carol"].invoice(amount_msat=5_000_000))
+    assert len(await line.sold()) == 1
+    for name in ("dave", "erin"):
+        await never_claim(line, name)
+    assert len(await line.sold()) == 2
+
+    (with_dave,) = line.nodes["bob"].backend.channels.of_peer(line.id("dave"))
+    await line.leave("dave")
+    await elapse(60)
+    assert [each["phase"] for each in await line.sold()] == ["closing", "shutting_down"]
+    assert any("max_unpaid_channels" in each["text"] for each in await line["bob"].alarms())
+    with pytest.raises(Refused, match="code 1: a channel was opened for you and not paid for"):
+        await line.jit_invoice()
+    line.chain.mine(FORCE_CLOSE_BLOCKS)
+    await line.until(lambda: with_dave.channel.failure == "the opening fee was not paid")
+
+
+@with_an_lsp()
+async def test_a_wallet_takes_no_payment_that_is_short_by_more_than_it_agreed_to(line):
+    assert not await is_paid(line, await bought(line, AMOUNT_MSAT, AMOUNT_MSAT, agreed_msat=FEE_MSAT - 1))
+    assert await line.states() == ["opened"]
+    bob = line.id("bob").hex()
+    with pytest.raises(Refused, match="max_fee_msat: is 1000, and the LSP asks for 3000000"):
+        await line["carol"].lsp_invoice(node_id=bob, amount_msat=AMOUNT_MSAT, max_fee_msat=1_000)
+    with pytest.raises(Refused, match="zero_conf_peers"):
+        await line.jit_invoice("alice")

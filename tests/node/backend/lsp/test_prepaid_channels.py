@@ -1,0 +1,87 @@
+"""LSPS1: Carol orders a channel of Bob, and Alice pays its invoice."""
+
+from lsp_line import with_an_lsp
+from msgspec.structs import replace
+from world_line import elapse
+
+ORDER = {
+    "lsp_balance_sat": "500000",
+    "client_balance_sat": "0",
+    "required_channel_confirmations": 0,
+    "funding_confirms_within_blocks": 6,
+    "channel_expiry_blocks": 144,
+    "announce_channel": False,
+}
+
+
+async def ordered(line, **changes):
+    order = await line.call("lsps1.create_order", **ORDER | changes)
+    return order, {"bolt11": order["payment"]["bolt11"]["invoice"]}
+
+
+async def states(line, order):
+    now = await line.call("lsps1.get_order", order_id=order["order_id"])
+    return now["order_state"], now["payment"]["bolt11"]["state"]
+
+
+@with_an_lsp()
+async def test_the_payment_is_held_until_the_client_is_back_and_its_channel_is_funded(line):
+    order, invoice = await ordered(line, token=None)
+    assert order.items() >= (ORDER | {"token": "", "channel": None}).items()
+    assert order["payment"]["bolt11"]["order_total_sat"] == "5000"
+    assert await states(line, order) == ("CREATED", "EXPECT_PAYMENT")
+    await line.leave("carol")
+    paying = line.paying(invoice)
+    await line.until(line.nodes["bob"].backend.receiving.held)
+    await line.restart("bob", **line.settings)
+    await line.connect("alice", "bob")
+    await elapse(5)
+    assert not paying.done()
+
+    await line.wallet("carol")
+    assert (await paying)["status"] == "settled"
+    assert await states(line, order) == ("COMPLETED", "PAID")
+    (channel,), shown = await line.sold(), await line.call("lsps1.get_order", order_id=order["order_id"])
+    assert (channel["capacity_sat"], channel["usable"]) == (500_000, True)
+    assert shown["channel"]["funding_outpoint"].startswith(channel["funding_txid"])
+    assert (await line.call("lsps1.get_order", "alice", order_id=order["order_id"]))["code"] == 101
+
+
+@with_an_lsp()
+async def test_a_channel_that_the_client_refuses_is_refunded(line):
+    channels = line.nodes["carol"].backend.channels
+    channels.policy = replace(channels.policy, max_funding_sat=100_000)
+    order, invoice = await ordered(line)
+    assert (await line.paying(invoice))["status"] == "failed"
+    assert (await states(line, order), await line.sold()) == (("FAILED", "REFUNDED"), [])
+
+
+@with_an_lsp(valid_s=20)
+async def test_a_client_that_stays_away_is_refunded_and_leaves_no_rows(line):
+    (_, invoice), _ = await ordered(line), await ordered(line)
+    await line.leave("carol")
+    assert (await line.paying(invoice, timeout_s=1))["status"] == "failed"
+    assert await line.states() == ["expired", "failed"]
+    await elapse(7)
+    assert (await line.states(), await line["bob"].invoices()) == ([], [])
+
+
+@with_an_lsp()
+async def test_an_order_outside_the_options_names_the_one_it_breaks(line):
+    options = await line.call("lsps1.get_info")
+    for changes, code, named in (
+        ({"lsp_balance_sat": "99999"}, 100, "min_initial_lsp_balance_sat"),
+        ({"lsp_balance_sat": "10000001"}, 100, "max_initial_lsp_balance_sat"),
+        ({"client_balance_sat": "1"}, 100, "max_initial_client_balance_sat"),
+        ({"funding_confirms_within_blocks": 5}, 100, "min_funding_confirms_within_blocks"),
+        ({"channel_expiry_blocks": 4_033}, 100, "max_channel_expiry_blocks"),
+        ({"announce_channel": "yes"}, -32_602, "announce_channel"),
+        ({"token": "coupon"}, 102, None),
+    ):
+        error = await line.call("lsps1.create_order", **ORDER | changes)
+        assert (error["code"], error.get("data", {}).get("property"), named in options) == (
+            code,
+            named,
+            code == 100,
+        )
+    assert await line.states() == []

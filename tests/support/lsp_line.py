@@ -1,0 +1,98 @@
+"""Alice pays wallets through Bob, an LSP, in world mode."""
+
+import asyncio
+
+import msgspec
+from world_line import Line
+
+from lnsim.stages.world.loop import run
+from node.payment.lsps.rpc import MESSAGE_TYPE
+from node.runtime.config.lsp import LspConfig
+from node.runtime.config.model import ChannelConfig
+
+AMOUNT_MSAT, FEE_MSAT = 300_000_000, 3_000_000
+
+
+class LspLine(Line):
+    async def build(self, **settings):
+        self.settings = {"lsp": LspConfig(**{"lsps1": True, "lsps2": True} | settings)}
+        await self.start("alice")
+        await self.start("bob", **self.settings)
+        await self.connect("alice", "bob")
+        await self["alice"].open(node_id=self.id("bob").hex(), funding_sat=5_000_000)
+        self.chain.mine(6)
+        await self.until(lambda: len(self.updates_of("bob", "alice")) == 1)
+        await self.wallet("carol")
+
+    async def wallet(self, name, **channels):
+        """It trusts Bob, and connects only when it is told to."""
+        config = ChannelConfig(
+            **{"zero_conf_peers": (self.id("bob").hex(),), "to_self_delay": 200} | channels
+        )
+        await self.start(name, channels=config, reconnect=False)
+        await self.connect(name, "bob")
+
+    async def leave(self, name):
+        await self.nodes.pop(name).stop()
+
+    @property
+    def lsp(self):
+        return self.nodes["bob"].backend.lsp
+
+    async def jit_invoice(self, name="carol", amount_msat=AMOUNT_MSAT, **more):
+        bob = self.id("bob").hex()
+        return await self[name].lsp_invoice(node_id=bob, amount_msat=amount_msat, max_fee_msat=10**7, **more)
+
+    async def sold(self):
+        """Bob's channels with wallets."""
+        return [each for each in await self["bob"].channels() if each["is_opener"]]
+
+    async def states(self):
+        return [each["state"] for each in await self["bob"].lsp_orders()]
+
+    async def failures(self):
+        """Of Bob's forwards, the oldest first."""
+        return [each["reason"] for each in reversed(await self["bob"].forwards(failed=True))]
+
+    async def say(self, payloads, name="carol", answers=1):
+        """Bob's answers to these bytes."""
+        heard, handlers = [], self.nodes[name].backend.switchboard.custom_messages.handlers
+        usual, handlers[MESSAGE_TYPE] = handlers[MESSAGE_TYPE], lambda _, payload: heard.append(payload)
+        for payload in payloads:
+            await self[name].sendmessage(
+                node_id=self.id("bob").hex(), message_type=MESSAGE_TYPE, data=payload.hex()
+            )
+        await self.until(lambda: len(heard) >= answers)
+        handlers[MESSAGE_TYPE] = usual
+        return list(map(msgspec.json.decode, heard))
+
+    async def call(self, method, name="carol", **params):
+        """Its result, or its error."""
+        (answer,) = await self.say([request(method, params)], name)
+        assert (answer["jsonrpc"], answer["id"]) == ("2.0", "an id")
+        return answer.get("result") or answer["error"]
+
+    def paying(self, invoice, **options):
+        return asyncio.ensure_future(self["alice"].pay(bolt11=invoice["bolt11"], **options))
+
+
+def request(method, params):
+    return msgspec.json.encode({"jsonrpc": "2.0", "id": "an id", "method": method, "params": params})
+
+
+def with_an_lsp(**settings):
+    """Makes a test of a story about an `LspLine`."""
+
+    def decorate(story):
+        async def told():
+            line = LspLine()
+            await line.build(**settings)
+            await story(line)
+            await line.stop()
+
+        def test():
+            run(told())
+
+        return test
+
+    return decorate
