@@ -199,7 +199,8 @@ def prior(share: Floats) -> Floats:
     """The chance that a channel of which nothing is known has more than this share of its capacity on one side."""
     centred = np.minimum(np.maximum(2 * share - 1, -1.0), 1.0)
     square = centred * centred
-    return (1 - STUCK_SHARE) / 2 * (1 - centred * (UNIFORM_SHARE + (1 - UNIFORM_SHARE) * square * square))
+    above: Floats = (1 - centred * (UNIFORM_SHARE + (1 - UNIFORM_SHARE) * square * square)) / 2
+    return (1 - STUCK_SHARE) * above
 
 
 def _weight(age_s: float) -> float:

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from copy import copy
+from itertools import islice
 from typing import NamedTuple
 
 import numpy as np
@@ -19,6 +20,7 @@ ATTEMPT_MSAT, ATTEMPT_SHARE = 50_000, 0.0005  # what a failed attempt costs us
 PROMPT_HOLD_S = 1.0  # any node may hold an HTLC so long
 HOLD_PER_ATTEMPT_S = 10.0  # so much longer is as bad as a failed attempt
 HINT_CAPACITY = 10  # times what we ask of it: a route hint does not tell its channel's size
+MAX_BUSY = 1_000  # channels with HTLCs of other payments that a search considers, the most recently used
 STEP_US = 100  # what a few dozen calls of numpy take, however small the arrays
 
 Channel = tuple[int, int]  # short_channel_id, direction
@@ -147,10 +149,10 @@ class Search:
             is_last = topology.target == index[self._destination]
             self._usable &= ~is_last | (topology.source == index.get(last_hop, -1))
 
-    def limit(self, limits_msat: Mapping[Channel, int], busy_msat: Mapping[Channel, int]) -> Work[None]:
+    def limit(self, limits_msat: Mapping[Channel, int], busy_msat: dict[Channel, int]) -> Work[None]:
         """What channels may carry of this payment at most, and what HTLCs of any of ours hold in them."""
         self._limits_msat, self._busy_msat = limits_msat, busy_msat
-        for channel in (*limits_msat, *busy_msat):
+        for channel in (*limits_msat, *islice(reversed(busy_msat), MAX_BUSY)):
             self._note(channel)
             yield 5
 
@@ -193,7 +195,9 @@ class Search:
             online = 1.0 if step.node_id == self._destination else liquidity.online(step.node_id, self._now_s)
             columns.append((row, capacity_msat, held_msat, online))
         rows, capacities, held, onlines = np.array(columns, np.float64).reshape(-1, 4).T[..., None]
-        return liquidity.chances(rows.astype(np.int64), capacities, held, amounts_msat, self._now_s) * onlines
+        chances = liquidity.chances(rows.astype(np.int64), capacities, held, amounts_msat, self._now_s)
+        chances *= onlines
+        return chances
 
     def best(
         self, amount_msat: int, profile: Profile, starts: Sequence[Step], banned: Collection[int]

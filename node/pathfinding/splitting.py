@@ -18,9 +18,10 @@ from node.pathfinding.work import Work
 UNITS = 128  # of the amount, in which it is divided
 SHIFTS = (2, 8, 24, UNITS)  # units that one move takes from one path to another, as far as there are any
 MAX_MOVES = 16
+MIN_GAIN = 0.002  # of a move, as a share of the expected cost
 BATCH = 40_000  # divisions times channels, which are rated in about a millisecond
 
-PLACE_ATTEMPTS = 8.0  # what all places that are left cost together, in attempts
+PLACE_ATTEMPTS = 12.0  # what all places that are left cost together, in attempts
 COMPLETION_ATTEMPTS = 1.0  # for each factor of e by which it is less likely that all parts arrive
 IMPOSSIBLE = -50.0  # as the logarithm of a chance
 BREACH = 100.0  # added to a rating for each limit that is broken, so that the search can find its way out
@@ -62,7 +63,7 @@ class Splitter:
                 loaded = loads + shift[:, None] * (self._uses[taker] - self._uses[giver])
                 ratings = self._rate(moved, loaded)
                 at = int(ratings.argmin())
-                if ratings[at] < rating - 0.002:
+                if ratings[at] < rating - MIN_GAIN:
                     rating, best = float(ratings[at]), (moved[at], loaded[at])
                 yield STEP_US + len(shift) * len(self._steps) // 40
             if best is None:

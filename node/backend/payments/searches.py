@@ -22,10 +22,6 @@ class Searches:
         self._runtime = runtime
         self._queue: deque[Work[None]] = deque()
 
-    @property
-    def is_busy(self) -> bool:
-        return bool(self._queue)
-
     def submit(self, work: Work[None]) -> None:
         """Begins at once if no other is under way, and on a small graph ends before this returns."""
         self._queue.append(work)

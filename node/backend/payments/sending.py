@@ -139,6 +139,7 @@ class Sending:
         self._store: Store
         # searches that found nothing while a channel of ours had no slot: tried again once one is free
         self._waiting: deque[tuple[Outgoing, send.FindRoutes]] = deque()
+        self._is_retrying = False
         self.history = PairHistory()
         self.searches = Searches(runtime)
         self.resting = False  # the backend stops: payments that run go on in its next life
@@ -500,15 +501,22 @@ class Sending:
                 assert_never(effect)
 
     def _find_again(self) -> None:
+        if self._waiting and not self._is_retrying:
+            self._is_retrying = True
+            self.searches.submit(self._retry_waiting())
+
+    def _retry_waiting(self) -> Work[None]:
         """A slot that came free is for whoever waits longest; who finds none still ends this round."""
-        for _ in range(len(self._waiting)):
-            if not any(self._pathfinder.free_slots()):
-                return
-            outgoing, request = self._waiting.popleft()
-            if _wants_routes(outgoing.payment):
-                self._find(outgoing, request)
-                if self.searches.is_busy or (self._waiting and self._waiting[-1][0] is outgoing):
+        try:
+            for _ in range(len(self._waiting)):
+                if not any(self._pathfinder.free_slots()):
                     return
+                outgoing, request = self._waiting.popleft()
+                yield from self._search(outgoing, request)
+                if self._waiting and self._waiting[-1][0] is outgoing:
+                    return
+        finally:
+            self._is_retrying = False
 
     def _find(self, outgoing: Outgoing, request: send.FindRoutes) -> None:
         self.searches.submit(self._search(outgoing, request))

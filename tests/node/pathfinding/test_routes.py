@@ -13,8 +13,17 @@ from lnsim.scenario.graph_generator import REGTEST, generate
 from node.gossip import raw as gossip
 from node.gossip.graph import ChannelAdded, ChannelRemoved, ChannelUpdated, Graph
 from node.pathfinding.liquidity import HALF_LIFE_S, Liquidity
-from node.pathfinding.routes import Hop, LocalChannel, Request, fee_msat, find_routes
+from node.pathfinding.routes import (
+    MAX_FIRST_HOPS,
+    Hop,
+    LocalChannel,
+    Request,
+    fee_msat,
+    find_routes,
+    finding_routes,
+)
 from node.pathfinding.topology import REBUILD_INTERVAL_S, Topology
+from node.pathfinding.work import finish
 from node.payment.invoice_fields import HintHop
 
 
@@ -344,3 +353,52 @@ def test_every_route_can_be_walked_forward(rng: random.Random, amount_msat, max_
             used[key] = used.get(key, 0) + hop.amount_msat
     assert all(amount <= channels[scid - 1].spendable_msat for scid, amount in spent.items())
     assert all(amount <= GENERATED.channels[scid].capacity_sat * 1000 for (scid, _), amount in used.items())
+
+
+def test_a_rebuild_in_slices_misses_nothing_and_disturbs_no_search(diamond):
+    topology, scids = Topology(diamond.graph), diamond.scids
+    request = diamond.request("C", 4_999_999, "B", "D")
+    before = diamond.find(request)
+    search = finding_routes(topology, Liquidity(), request, NOW_S)
+    next(search)
+    for name in "UVWXYZ":
+        topology.apply(ChannelAdded(diamond.graph.channels[diamond.join("B", name)].announcement, 5))
+    rebuild = topology.refreshing(NOW_S)
+    next(rebuild)
+    topology.apply(ChannelUpdated(diamond.terms("D", "C", timestamp=9, base_msat=70_000)))
+    assert not topology.edges_of(scids["BZ"])
+    finish(rebuild)
+    assert topology.edges_of(scids["BZ"])
+    assert topology.base_msat[list(topology.edges_of(scids["DC"]))].max() == 70_000
+    assert finish(search) == before
+
+
+def test_no_step_of_a_search_grows_with_the_number_of_our_channels(diamond):
+    request = diamond.request("C", 4_999_999, "B")
+    others = (LocalChannel(diamond.pen.node("D"), alias, alias) for alias in range(1, 5 * MAX_FIRST_HOPS))
+    many = replace(request, channels=(*others, *request.channels))
+    assert diamond.find(many) == diamond.find(request)
+    assert max(finding_routes(Topology(diamond.graph), Liquidity(), many, NOW_S)) <= 2 * MAX_FIRST_HOPS
+
+
+def test_parts_in_flight_count_against_a_channel(diamond):
+    diamond.terms("B", "C", timestamp=2, base_msat=0, ppm=0, maximum_msat=10**10)
+    diamond.terms("D", "C", timestamp=2, base_msat=0, ppm=100, maximum_msat=10**10)
+    request = diamond.request("C", 6 * 10**9, "B", "D")
+    (first,) = diamond.find(request)
+    assert not passes_d((first,), diamond)
+    assert passes_d(diamond.find(replace(request, pending=(first,))), diamond)
+    channel = first[1].short_channel_id, int(first[0].node_id > first[1].node_id)
+    assert passes_d(diamond.find(replace(request, busy_msat={channel: 6 * 10**9})), diamond)
+
+
+def test_parts_follow_the_sizes_of_channels(net):
+    """No two halves fit."""
+    for name, capacity_sat in (("B", 700_000), ("D", 400_000)):
+        net.join("A", name)
+        net.join(name, "C", capacity_sat=capacity_sat)
+        net.terms(name, "C", maximum_msat=capacity_sat * 1000)
+    routes = net.find(net.request("C", 10**9, "B", "D", max_parts=2))
+    smaller, larger = sorted(route[-1].amount_msat for route in routes)
+    assert smaller + larger == 10**9
+    assert smaller <= 400_000_000 < larger <= 700_000_000

@@ -40,8 +40,8 @@ class Network:
         numbers, ends = np.unique(rows[:, :2], return_inverse=True)
         ends = ends.reshape(-1, 2)
         is_turned = ends[:, 0] > ends[:, 1]
-        terms = rows[:, 3:].reshape(-1, 2, len(TERM_LIMITS))
-        terms = np.where(is_turned[:, None, None], terms[:, ::-1], terms).reshape(-1, len(TERM_LIMITS))
+        sides = rows[:, 3:].reshape(-1, 2, len(TERM_LIMITS))
+        terms = np.where(is_turned[:, None, None], sides[:, ::-1], sides).reshape(-1, len(TERM_LIMITS))
         ends.sort(axis=1)
         self.nodes, self.channels = len(numbers), len(rows)
         self.source, self.target = ends.ravel(), ends[:, ::-1].ravel()

@@ -77,3 +77,14 @@ async def test_a_payment_that_is_cancelled_during_its_search_sends_nothing():
     node.sending.cancel(sha256((1).to_bytes(32, "big")), None)
     await node.runtime.task
     assert ((await running)[1].reason, node.channel.offers) == ("cancelled", [])
+
+
+async def test_all_free_slots_are_filled_however_long_searches_take():
+    node = Node(slots=0)
+    payments = [await node.pay(number) for number in range(4)]
+    node.channel.slots, node.channel.search_us = 3, SLICE_US
+    node.journal.commit()
+    await node.runtime.task
+    assert len(node.channel.offers) == 3
+    for payment in payments:
+        payment.cancel()

@@ -1,0 +1,257 @@
+"""The paths of one request, and the amount for each.
+
+A search runs backwards from the payee over all edges at once, at the amount to be delivered; the path it proposes is
+then walked with exact amounts, since fees compound. An edge that turns out too small is taken out and the search
+repeated, which is rare. Where the best route for the whole amount is unlikely to succeed, searches for halves, quarters
+and eighths collect more paths, and `splitting` divides the amount among them.
+"""
+
+from collections.abc import Collection, Sequence
+from itertools import pairwise
+from math import inf
+
+import numpy as np
+
+from node.pathfinding import splitting
+from node.pathfinding.request import MAX_EXPIRY_DELTA, Hop, LocalChannel, Request, Route, fee_msat
+from node.pathfinding.search import (
+    LOWEST_FEE,
+    MAX_HOPS,
+    SHORTEST_EXPIRY,
+    STEP_US,
+    Profile,
+    Search,
+    Step,
+    attempt_msat,
+    profiles,
+)
+from node.pathfinding.splitting import UNITS
+from node.pathfinding.topology import Floats
+from node.pathfinding.work import Work
+
+MAX_PARTS = 64
+MIN_PART_MSAT = 10_000  # below, a part's fees and slots cost more than it carries
+MAX_SEARCHES = 96  # for one request, all parts together: some 0.3 s
+SPLITS = (2, 4, 8)  # the amount is divided by each in turn, while more parts could still be cheaper
+LOCAL_RESERVE = 50  # one part in so many of a channel's balance is left for the fees of the next nodes
+
+Path = tuple[Step, ...]  # the first is a channel of ours
+Plan = list[tuple[Path, int]]  # with the msat that each delivers
+
+
+class Planner:
+    """One request at work: what its parts so far have used up of balances."""
+
+    def __init__(self, search: Search, request: Request, channels: Sequence[LocalChannel]) -> None:
+        self._search, self._request = search, request
+        self._channels = {c.short_channel_id: c for c in channels}
+        self._spendable = {c.short_channel_id: c.spendable_msat for c in channels}
+        self._attempt_msat = attempt_msat(request.amount_msat, request.time_preference)
+        self._max_parts = min(request.max_parts, MAX_PARTS)
+        self._searches = 0
+
+    def plan(self) -> Work[Plan]:
+        """The whole amount on one path, or the best division of it; empty where there is none."""
+        request = self._request
+        whole = yield from self._find(request.amount_msat, request.max_fee_msat)
+        best: Plan = [] if whole is None else [(whole, request.amount_msat)]
+        if self._max_parts <= 1 or (best and request.by_fee_alone):
+            return best
+        least = inf if whole is None else self._attempts(whole)
+        paths = [path for path, _ in best]
+        for count in SPLITS:
+            if least <= splitting.least_attempts(min(count, self._max_parts), self._max_parts):
+                break
+            pieces = yield from self._pieces(count, shares_fee=False)
+            if self._fee_msat(pieces) > request.max_fee_msat:
+                paths += [path for path, _ in pieces if path not in paths]
+                pieces = (yield from self._pieces(count, shares_fee=True)) or pieces
+            if not pieces:
+                break
+            attempts, divided = yield from self._divide(pieces, paths)
+            if attempts < least and self._fits(divided):
+                least, best = attempts, divided
+            elif not best and self._fits(pieces):  # so tight that only exact amounts fit
+                best = pieces
+        return best
+
+    def _attempts(self, path: Path) -> float:
+        """The expected cost of sending everything this way, as `splitting` rates it."""
+        if len(path) == 1:
+            return 1.0
+        route = route_of(path, self._request.amount_msat, 0)
+        amounts_msat = np.array([[hop.amount_msat] for hop in route[1:]], np.float64)
+        chance = float(self._search.chances(path[1:], amounts_msat).prod())
+        return splitting.whole_attempts(chance, fee_msat(route) / self._attempt_msat, self._max_parts)
+
+    def _find(self, amount_msat: int, max_fee_msat: int) -> Work[Path | None]:
+        """One path for this amount, by the first profile whose best path keeps the limits."""
+        banned: set[int] = set()
+        for profile in self._profiles(amount_msat, max_fee_msat):
+            while self._searches < MAX_SEARCHES:
+                self._searches += 1
+                starts = self._starts(amount_msat, banned)
+                steps = (
+                    (yield from self._search.best(amount_msat, profile, starts, banned)) if starts else None
+                )
+                if steps is None:
+                    return None
+                route = route_of(steps, amount_msat, self._request.final_expiry_delta)
+                is_cheap = fee_msat(route) <= max_fee_msat
+                if (
+                    not is_cheap
+                    or len(route) > MAX_HOPS
+                    or route[0].expiry_delta > self._request.max_expiry_delta
+                ):
+                    break
+                if (unfit := self._unfit(steps, route)) is None:
+                    return tuple(steps)
+                banned.add(unfit.edge)
+            banned.clear()
+        return None
+
+    def _profiles(self, amount_msat: int, max_fee_msat: int) -> tuple[Profile, ...]:
+        request = self._request
+        usual = profiles(amount_msat, max_fee_msat, request.max_expiry_delta, self._attempt_msat)
+        first = (LOWEST_FEE,) if request.by_fee_alone else ()
+        last = (SHORTEST_EXPIRY,) if request.max_expiry_delta < MAX_EXPIRY_DELTA else ()
+        return (*first, *usual, *last)
+
+    def _pieces(self, count: int, *, shares_fee: bool) -> Work[Plan]:
+        """Route the amount in so many pieces, halving what does not fit; pieces on one path are joined if it allows.
+
+        With `shares_fee`, each piece may spend only its share of the fee limit.
+        """
+        request = self._request
+        pieces: Plan = []
+        missing_msat, size_msat = request.amount_msat, -(-request.amount_msat // count)
+        smallest_msat = max(MIN_PART_MSAT, request.amount_msat // (8 * self._max_parts))
+        while missing_msat and self._searches < MAX_SEARCHES:
+            largest_msat = max(self._spendable.values(), default=0)
+            part_msat = min(size_msat, missing_msat, largest_msat - largest_msat // LOCAL_RESERVE)
+            if part_msat < min(MIN_PART_MSAT, missing_msat) or size_msat < smallest_msat:
+                break
+            share_msat = (request.max_fee_msat - self._fee_msat(pieces)) * part_msat // missing_msat
+            path = yield from self._find(part_msat, share_msat if shares_fee else request.max_fee_msat)
+            if path is None:
+                size_msat = -(-part_msat // 2) if part_msat > 1 else 0
+                continue
+            missing_msat -= part_msat
+            self._reserve(path, part_msat, 1)  # bolt4.parts.ways
+            pieces.append((path, part_msat))
+        for path, part_msat in pieces:
+            self._reserve(path, part_msat, -1)
+        return [] if missing_msat else self._joined(pieces)
+
+    def _joined(self, pieces: Plan) -> Plan:
+        parts: Plan = []
+        for path, amount_msat in pieces:
+            for at, (other, other_msat) in enumerate(parts):
+                if other == path and self._fits([(path, other_msat + amount_msat)]):
+                    parts[at] = path, other_msat + amount_msat
+                    break
+            else:
+                parts.append((path, amount_msat))
+        return parts
+
+    def _divide(self, pieces: Plan, paths: list[Path]) -> Work[tuple[float, Plan]]:
+        """The best division near `pieces`, after its expected cost. Their paths join `paths`, which it may use too."""
+        request, places = self._request, []
+        for path, _ in pieces:
+            place = next(
+                (at for at, other in enumerate(paths) if other == path and at not in places), len(paths)
+            )
+            paths[place : place + 1] = [path]
+            places.append(place)
+        units = np.zeros(len(paths), np.int64)
+        shares = np.cumsum([0, *(amount_msat / request.amount_msat for _, amount_msat in pieces)])
+        units[places] = np.diff(np.rint(shares * UNITS))
+        tables = yield from self._tables(paths)
+        splitter = splitting.Splitter(tables, self._max_parts, request.max_fee_msat, self._attempt_msat)
+        attempts, units = yield from splitter.improve(units)
+        ends_msat = [request.amount_msat * end // UNITS for end in (0, *units.cumsum().tolist())]
+        amounts_msat = (end - start for start, end in pairwise(ends_msat))
+        return attempts, [part for part in zip(paths, amounts_msat, strict=True) if part[1]]
+
+    def _tables(self, paths: Sequence[Path]) -> Work[splitting.Paths]:
+        delivered_msat = np.linspace(0, self._request.amount_msat, UNITS + 1)
+        carried_msat: dict[Step, Floats] = {}
+        fees_msat, allowed = [], []
+        for path in paths:
+            amounts_msat, is_allowed = delivered_msat, delivered_msat >= MIN_PART_MSAT
+            for step in reversed(path):
+                least_msat, most_msat = self._htlc_range_msat(step, is_ours=step is path[0])
+                is_allowed &= (least_msat <= amounts_msat) & (amounts_msat <= most_msat)
+                carried_msat[step] = np.maximum(carried_msat.get(step, amounts_msat), amounts_msat)
+                amounts_msat = amounts_msat * (1 + step.ppm / 1e6) + step.base_msat
+            fees_msat.append(np.where(delivered_msat > 0, amounts_msat - delivered_msat, 0.0))
+            allowed.append(is_allowed | (delivered_msat == 0))
+            yield 15 * len(path)
+        steps, ours = list(carried_msat), {path[0] for path in paths}
+        carried = np.array(list(carried_msat.values()))
+        logs = np.log(self._search.chances(steps, carried))
+        logs[[step in ours for step in steps]] = 0.0
+        rooms_msat = [[self._room_msat(step, is_ours=step in ours)] for step in steps]
+        logs[carried > np.array(rooms_msat, np.float64)] = splitting.IMPOSSIBLE
+        logs[:, 0] = 0.0
+        yield STEP_US + 20 * len(steps)
+        rows = {step: row for row, step in enumerate(steps)}
+        channels = [[rows[step] for step in path] for path in paths]
+        return splitting.Paths(channels, logs, np.array(fees_msat), np.array(allowed))
+
+    def _fits(self, plan: Plan) -> bool:
+        """Whether the parts keep every limit together, with exact amounts."""
+        if len(plan) > self._max_parts or self._fee_msat(plan) > self._request.max_fee_msat:
+            return False
+        fits = True
+        for path, amount_msat in plan:
+            fits = fits and self._unfit(path, route_of(path, amount_msat, 0)) is None
+            self._reserve(path, amount_msat, 1)
+        for path, amount_msat in plan:
+            self._reserve(path, amount_msat, -1)
+        return fits
+
+    def _unfit(self, steps: Sequence[Step], route: Route) -> Step | None:
+        """The first channel that does not take exactly its amount."""
+        for at, (step, hop) in enumerate(zip(steps, route, strict=True)):
+            least_msat, most_msat = self._htlc_range_msat(step, is_ours=not at)
+            if not least_msat <= hop.amount_msat <= min(most_msat, self._room_msat(step, is_ours=not at)):
+                return step
+        return None
+
+    def _htlc_range_msat(self, step: Step, *, is_ours: bool) -> tuple[float, float]:
+        if is_ours:
+            return self._channels[step.short_channel_id].htlc_minimum_msat, inf
+        return self._search.htlc_range_msat(step)
+
+    def _room_msat(self, step: Step, *, is_ours: bool) -> float:
+        return self._spendable[step.short_channel_id] if is_ours else self._search.room_msat(step)
+
+    def _reserve(self, path: Path, amount_msat: int, sign: int) -> None:
+        first, *others = route_of(path, amount_msat, 0)
+        self._spendable[first.short_channel_id] -= sign * first.amount_msat
+        for step, hop in zip(path[1:], others, strict=True):
+            self._search.reserve(step.channel, sign * hop.amount_msat)
+
+    @staticmethod
+    def _fee_msat(plan: Plan) -> int:
+        return sum(fee_msat(route_of(path, amount_msat, 0)) for path, amount_msat in plan)
+
+    def _starts(self, amount_msat: int, banned: Collection[int]) -> list[Step]:
+        """Our channels that could carry the amount, fees not counted."""
+        return [
+            Step(channel.node_id, short_channel_id, edge=-short_channel_id - 2)
+            for short_channel_id, channel in self._channels.items()
+            if channel.htlc_minimum_msat <= amount_msat <= self._spendable[short_channel_id]
+            and -short_channel_id - 2 not in banned
+        ]
+
+
+def route_of(steps: Sequence[Step], amount_msat: int, expiry_delta: int) -> Route:
+    """Walk back from the payee: each node but the first asks its fee for what it sends on."""
+    hops: list[Hop] = []
+    for step in reversed(steps):
+        hops.append(Hop(step.node_id, step.short_channel_id, amount_msat, expiry_delta))
+        amount_msat += step.fee_msat(amount_msat)
+        expiry_delta += step.expiry_delta
+    return tuple(reversed(hops))
