@@ -337,6 +337,7 @@ class DecodedBolt12(Struct, frozen=True):
     issuer: str
     node_id: str | None
     paths: int
+    introduction_nodes: list[str]
     quantity_max: int | None
     expires_at_s: int | None
     quantity: int | None

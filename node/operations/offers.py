@@ -247,7 +247,7 @@ def decode(
     if as_json:
         print_json(seen)
         return
-    known = {name: value for name, value in seen.items() if value not in (None, "") and name != "bolt12"}
+    known = {name: value for name, value in seen.items() if value not in (None, "", []) and name != "bolt12"}
     print_pairs(dict(_field(name, value) for name, value in known.items()))
 
 

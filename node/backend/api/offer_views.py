@@ -1,6 +1,8 @@
 """What the API shows of BOLT 12 offers, refunds and invoices."""
 
-from node.backend.api.views import View
+from collections.abc import Sequence
+
+from node.backend.api.views import View, short_channel_id
 from node.backend.offers.issuing import OwnOffer
 from node.backend.offers.refunding import OwnRefund
 from node.backend.store.identity import CHAIN_HASHES
@@ -9,6 +11,7 @@ from node.payment.bolt12.checks import BITCOIN
 from node.payment.bolt12.invoice import Invoice
 from node.payment.bolt12.offer import Offer
 from node.payment.bolt12.request import InvoiceRequest
+from node.wire.blinding import BlindedPath
 from node.wire.bolt12 import OfferFields, RequestFields
 
 NETWORKS = {chain_hash: name for name, chain_hash in CHAIN_HASHES.items()}
@@ -70,7 +73,7 @@ def decoded(found: Offer | InvoiceRequest | Invoice) -> View:
         **shown,
         "amount_msat": found.amount_msat,
         "node_id": found.node_id.hex(),
-        "paths": len(found.paths),
+        **_paths([path for path, _ in found.paths]),
         "expires_at_s": found.expires_at_s,
         "payment_hash": found.payment_hash.hex(),
     }
@@ -87,7 +90,7 @@ def _offered(raw: bytes, fields: OfferFields) -> View:
         "description": fields.offer_description or "",
         "issuer": fields.offer_issuer or "",
         "node_id": _hex(fields.offer_issuer_id),
-        "paths": len(fields.offer_paths or ()),
+        **_paths(fields.offer_paths or ()),
         "quantity_max": fields.offer_quantity_max,
         "expires_at_s": fields.offer_absolute_expiry,
         "quantity": None,
@@ -101,11 +104,20 @@ def _requested(fields: RequestFields) -> View:
     return {
         "networks": [_network(request.chain_of(fields))],
         "amount_msat": request.asked_msat(fields),
-        "paths": len(fields.invreq_paths or fields.offer_paths or ()),
+        **_paths(fields.invreq_paths or fields.offer_paths or ()),
         "quantity": fields.invreq_quantity,
         "payer_id": _hex(fields.invreq_payer_id),
         "payer_note": fields.invreq_payer_note or "",
     }
+
+
+def _paths(paths: Sequence[BlindedPath]) -> View:
+    return {"paths": len(paths), "introduction_nodes": [_introduction_node(each) for each in paths]}
+
+
+def _introduction_node(path: BlindedPath) -> str:
+    named = path.first_channel
+    return path.first_node_id.hex() if named is None else f"{short_channel_id(named[0])}/{named[1]}"
 
 
 def _network(chain_hash: bytes) -> str:

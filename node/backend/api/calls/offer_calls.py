@@ -75,6 +75,7 @@ class OfferCalls(Calls):
         """Decode a BOLT 12 string. `type` is `offer`, `refund`, `invoice_request` or `invoice`.
 
         An offer in another `currency` has a `currency_amount` in that currency's smallest unit, and no `amount_msat`.
+        `introduction_nodes` has where each blinded path begins: a node id, or a short channel id and its direction.
         """
         return offer_views.decoded(pasted.parse(bolt12, "bolt12"))
 

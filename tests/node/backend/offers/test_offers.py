@@ -275,6 +275,9 @@ def test_a_blinded_offer_does_not_give_its_issuer_away():
         ):
             paid = await line["alice"].payoffer(offer=made["bolt12"])
             assert (made["blinded"], paid["status"]) == (True, "settled")
+            for each in (made, paid):
+                shown = await line["alice"].decodebolt12(bolt12=each["bolt12"])
+                assert shown["introduction_nodes"] == [line.id("bob").hex()]
             assert line.id(name) not in text.decode(paid["bolt12"])[1]
             assert (await line[name].offer(offer_id=made["offer_id"]))["payments"] == 1
 
