@@ -39,7 +39,8 @@ def stage(view: View) -> Stage:
         "shutting_down",
     ):  # the peer's commitment may leave the mempool again
         return Stage.WAITING_CLOSE
-    return Stage.PENDING_OPEN if phase == "funding_confirmed" or not view["depth"] else Stage.OPEN
+    is_backed = view["depth"] or view["zero_conf"]
+    return Stage.OPEN if is_backed and phase != "funding_confirmed" else Stage.PENDING_OPEN
 
 
 def close_depth(view: View) -> int:

@@ -25,14 +25,12 @@ BTC = 100_000_000
 CHANNEL_TYPES = {ln.UNKNOWN_COMMITMENT_TYPE: None} | {kind: name for name, kind in stages.COMMITMENTS.items()}
 ORDER_FIELDS = """node_pubkey local_funding_amount push_sat private min_htlc_msat remote_csv_delay close_address
     commitment_type remote_max_value_in_flight_msat remote_max_htlcs max_local_csv scid_alias base_fee fee_rate
-    use_base_fee use_fee_rate remote_chan_reserve_sat memo"""
+    use_base_fee use_fee_rate remote_chan_reserve_sat memo zero_conf"""
 OPEN_FIELDS = f"""{ORDER_FIELDS} node_pubkey_string sat_per_vbyte sat_per_byte target_conf min_confs
     spend_unconfirmed fund_max outpoints"""
 NO_ALIAS = "unable to lookup peer alias: alias for node not found"
-NO_ZERO_CONF = "the node has no zero-conf channels"
 OPEN_REFUSALS = {
     "funding_shim": "use `lnnode psbt` to fund a channel from an external wallet",
-    "zero_conf": NO_ZERO_CONF,
 }
 
 
@@ -133,6 +131,8 @@ def shown(view: View) -> ln.Channel:
         alias_scids=stages.alias_scids(view),
         peer_scid_alias=short_channel_id(view["remote_alias"]),
         memo=view["memo"],
+        zero_conf=view["zero_conf"],
+        zero_conf_confirmed_scid=short_channel_id(view["short_channel_id"]) if view["zero_conf"] else 0,
     )
 
 
@@ -217,7 +217,6 @@ async def open_channel(node: Node, request: ln.OpenChannelRequest) -> AsyncItera
         **spending.SELECTION_HINT,
         "channels.pending_chan_id": "it names a channel only until the call returns",
     },
-    refuses={"channels.zero_conf": NO_ZERO_CONF},
 )
 async def batch_open_channel(node: Node, request: ln.BatchOpenChannelRequest) -> ln.BatchOpenChannelResponse:
     if not request.channels:
@@ -275,6 +274,7 @@ def _wanted(order: Order, node_id: str, *, is_all: bool = False) -> dict[str, An
         "announce": not order.private,
         "channel_type": CHANNEL_TYPES[order.commitment_type],
         "scid_alias": order.scid_alias,
+        "zero_conf": order.zero_conf,
         "options": options,
     }
 

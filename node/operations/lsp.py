@@ -16,8 +16,6 @@ def _lsp() -> None:
     """Show the channels sold to wallets (LSPS1, LSPS2)."""
 
 
-@app.command()
-@asks
 def orders(
     node: Node,
     state: Annotated[str, typer.Option(help="Only these: waiting, expired, opened, paid or failed.")] = "",
@@ -31,6 +29,9 @@ def orders(
         return
     columns = ("created", "protocol", "client", "state", "capacity", "fee", "paid", "note")
     print_table(columns, map(_row, reversed(found)), "no orders", aside=("note",))
+
+
+app.command()(asks(orders))
 
 
 def _row(order: dict[str, Any]) -> tuple[str, ...]:

@@ -182,9 +182,7 @@ async def lsp_responses(road: Road) -> dict[str, object]:
     world.join()
     await world.quiet()
     wallet = world["C"].backend.commands
-    made = await wallet.lsp_invoice(
-        node_id=lsp.node_id.hex(), amount_msat=AMOUNT_MSAT, max_fee_msat=AMOUNT_MSAT
-    )
+    made = await wallet.lsp_invoice(node_id=lsp.node_id.hex(), amount_msat=50_000_000, max_fee_msat=2_000_000)
     found = {"lsp_invoice": made, "lsp_orders": await lsp.commands.lsp_orders()}
     for node in world.nodes.values():
         node.kill()

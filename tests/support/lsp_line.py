@@ -3,6 +3,7 @@
 import asyncio
 
 import msgspec
+from wallets import rpc, setting
 from world_line import Line
 
 from lnsim.stages.world.loop import run
@@ -14,10 +15,14 @@ AMOUNT_MSAT, FEE_MSAT = 300_000_000, 3_000_000
 
 
 class LspLine(Line):
-    async def build(self, **settings):
+    async def build(self, utxo_sat=0, **settings):
+        """`utxo_sat`: Bob has the built-in wallet, with this alone."""
         self.settings = {"lsp": LspConfig(**{"lsps1": True, "lsps2": True} | settings)}
         await self.start("alice")
+        self.settings |= setting("builtin" if utxo_sat else "bitcoind")
         await self.start("bob", **self.settings)
+        if utxo_sat:
+            rpc(self.chain, "sendtoaddress", (await self["bob"].newaddress())["address"], utxo_sat / 1e8)
         await self.connect("alice", "bob")
         await self["alice"].open(node_id=self.id("bob").hex(), funding_sat=5_000_000)
         self.chain.mine(6)

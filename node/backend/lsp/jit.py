@@ -16,7 +16,7 @@ from node.backend.graph.announcer import Announcer
 from node.backend.link.session import Session
 from node.backend.lsp.held import MAX_HELD, amount_msat, is_near_expiry
 from node.backend.lsp.orders import Orders
-from node.backend.lsp.supply import Supply
+from node.backend.lsp.supply import Contended, Supply
 from node.backend.payments.intercepting import Held
 from node.backend.peers.switchboard import Switchboard
 from node.backend.relay.htlcs import Htlcs
@@ -227,10 +227,10 @@ class JitChannels:
             await self._supply.open(order, session, capacity_sat, choices, partial(self._objection, order))
         except Refused as error:
             log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))
-            failure = (
-                UNAVAILABLE if peer.errors is errors else UnknownNextPeer()
-            )  # the client has rejected it
-            self._refuse(order.alias, list(self._parts.get(order.alias, {}).values()), failure)
+            is_rejected = peer.errors is not errors
+            if is_rejected or not isinstance(error, Contended):  # else the next sweep tries again
+                waiting = list(self._parts.get(order.alias, {}).values())
+                self._refuse(order.alias, waiting, UnknownNextPeer() if is_rejected else UNAVAILABLE)
         finally:
             del self._opening[order.alias]
         self._current(order)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from node.backend.channels.openings import Choices
 from node.backend.link.session import Session
 from node.backend.lsp.orders import Orders
-from node.backend.lsp.supply import Supply
+from node.backend.lsp.supply import Contended, Supply
 from node.backend.payments.receiving import Receiving, Sale
 from node.backend.relay.htlcs import Htlcs
 from node.channel.deadlines import CONFIRMATION_BLOCKS
@@ -109,7 +109,10 @@ class PrepaidChannels:
             )
         except Refused as error:
             log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))
-            if self._session_of(order.node_id) is session and not self._htlcs.resting:  # else on its return
+            has_left = self._session_of(order.node_id) is not session
+            if not (
+                has_left or self._htlcs.resting or isinstance(error, Contended)
+            ):  # else it is tried again
                 self._orders.fail(order, str(error), self._htlcs.height)
 
     def _objection(self, order: Order, _: Channel) -> str:

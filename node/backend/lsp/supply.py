@@ -21,6 +21,10 @@ from node.wire.features import Feature
 FORCE_CLOSE_BLOCKS = 144  # for the client of an unpaid channel to agree to its close
 
 
+class Contended(Refused):
+    """An open failed while another had the wallet's UTXOs: that one's change may fund it in a moment."""
+
+
 class Supply:
     def __init__(
         self, channels: Channels, openings: Openings, orders: Orders, chain: Callable[[], ChannelsOnChain]
@@ -29,6 +33,8 @@ class Supply:
         self._openings = openings
         self._orders = orders
         self._chain = chain
+        self._funding: set[int] = set()  # orders whose funding is being made, signed or broadcast
+        self._opened = 0
 
     async def open(
         self,
@@ -41,6 +47,27 @@ class Supply:
         announce: bool = False,
     ) -> None:
         """`objection`: why not to fund it after all, once the client has said its limits. Raises Refused."""
+        opened = self._opened
+        try:
+            await self._open(order, session, capacity_sat, choices, objection, announce=announce)
+        except Refused as error:
+            if self._opened != opened or self._funding - {order.alias}:
+                raise Contended(str(error)) from error
+            raise
+        finally:
+            self._funding.discard(order.alias)
+        self._opened += 1
+
+    async def _open(
+        self,
+        order: Order,
+        session: Session,
+        capacity_sat: int,
+        choices: Choices,
+        objection: Callable[[Channel], str],
+        *,
+        announce: bool,
+    ) -> None:
         chain = self._chain()
 
         def fund(wants: Wants) -> None:
@@ -48,13 +75,14 @@ class Supply:
             if why := objection(record.channel):
                 self._channels.tell(lambda: self._channels.apply_all([record], ev.Abandon(why)))
             else:
+                self._funding.add(order.alias)
                 chain.fund(wants, Purse())
 
         async with chain.reserve.promise(capacity_sat):
             if self._channels.delivery.session_of(order.node_id) is not session:
                 raise Refused("the client has disconnected")
             anchors = session.features.supports(Feature.OPTION_ANCHORS)
-            await self._openings.open(
+            record = await self._openings.open(
                 session,
                 funding_sat=capacity_sat,
                 push_msat=0,
@@ -64,6 +92,7 @@ class Supply:
                 batch=Batch(self._channels, 1, fund),
                 choices=replace(choices, alias=order.alias, memo=f"{order.protocol} order {order.order_id}"),
             )
+        await chain.publisher.tried(record.channel.funded.funding.txid)
 
     def sweep(self) -> None:
         chain = self._chain()

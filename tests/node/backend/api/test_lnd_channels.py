@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from contract_kit import ELSEWHERE
+from msgspec.structs import replace
 
 from lndapi.backend import Backend
 from lndapi.calls import SERVED
@@ -51,6 +52,17 @@ async def opened(rig, lnd, **fields):
     await rig.bench._confirm(rig.bob)
     (channel,) = (await lnd("ListChannels", peer=rig.bob.node_id)).channels
     return channel
+
+
+@EMBEDDED
+async def test_a_zero_conf_channel_is_open_at_once(rig, lnd):
+    rig.ledger.give(2_000_000)
+    terms = rig.bob.terms
+    rig.bob.terms = lambda node_id: replace(terms(node_id), allows_zero_conf=True)
+    await lnd("OpenChannelSync", node_pubkey=rig.bob.node_id, local_funding_amount=500_000, zero_conf=True)
+    (channel,) = (await lnd("ListChannels")).channels
+    assert (channel.active, channel.zero_conf, channel.zero_conf_confirmed_scid) == (True, True, 0)
+    assert not (await lnd("PendingChannels")).pending_open_channels
 
 
 @EMBEDDED

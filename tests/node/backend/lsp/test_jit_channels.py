@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from in_process_cli import lnnode
 from lsp_line import AMOUNT_MSAT, FEE_MSAT, with_an_lsp
 from msgspec.structs import replace
 from wallets import rpc
@@ -15,6 +16,7 @@ from node.backend.lsp.supply import FORCE_CLOSE_BLOCKS
 from node.backend.payments.receiving import Sale
 from node.backend.store.tables import LspPurchaseRow
 from node.errors import Refused
+from node.operations.lsp import orders
 from node.payment.invoice_fields import HintHop
 
 
@@ -135,6 +137,27 @@ async def test_two_invoices_of_one_client_are_paid_one_after_the_other(line):
     paid = await asyncio.gather(*map(line.paying, invoices))
     assert [each["status"] for each in paid] == ["settled"] * 2
     assert await line.states() == ["paid"] * 2
+
+
+@with_an_lsp(utxo_sat=2_000_000)
+async def test_one_utxo_funds_payments_that_arrive_together_for_as_long_as_it_lasts(line):
+    for name in ("dave", "erin", "frank"):
+        await line.wallet(name)
+    invoices = [await line.jit_invoice(name) for name in ("carol", "dave", "erin", "frank")]
+    paid = await asyncio.gather(*(line.paying(each, timeout_s=1) for each in invoices))
+    assert sorted(each["status"] for each in paid) == ["failed", "settled", "settled", "settled"]
+    assert await line.failures() == ["temporary_channel_failure"]
+
+
+@with_an_lsp()
+async def test_the_operator_sees_orders_and_their_fees(line):
+    await is_paid(line, await line.jit_invoice())
+    await line.jit_invoice(amount_msat=50_000_000)
+    shown = await lnnode(lambda name, **given: getattr(line["bob"], name)(**given), orders)
+    assert [row.split()[2:] for row in shown.splitlines()[1:]] == [
+        ["lsps2", line.id("carol").hex()[:16], "paid", "600,000", "3,000", "3,000"],
+        ["lsps2", line.id("carol").hex()[:16], "waiting", "-", "2,000", "0"],
+    ]
 
 
 @with_an_lsp(valid_s=60, max_unpaid_channels=2)

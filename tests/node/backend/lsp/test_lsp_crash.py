@@ -105,7 +105,6 @@ async def run(template, directory, protocol, victim, fuse):
     [
         ("lsps2", "B", "before"),
         ("lsps2", "B", "durable"),
-        ("lsps2", "B", "one output"),
         ("lsps2", "C", "durable"),
         ("lsps1", "B", "durable"),
     ],
