@@ -6,7 +6,7 @@ A commitment costs both sides its keys, a transaction in the database, and a sig
 from node.channel.model import SAT, Channel, Fulfilled, Htlc, Phase, State
 
 MAX_PATIENCE_S = 0.05  # what LND waits by default, whatever the updates are
-PATIENCE_PER_KEPT_S = 0.002  # for each HTLC that would be signed again
+PATIENCE_PER_KEPT_S = 0.001  # for each HTLC that would be signed again: some ten times what that costs
 KEPT_SHARE = 3  # no wait once there are so many updates for each of these
 # HTLCs that we have fulfilled stay in our commitment while we wait: more cost more to verify than a commitment does.
 MAX_LINGERING = 4
@@ -19,7 +19,11 @@ def patience_s(ch: Channel) -> float:
         return 0.0
     added = len(_at(ch.offered, State.ADD_SENT)) + len(_at(ch.received, State.ADD_REVOKED))
     ours, theirs = _at(ch.received, State.REMOVE_SENT), _at(ch.offered, State.REMOVE_REVOKED)
-    if not added and len(ours) <= MAX_LINGERING and _holds_nobody_up(ch, ours + theirs):
+    removed = ours + theirs
+    if not _has_room(ch, removed):
+        return 0.0
+    # a preimage travels without a signature, but a failure does not
+    if not added and len(ours) <= MAX_LINGERING and all(isinstance(h.resolution, Fulfilled) for h in removed):
         return MAX_PATIENCE_S
     kept = ch.remote_view.untrimmed_count - added
     if added + len(ours) >= kept * KEPT_SHARE:
@@ -31,11 +35,10 @@ def _at(htlcs: dict[int, Htlc], state: State) -> list[Htlc]:
     return [htlc for htlc in htlcs.values() if htlc.state is state]
 
 
-def _holds_nobody_up(ch: Channel, removed: list[Htlc]) -> bool:
-    """A preimage travels without a signature, but a failure does not; and slots and balance must not run short."""
+def _has_room(ch: Channel, removed: list[Htlc]) -> bool:
+    """Waiting keeps slots and balance from other payments."""
     return (
-        all(isinstance(htlc.resolution, Fulfilled) for htlc in removed)
-        and sum(htlc.amount_msat for htlc in removed) * LINGERING_SHARE <= ch.funding_sat * SAT
+        sum(htlc.amount_msat for htlc in removed) * LINGERING_SHARE <= ch.funding_sat * SAT
         and 2 * len(ch.received) <= ch.local.max_accepted_htlcs
         and 2 * len(ch.offered) <= ch.remote.max_accepted_htlcs
     )

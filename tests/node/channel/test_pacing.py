@@ -20,10 +20,16 @@ def holding(count, amount_msat=SMALL_MSAT, **opening):
 
 
 def test_a_new_htlc_waits_only_for_the_sake_of_those_that_would_be_signed_again():
-    for kept, wait_s in ((0, 0.0), (5, 5 * PATIENCE_PER_KEPT_S), (28, MAX_PATIENCE_S)):
-        pair = holding(kept)
+    for kept, wait_s in ((0, 0.0), (5, 5 * PATIENCE_PER_KEPT_S), (52, MAX_PATIENCE_S)):
+        pair = holding(kept, bob=params("bob", max_accepted_htlcs=200))
         pair.add(pair.alice, SMALL_MSAT)
         assert patience_s(pair.alice.channel) == wait_s
+
+
+def test_nothing_waits_once_half_of_the_slots_are_taken():
+    pair = holding(5, bob=params("bob", max_accepted_htlcs=11))
+    pair.add(pair.alice, SMALL_MSAT)
+    assert patience_s(pair.alice.channel) == 0
 
 
 def test_a_batch_that_outnumbers_them_is_signed_at_once():
