@@ -2,8 +2,8 @@
 
 A search runs backwards from the payee over all edges at once, at the amount to be delivered; the path it proposes is
 then walked with exact amounts, since fees compound. An edge that turns out too small is taken out and the search
-repeated, which is rare. Where the best route for the whole amount is unlikely to succeed, searches for halves, quarters
-and eighths collect more paths, and `splitting` divides the amount among them.
+repeated, which is rare. Where the best route for the whole amount is unlikely to succeed, searches for ever smaller
+shares of it collect more paths, and `splitting` divides the amount among them.
 """
 
 from collections.abc import Collection, Sequence
@@ -32,7 +32,8 @@ from node.pathfinding.work import Work
 MAX_PARTS = 64
 MIN_PART_MSAT = 10_000  # below, a part's fees and slots cost more than it carries
 MAX_SEARCHES = 96  # for one request, all parts together: some 0.3 s
-SPLITS = (2, 4, 8)  # the amount is divided by each in turn, while more parts could still be cheaper
+SPLITS = (2, 3, 5, 8)  # the amount is divided by each in turn, while more parts could still be cheaper
+SHRINK = 0.7  # of a piece that finds no path
 LOCAL_RESERVE = 50  # one part in so many of a channel's balance is left for the fees of the next nodes
 
 Path = tuple[Step, ...]  # the first is a channel of ours
@@ -118,7 +119,7 @@ class Planner:
         return (*first, *usual, *last)
 
     def _pieces(self, count: int, *, shares_fee: bool) -> Work[Plan]:
-        """Route the amount in so many pieces, halving what does not fit; pieces on one path are joined if it allows.
+        """Route the amount in so many pieces, shrinking what does not fit; pieces on one path are joined if it allows.
 
         With `shares_fee`, each piece may spend only its share of the fee limit.
         """
@@ -134,7 +135,7 @@ class Planner:
             share_msat = (request.max_fee_msat - self._fee_msat(pieces)) * part_msat // missing_msat
             path = yield from self._find(part_msat, share_msat if shares_fee else request.max_fee_msat)
             if path is None:
-                size_msat = -(-part_msat // 2) if part_msat > 1 else 0
+                size_msat = int(part_msat * SHRINK)
                 continue
             missing_msat -= part_msat
             self._reserve(path, part_msat, 1)  # bolt4.parts.ways
@@ -186,7 +187,7 @@ class Planner:
                 amounts_msat = amounts_msat * (1 + step.ppm / 1e6) + step.base_msat
             fees_msat.append(np.where(delivered_msat > 0, amounts_msat - delivered_msat, 0.0))
             allowed.append(is_allowed | (delivered_msat == 0))
-            yield 15 * len(path)
+            yield 60 * len(path)
         steps, ours = list(carried_msat), {path[0] for path in paths}
         carried = np.array(list(carried_msat.values()))
         logs = np.log(self._search.chances(steps, carried))

@@ -208,8 +208,9 @@ class Search:
             priced = self._priced = yield from self._price(amount_msat, profile)
         costs, ends = self._costs_now(priced, banned), self._ends(amount_msat, profile)
         yield STEP_US + 10 * len(self._in_use) + STEP_US * len(self._tails) + len(costs) // 200
+        yield len(costs) // 10  # the longest step gets a slice to itself
         distances, following = self._distances(priced, costs, ends)
-        yield STEP_US + len(costs) // 20
+        yield STEP_US + len(costs) // 10
         nearest, first, first_tail = float("inf"), None, None
         for start in starts:
             index = self.topology.index.get(start.node_id)
@@ -236,10 +237,10 @@ class Search:
         edges = np.flatnonzero(takes)
         capacity_msat = topology.capacity_msat[edges]
         chances = np.maximum(prior(amount / capacity_msat), MIN_CHANCE)
-        yield STEP_US // 2 + len(takes) // 100
+        yield STEP_US // 2 + len(takes) // 60
         rows = self._liquidity.edge_rows(topology)[edges]
         known = np.flatnonzero(rows)
-        yield len(self._liquidity) // 10
+        yield len(self._liquidity) // 10 + len(edges) // 100
         if len(known):
             free = np.zeros(len(known))
             chances[known] = self._liquidity.chances(
@@ -247,6 +248,7 @@ class Search:
             )
             yield STEP_US // 2 + len(known) // 10
         costs = self._costs(edges, chances, amount, profile)
+        yield len(edges) // 40
         row_starts = np.searchsorted(topology.target[edges], np.arange(len(topology.node_ids) + 1))
         yield STEP_US // 2 + len(edges) // 50
         return _Priced(amount_msat, profile, edges, costs, topology.source[edges], row_starts)

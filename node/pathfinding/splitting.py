@@ -65,7 +65,7 @@ class Splitter:
                 at = int(ratings.argmin())
                 if ratings[at] < rating - MIN_GAIN:
                     rating, best = float(ratings[at]), (moved[at], loaded[at])
-                yield STEP_US + len(shift) * len(self._steps) // 40
+                yield 4 * STEP_US + len(shift) * len(self._steps) // 40
             if best is None:
                 break
             units, loads = best

@@ -30,7 +30,7 @@ from node.wire.features import Feature, Features
 
 REBUILD_INTERVAL_S = 10.0
 CHANNELS_PER_S = 5_000  # so a small graph follows every change at once, the public one every ten seconds
-BATCH = 1_000  # channels or nodes that a rebuild reads in about a millisecond
+BATCH = 500  # channels or nodes that a rebuild reads in about a millisecond
 
 Floats = NDArray[np.float64]
 Ints = NDArray[np.int64]
@@ -179,7 +179,7 @@ class Topology:
                 self.node_ids.append(node.node_id)
                 raw = node.announcement
                 barred_nodes.append(raw is not None and is_unknown(gossip.node_features(raw)))
-            yield len(some)
+            yield 2 * len(some)
         fields, policies, count = np.empty((5, len(channels)), np.int64), bytearray(), 0
         for batch in batches((c for c in channels if c.short_channel_id not in spent), BATCH):
             fields[:, count : count + len(batch)] = (
@@ -194,7 +194,7 @@ class Topology:
                 [_NO_POLICY if raw is None else raw[_POLICY_START:_POLICY_END] for raw in updates]
             )
             count += len(batch)
-            yield 2 * len(batch)
+            yield 3 * len(batch)
         yield from self._arrange(fields[:, :count], np.array(barred_nodes, np.bool_), policies)
 
     def _arrange(self, fields: Ints, barred_nodes: Bools, policies: bytearray) -> Work[None]:

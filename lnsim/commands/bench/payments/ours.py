@@ -36,6 +36,9 @@ class Ours(Pathfinding):
         self.slices_s: list[float] = []  # the CPU time between two turns of the event loop
         self._oracle: Oracle
         self._payment: send.Payment
+
+    def rebuild(self) -> None:
+        """As after a new channel, so that its slices are timed too."""
         self._topology.expire()
         self._sliced(self.refreshing())
 
