@@ -36,7 +36,7 @@ NO_AMP = "the node has no AMP invoices"
     "lnrpc.Lightning.AddInvoice",
     reads=f"{INVOICE_FIELDS} r_preimage",
     hints={"r_hash": "it follows from r_preimage"},
-    refuses={"is_amp": NO_AMP, "is_blinded": "the node makes no blinded paths"},
+    refuses={"is_amp": NO_AMP, "is_blinded": "only BOLT 12 invoices get blinded paths"},
 )
 async def add_invoice(node: Node, request: ln.Invoice) -> ln.AddInvoiceResponse:
     more = {"preimage": terms.sized(request.r_preimage, "preimage")} if request.r_preimage else {}

@@ -22,6 +22,7 @@ FEATURES = Features.of(
         Feature.OPTION_ZEROCONF,
         Feature.OPTION_SIMPLE_CLOSE,
         Feature.KEYSEND,
+        Feature.HTLC_ENDORSEMENT,
     ),
 )
 

@@ -36,6 +36,7 @@ class Feature(IntEnum):
     OPTION_ZEROCONF = 50
     OPTION_SIMPLE_CLOSE = 60
     OPTION_SPLICE = 62
+    HTLC_ENDORSEMENT = 260  # bLIP 4: the accountable signal is passed on
     OPTION_SUPPORTS_LSPS = 728  # bLIP 50
 
 
