@@ -8,6 +8,7 @@ settled) is passed on only after its own effects are queued, so that answers nev
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import cached_property, partial
+from itertools import islice
 from typing import Protocol, assert_never
 
 from msgspec.structs import replace
@@ -50,6 +51,10 @@ RareEffect = (
     | fx.ForceClosed
     | fx.DataLost
     | fx.Closed
+)
+
+MAX_SIGNING = (
+    64  # channels in one transaction: some 30 ms with a few HTLCs each, in which nobody else is heard
 )
 
 log = logs.get("channel")
@@ -325,15 +330,17 @@ class Channels:
             self._telling = False
 
     def _sign(self) -> None:
-        """Once per transaction, commit to all that has come together since."""
-        while self._to_sign:
-            record, _ = self._to_sign.popitem()
+        """Once per transaction, commit to all that has come together since; of many channels, those that waited longest."""
+        for record in reversed(list(islice(self._to_sign, MAX_SIGNING))):
+            self._to_sign.pop(record, None)
             if not record.channel.wants_to_sign:
                 continue
             if record.pacer.holds(record.channel, self._journal.now_s, partial(self._sign_soon, record)):
                 continue
             if not self._apply_safely(record, ev.Sign()):
                 self.delivery.end_session(record.node_id, "internal error")
+        if self._to_sign:
+            self._journal.send(self._journal.wake)
 
     def _sign_soon(self, record: Record) -> None:
         self._to_sign[record] = None

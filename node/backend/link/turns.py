@@ -17,6 +17,9 @@ BATCH_AT_ONCE = 128
 BATCHED_PER_TURN = (
     256  # ... of all sessions together beyond what everybody has: many channels buy no longer turns
 )
+AT_ONCE_PER_TURN = (
+    1_280  # ... of all sessions together, however many they are: the link's beats must not be late
+)
 PER_TURN = 32  # ... of those that had to wait, all sessions together: some two milliseconds
 MAX_WAITING = 1 << 16  # of one session: far more than its credit, however small they are
 
@@ -32,6 +35,7 @@ class Turns:
         self._said: dict[int, int] = {}  # by session: how much in this turn of the loop
         self._known: set[int] = set()  # sessions of peers with channels
         self._batched = 0  # in this turn of the loop
+        self._at_once = 0  # likewise
         self._waiting: dict[int, deque[Work]] = {}  # whose turn it is comes first
         self._is_due = False
 
@@ -47,7 +51,8 @@ class Turns:
             if len(works) >= MAX_WAITING:
                 raise MalformedMessage(f"session {session} says more than it has credit for")
             works.append(work)
-        elif said < AT_ONCE or self._goes_on(session, said):
+        elif self._at_once < AT_ONCE_PER_TURN and (said < AT_ONCE or self._goes_on(session, said)):
+            self._at_once += 1
             self._said[session] = said + 1
             work()
         else:
@@ -74,7 +79,7 @@ class Turns:
         """One message of each, round and round."""
         self._is_due = False
         self._said.clear()
-        self._batched = 0
+        self._batched = self._at_once = 0
         for _ in range(PER_TURN):
             if not self._waiting:
                 return

@@ -243,8 +243,9 @@ def test_a_relay_without_what_it_needs_is_refused(options, words):
     assert words in result.stderr
 
 
-def test_without_postgresql_its_benchmark_is_left_out_unless_it_is_asked_for(monkeypatch):
-    monkeypatch.setattr("lnsim.commands.bench.busy.binaries", lambda: None)
+def test_without_postgresql_its_benchmark_is_left_out_unless_it_is_asked_for(monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("lnsim.stages.cluster.postgres.DEBIAN", tmp_path)
     monkeypatch.setattr("lnsim.commands.bench.command.BENCHMARKS", {"postgres": BENCHMARKS["postgres"]})
     everything, asked = CliRunner().invoke(app, ["--json"]), CliRunner().invoke(app, ["postgres"])
     assert (everything.exit_code, asked.exit_code) == (0, 2)

@@ -47,3 +47,19 @@ async def test_a_steady_flow_shares_commitments_and_the_last_htlc_is_cleared_in_
 
     await pay(road, b"after a pause", 2.0)
     assert is_clear(road)
+
+
+async def test_channels_beyond_those_of_one_transaction_sign_in_the_next(road, monkeypatch):
+    monkeypatch.setattr("node.backend.channels.channels.MAX_SIGNING", 1)
+    backend, peers, signed = road.bench.backend, (road.alice, road.bob), []
+    await road.bench.settle()
+    backend.journal.after_commit(
+        lambda: signed.append([road.channel(p).remote_next is not None for p in peers])
+    )
+    for peer in peers:
+        add = ev.Add(0, 1_000_000, bytes(32), road.height + 50, bytes(1_366))
+        backend.channels.apply(road.bench.record(peer), add)
+
+    await backend.journal.settled()
+
+    assert signed[:2] == [[True, False], [True, True]]

@@ -8,7 +8,14 @@ from backend_bench import Bench
 
 from node.backend.link import turns as module
 from node.backend.link.session import SessionState
-from node.backend.link.turns import AT_ONCE, BATCH_AT_ONCE, BATCHED_PER_TURN, PER_TURN, Turns
+from node.backend.link.turns import (
+    AT_ONCE,
+    AT_ONCE_PER_TURN,
+    BATCH_AT_ONCE,
+    BATCHED_PER_TURN,
+    PER_TURN,
+    Turns,
+)
 from node.errors import MalformedMessage
 from node.link import frames
 from node.link import messages as lm
@@ -60,6 +67,17 @@ async def test_many_channels_buy_no_longer_turns() -> None:
         for _ in range(BATCH_AT_ONCE):
             turns.take(session, partial(done.append, session))
     assert len(done) == 50 * AT_ONCE + BATCHED_PER_TURN
+
+
+async def test_thousands_of_sessions_that_speak_at_once_do_not_share_one_turn() -> None:
+    done: list[int] = []
+    turns = Turns(lambda work: work())
+    for session in range(2_000):
+        turns.take(session, partial(done.append, session))
+    assert len(done) == AT_ONCE_PER_TURN
+    for _ in range(2_000 // PER_TURN):
+        await asyncio.sleep(0)
+    assert done == list(range(2_000))
 
 
 async def test_no_session_has_more_waiting_than_its_credit_allows(monkeypatch: pytest.MonkeyPatch) -> None:
