@@ -212,7 +212,7 @@ def _return_removals(ch: Channel) -> Channel:
         if htlc.state is State.REMOVE_SENT:
             local_view = views.return_to(local_view, htlc, views.dust(ch, local=True), offered=True)
             learned = htlc.resolution if isinstance(htlc.resolution, Fulfilled) else None
-            offered[htlc.id] = replace(htlc, state=State.COMMITTED, resolution=learned)
+            offered[htlc.id] = replace(htlc, state=State.COMMITTED, resolution=learned, attribution=None)
     for htlc in ch.received.values():
         if htlc.state is State.REMOVE_SENT:
             remote_view = views.return_to(remote_view, htlc, views.dust(ch, local=False), offered=False)

@@ -532,3 +532,15 @@ def test_what_a_start_would_do_by_itself_is_not_written():
     pair = Pair().ready()
     pair.add(pair.alice, 1_000_000, 1)
     assert [type(effect) for effect in pair.alice.do(Disconnected())] == [fx.Store, fx.HtlcDropped]
+
+
+def test_an_unsigned_failure_is_forgotten_with_its_attribution():
+    pair = Pair().ready()
+    htlc_id = pair.add(pair.alice)
+    pair.settle()
+    before = pair.alice.channel.offered[htlc_id]
+    pair.bob.do(Fail(htlc_id, b"reason", bytes(920)))
+    pair.deliver(pair.bob)
+    assert pair.alice.channel.offered[htlc_id].attribution is not None
+    pair.disconnect()
+    assert pair.alice.channel.offered[htlc_id] == before
