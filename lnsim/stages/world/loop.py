@@ -116,7 +116,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._next.append(turn)
         return turn
 
-    def call_soon_threadsafe(  # type: ignore[override]
+    def call_soon_threadsafe(  # type: ignore[override]  # as call_soon
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> Turn:
         """From the loop's own thread only: a signal's handler, the end of an asynchronous generator."""
@@ -124,13 +124,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
             raise RuntimeError("a virtual world has no threads: use Runtime.run_blocking")
         return self.call_soon(callback, *args, context=context)
 
-    def call_later(  # type: ignore[override]
+    def call_later(  # type: ignore[override]  # as call_soon
         self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> Turn:
         when_s = self._now_s + (delay if delay > RESOLUTION_S else RESOLUTION_S if delay > 0 else 0.0)
         return self.call_at(when_s, callback, *args, context=context)
 
-    def call_at(  # type: ignore[override]
+    def call_at(  # type: ignore[override]  # as call_soon
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> Turn:
         if context is None:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from lnsim.stages.world.checks.rehearsal import Rehearsal
 from lnsim.stages.world.checks.sizes import place
+from lnsim.stages.world.loop import Turn
 from node.backend.backend import Backend
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.channels.channels import Record
@@ -127,7 +128,7 @@ def contradictions(backend: Backend) -> Iterator[str]:
             yield f"channel {channel.channel_id.hex()[:8]}: the talks about its close outlive their connection"
         if channel.phase in UPDATING:
             name = f"channel {channel.channel_id.hex()[:8]}"
-            said = chain(_sums(channel), _unsaid(channel), _unowned(backend, channel))
+            said = chain(_sums(channel), _unsaid(backend, channel), _unowned(backend, channel))
             yield from (f"{name}: {complaint}" for complaint in said)
     # a stale channel drops its unsigned HTLCs, whose payments stay pending: they may have been signed after the copy
     numbers = {channel.channel_id: channel.next_offered_id for channel in channels if not channel.is_stale}
@@ -174,15 +175,26 @@ def _sums(channel: Channel) -> Iterator[str]:
             yield f"the HTLCs of {whose} next commitment are miscounted"
 
 
-def _unsaid(channel: Channel) -> Iterator[str]:
+def _unsaid(backend: Backend, channel: Channel) -> Iterator[str]:
     """What nobody will say any more, unless the peer happens to reconnect."""
     if channel.link is not Link.ONLINE:
         return
-    if channel.wants_to_sign:
+    if channel.wants_to_sign and not _is_pending(
+        place(backend.channels.by_id[channel.channel_id], "pacer._timer")
+    ):
         yield "there are changes, and nobody signs them"
+    delayed = place(backend, "htlcs._answers._delayed")  # failures at the start of a blinded path
     for htlc in channel.received.values():
-        if htlc.state is State.COMMITTED and htlc.resolution is not None:
+        is_decided = htlc.state is State.COMMITTED and htlc.resolution is not None
+        if is_decided and HtlcKey(channel.channel_id, False, htlc.id) not in delayed:
             yield f"HTLC {htlc.id} was decided, and its peer is not told"
+
+
+def _is_pending(timer: Turn | None) -> bool:
+    """Whether it is still to fire; that of a paused process may be overdue."""
+    if timer is None or timer.gone:
+        return False
+    return timer.when_s >= timer.loop.time() or (timer.gate is not None and not timer.gate.is_open)
 
 
 def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
@@ -205,7 +217,8 @@ def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
             "receiving._unchecked",
         )
     )
-    deciding = set(chain(*kept))
+    deciding = set(chain(*kept, *place(backend, "lsp.jit._parts").values()))
+    deciding.update(held.key for held, _ in chain(*place(backend, "lsp.holds._held").values()))
     for record, waiting in place(backend, "htlcs._unconfirmed").items():
         if record.channel is channel and channel.is_unconfirmed:
             deciding.update(HtlcKey(channel.channel_id, False, effect.htlc.id) for effect, _ in waiting)
@@ -338,6 +351,8 @@ def _differences(what: str, here: Mapping[Any, Any], there: Mapping[Any, Any]) -
 
 
 def _difference(one: Any, other: Any) -> str:
+    if isinstance(one, dict) and isinstance(other, dict):
+        return "; ".join(_differences("at", one, other))
     if not isinstance(one, Struct) or type(one) is not type(other):
         return f"{_short(one)}, and stored is {_short(other)}"
     pairs = ((name, getattr(one, name), getattr(other, name)) for name in one.__struct_fields__)

@@ -104,3 +104,17 @@ async def test_an_opener_may_not_lower_the_fee_below_all_that_is_mined(chain, tm
     assert channel.local_commit.feerate_per_kw == 2_500
     assert not bench.runtime.failures
     await bench.drop()
+
+
+async def test_blocks_that_come_together_are_followed_by_one_look_at_the_fees(chain, tmp_path, monkeypatch):
+    bench = await Bench(tmp_path / "node", chain).start()
+    await bench.settle()
+    client, floors = bench.backend.client, []
+    ask = client.mempool_floor
+    client.mempool_floor = lambda: floors.append(bench.backend.chain.height) or ask()
+    monkeypatch.setitem(chain.chain.fee_estimates, 6, 4 * 7_000)
+    chain.mine(10)
+    await bench.until(lambda: bench.backend.chain.feerate_per_kw == 7_000)
+    await bench.settle()
+    assert floors == [chain.chain.height]
+    await bench.drop()
