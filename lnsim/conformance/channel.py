@@ -30,6 +30,7 @@ class Htlc(Struct, eq=False):
     removed: int | None = None
     is_paid: bool = False
     is_undone: bool = False  # no signature covered it when the connection was lost
+    is_blinded: bool = False  # it came with a path_key: its receiver is inside a blinded path
 
 
 class Covered(Struct, frozen=True):
@@ -68,6 +69,7 @@ class Half:
 
 US, PEER = 0, 1
 MAX_EXPIRY = 500_000_000
+INVALID_ONION_BLINDING = 0xC000 | 24
 
 Update = (
     bolt2.UpdateAddHtlc
@@ -124,7 +126,7 @@ class Dialogue:
             case bolt2.UpdateFulfillHtlc():
                 self._remove(by, message.id, message.payment_preimage)
             case bolt2.UpdateFailHtlc() | bolt2.UpdateFailMalformedHtlc():
-                self._remove(by, message.id, None)
+                self._fail(by, message)
             case bolt2.UpdateFee():
                 self._fee(by, message.feerate_per_kw)
             case bolt2.CommitmentSigned():
@@ -152,6 +154,7 @@ class Dialogue:
         self.htlcs.append(
             Htlc(by, message.id, message.amount_msat, message.payment_hash, message.cltv_expiry, own.said)
         )
+        self.htlcs[-1].is_blinded = message.path_key is not None
         own.next_id += 1
         own.said += 1
         offered = [h for h in self._within(self._next(by), by) if h.by == by]
@@ -161,6 +164,16 @@ class Dialogue:
         left_msat = self._balances(self._next(by), by)[by]
         rule(
             left_msat >= other.party.reserve_sat * 1_000, f"{left_msat} msat are left, less than its reserve"
+        )
+
+    def _fail(self, by: int, message: bolt2.UpdateFailHtlc | bolt2.UpdateFailMalformedHtlc) -> None:
+        """Inside a blinded path all failures look alike."""
+        htlc = self.of(1 - by, message.id)
+        self._remove(by, message.id, None)
+        code = message.failure_code if isinstance(message, bolt2.UpdateFailMalformedHtlc) else None
+        rule(
+            htlc is None or not htlc.is_blinded or code == INVALID_ONION_BLINDING,
+            f"a failure of blinded HTLC {message.id} that is not invalid_onion_blinding",
         )
 
     def _remove(self, by: int, htlc_id: int, preimage: bytes | None) -> None:

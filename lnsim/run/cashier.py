@@ -23,6 +23,9 @@ INVOICE_EXPIRY_S = 3_600
 MULTIPART_SHARE = (1.1, 1.6)  # of the largest channel of the payer
 MAX_SPENDABLE_SHARE = 0.7  # of all that the payer can spend: room for what else is in flight
 DIGITS = 6  # of seconds, in the payment log
+OFFER, BLINDED_OFFER = "offer", "blinded_offer"  # kinds of payments
+OFFERS = frozenset({OFFER, BLINDED_OFFER})
+NOT_FETCHED = frozenset({"channel_unavailable", "no_invoice", "invoice_refused"})  # nothing was paid
 NO_STAGES: Mapping[str, Window] = {}
 
 
@@ -30,7 +33,7 @@ class Payment(Struct, frozen=True):
     payer: str
     payee: str
     amount_msat: int
-    kind: str  # keysend, invoice or multipart
+    kind: str  # keysend, invoice, multipart, offer or blinded_offer
 
 
 class Outcome(Struct, frozen=True):
@@ -99,8 +102,14 @@ class Cashier:
         self._expected = [parse(line) for line in scenario.expect]
         self._leaves = leaves(scenario.topology)
         self._invoices: dict[str, str] = {}  # of each payee, where payments are prepared
+        self._offers: dict[tuple[str, str], str] = {}  # by payee and kind: each is paid again and again
+        self._everywhere = Tale(self._recorder, own, 0.0)
         for figure in COUNTED:  # told also where there is none
-            Tale(self._recorder, own, 0.0).count(figure, 0)
+            self._everywhere.count(figure, 0)
+
+    def tell_offers(self) -> None:
+        """Have their count among the metrics, also if none is paid."""
+        self._everywhere.count("to_offers", 0)
 
     async def prepare(self, payees: Iterable[str], invoices: dict[str, str] | None = None) -> None:
         """From now on they are paid without invoices and retries."""
@@ -145,6 +154,8 @@ class Cashier:
             outcome = self._book(payment, amount_msat, result, service_s)
             if int(result.get("parts") or 1) > 1 and outcome.settled:
                 tale.count("multipart")
+            if payment.kind in OFFERS and outcome.settled:
+                tale.count("to_offers")
         finally:
             self.in_flight -= 1
             self._context.rates.in_flight -= 1
@@ -214,6 +225,8 @@ class Cashier:
                 "keysend", node_id=node_id, amount_msat=amount_msat, timeout_s=self._timeout_s
             )
             return amount_msat, *await _timed(paying)
+        if payment.kind in OFFERS:
+            return amount_msat, *await _timed(self._pay_offer(payment))
         if payment.kind == "multipart":
             amount_msat = await self._large_msat(payment) or amount_msat
         if payment.payee in self._leaves:
@@ -229,6 +242,29 @@ class Cashier:
         )
         return made
 
+    async def _offer(self, payment: Payment) -> str:
+        """The payee's, for any amount. A node without announced channels has blinded paths in both kinds."""
+        key = payment.payee, payment.kind
+        if key not in self._offers:
+            made = await self._context.node(payment.payee).call(
+                "createoffer", description="lnsim", blinded=payment.kind == BLINDED_OFFER or None
+            )
+            self._context.ledger.offers[made["offer_id"]] = payment.payee
+            self._offers[key] = made["bolt12"]
+        return self._offers[key]
+
+    async def _pay_offer(self, payment: Payment) -> dict[str, Any]:
+        try:
+            offer = await self._offer(payment)
+            result: dict[str, Any] = await self._context.node(payment.payer).call(
+                "payoffer", offer=offer, amount_msat=payment.amount_msat, timeout_s=self._timeout_s
+            )
+        except CallFailed as error:
+            if error.error_code not in NOT_FETCHED:
+                raise
+            return {"reason": f"offer: {error.error_code}"}
+        return result
+
     async def _large_msat(self, payment: Payment) -> int:
         """More than any one channel of the payer holds, less than all of them together; 0 if there is no such amount."""
         channels = await self._context.node(payment.payer).call("channels")
@@ -238,7 +274,8 @@ class Cashier:
         return min(high, most) if low <= most and largest else 0
 
     def _book(self, payment: Payment, amount_msat: int, result: dict[str, Any], service_s: float) -> Outcome:
-        if self._context.ledger.book(payment.payer, payment.payee, amount_msat, result):
+        ledger = self._context.ledger
+        if "status" in result and ledger.book(payment.payer, payment.payee, amount_msat, result):
             return Outcome("settled", amount_msat, int(result["fee_msat"] or 0), service_s=service_s)
         return Outcome("failed", amount_msat, reason=str(result.get("reason") or "no reason given"))
 

@@ -20,6 +20,7 @@ from lnsim.run.checks.afterwards import leaks, pay_all, within_policies
 from lnsim.run.checks.burial import RELAYED_PER_KW, bury, wait_for_others
 from lnsim.run.checks.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
 from lnsim.run.checks.ledger import Ledger
+from lnsim.run.checks.offers import OFFERS, reconcile_offers
 from lnsim.run.checks.reports import attribute_fees, false_reports, false_totals, read_totals
 from lnsim.run.context import Context, Tasks
 from lnsim.run.figures import SAMPLE_S, Rates, count_forwards
@@ -41,6 +42,7 @@ from lnsim.run.workloads.wallets import Coming
 from lnsim.run.workloads.withdrawals import Withdrawing
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import TAKEOVERS
+from lnsim.scenario.model import Scenario
 from lnsim.scenario.network import edges
 from lnsim.scenario.policies import End
 from lnsim.scenario.scopes import scopes
@@ -134,8 +136,7 @@ class Run:
         whole: dict[str, Any] = {n.name: n for group in stage.groups.values() for n in group.nodes}
         nodes: dict[str, Node] = whole if stage.hub is None else {HUB: stage.hub, **whole}
         node_ids = {HUB: stage.hub_id, **{name: node.node_id for name, node in whole.items()}}
-        hub_alone = all(HUB in (edge.opener, edge.acceptor) for edge in edges(stage.scenario.topology))
-        ledger = Ledger(nodes, node_ids, hub_alone=hub_alone)
+        ledger = Ledger(nodes, node_ids, hub_alone=_forwards_alone(stage.scenario))
         ledger.first_block = self._first_block
         before = await books.read(nodes, stage.chain, ledger)
         totals_before = await read_totals(nodes)
@@ -156,6 +157,8 @@ class Run:
         if learnt := await ledger.learn_unknown():
             stage.recorder.count("payments.settled_unseen", learnt)
         await ledger.learn_withdrawals()
+        if ledger.offers:
+            ledger.violations[OFFERS] = await reconcile_offers(ledger)
         await self._count_losses(ledger, before, after)
         self.phase = "checking"
         totals_after = await read_totals(nodes)
@@ -293,6 +296,13 @@ class Run:
         )
 
 
+def _forwards_alone(scenario: Scenario) -> bool:
+    """Whether all fees are the hub's. A blinded path to the hub may begin at a peer, which then takes one."""
+    payments = (each for each in scenario.workloads if isinstance(each, wl.Payments))
+    is_star = all(HUB in (edge.opener, edge.acceptor) for edge in edges(scenario.topology))
+    return is_star and not any(each.offers and HUB in each.payees for each in payments)
+
+
 def _first(failures: BaseException) -> BaseException:
     """A workload's own failure, out of the groups that tasks wrap it in."""
     while isinstance(failures, BaseExceptionGroup):
@@ -312,7 +322,14 @@ def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[A
             return Coming(context, workload, number).run()
         case wl.ChannelChurn():
             return Churn(context, workload, number).run()
-        case wl.ConnectionChurn() | wl.ReconnectStorm() | wl.SyncStorm() | wl.GossipStorm() | wl.Rude():
+        case (
+            wl.ConnectionChurn()
+            | wl.ReconnectStorm()
+            | wl.SyncStorm()
+            | wl.GossipStorm()
+            | wl.OnionFlood()
+            | wl.Rude()
+        ):
             return Crowd(context, workload, number).run()
         case wl.Kill() | wl.Restart() | wl.Pause() | wl.LinkFault() | wl.SlowDisk() | wl.DatabaseAway():
             return Fault(context, workload, number).run()

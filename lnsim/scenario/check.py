@@ -288,12 +288,8 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
             yield from _group(workload.group, scenario, light=True)
         case wl.ReconnectStorm():  # connections of whole nodes can be cut as well
             yield from _group(workload.group, scenario, light=None)
-        case wl.GossipStorm():
-            yield from _group(workload.group, scenario, light=True)
-            if scenario.topology.graph is None:
-                yield "group", "a storm needs topology.graph: its updates are of that graph's channels"
-            if workload.duplicate + workload.invalid > 1:
-                yield "invalid", "duplicate and invalid together are at most 1"
+        case wl.GossipStorm() | wl.OnionFlood():
+            yield from _flood(workload, scenario)
         case wl.ChannelChurn():
             yield from _group(workload.group, scenario, light=False)
         case wl.Rude():
@@ -325,6 +321,17 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
             pass
         case _:
             assert_never(workload)
+
+
+def _flood(workload: wl.GossipStorm | wl.OnionFlood, scenario: Scenario) -> Complaints:
+    yield from _group(workload.group, scenario, light=True)
+    if isinstance(workload, wl.OnionFlood):
+        yield from _ways(workload.ways, wl.OnionFlood(group="").ways)
+        return
+    if scenario.topology.graph is None:
+        yield "group", "a storm needs topology.graph: its updates are of that graph's channels"
+    if workload.duplicate + workload.invalid > 1:
+        yield "invalid", "duplicate and invalid together are at most 1"
 
 
 def _host_fault(workload: wl.BitcoindFault | wl.DataLoss, scenario: Scenario) -> Complaints:
@@ -482,6 +489,8 @@ def _payments(workload: wl.Payments, scenario: Scenario) -> Complaints:
         yield "amounts", f"one of {', '.join(AMOUNTS)}"
     if workload.keysend + workload.multipart > 1:
         yield "multipart", "keysend and multipart together are at most 1: MPP payments need invoices"
+    if workload.offers:
+        yield from _offers(workload, scenario)
     if workload.prepared and (workload.multipart or wl.HUB in (*workload.payers, *workload.payees)):
         yield "prepared", f"for payments between peers in one part: without {wl.HUB} and multipart"
     if workload.prepared:
@@ -490,6 +499,14 @@ def _payments(workload: wl.Payments, scenario: Scenario) -> Complaints:
         spec = scenario.topology.peers.get(name)
         if spec is not None and spec.channels is not None and spec.channels.each < 2:
             yield "multipart", f"payers with two channels or more; topology.peers.{name}.channels.each is 1"
+
+
+def _offers(workload: wl.Payments, scenario: Scenario) -> Complaints:
+    if round(total := workload.keysend + workload.multipart + workload.offers, 9) > 1:
+        yield "offers", f"keysend, multipart and offers are {total:g} together, and at most 1; set keysend: 0"
+    if workload.prepared:
+        yield "offers", "prepared payments fetch no invoices; leave one of the two out"
+    yield from _ours("offers", (*workload.payers, *workload.payees), scenario)
 
 
 def _ends(workload: wl.Payments | wl.Hodl, scenario: Scenario) -> Complaints:

@@ -36,7 +36,7 @@ COUNTS = {
     "payments": (
         "offered", "started", "dropped", "settled", "failed", "unknown", "pending", "attempted", "shed", "multipart",
         "sent_msat", "settled_unseen", "settled_in_window", "success_ratio", "dropped_ratio", "offered_per_s",
-        "settled_per_s",
+        "settled_per_s", "to_offers",
     ),
     "backend": ("takeovers",),
     "hodl": ("attempted", "settled", "failed", "unknown"),
@@ -53,6 +53,7 @@ COUNTS = {
     "swarm": ("lost", "refused", "errors", "warnings", "churn_skipped"),
     "sync": ("incomplete", "messages", "bytes"),
     "storm": ("fresh", "duplicate", "invalid", "held"),
+    "onion_messages": ("sent", "held", "received"),
     "gossip": ("invalid_received",),
     "rude": ("skipped", "endured", "closed", "refused", "errors", *wl.Rude().ways),
     "onion": ("streams", "streams_failed", "address_changes", "circuits_closed"),

@@ -59,6 +59,10 @@ class Payments(Lasting, frozen=True, kw_only=True, tag="payments"):
     timeout_s: Annotated[float, Meta(gt=0)] = 60.0
     arrivals: str = "poisson"  # or fixed: at even intervals
     count: Positive | None = None  # stop after offering so many
+    offers: Share = 0.0  # payments of a BOLT 12 offer of the payee; with keysend and multipart at most 1
+    blinded: Share = (
+        0.5  # of those: the offer hides the node id, as it always does without announced channels
+    )
 
 
 class Script(Lasting, frozen=True, kw_only=True, tag="python"):
@@ -129,6 +133,19 @@ class GossipStorm(Lasting, frozen=True, kw_only=True, tag="gossip_storm"):
     ramp_s: Seconds = 0.0
     duplicate: Share = 0.2
     invalid: Share = 0.1
+
+
+class OnionFlood(Lasting, frozen=True, kw_only=True, tag="onion_flood"):
+    """Light peers of a group send onion messages, each of a kind drawn from `ways`.
+
+    relay: for a peer of the group; large: the same in 32 KB; to_hub: unknown content, with a reply path that starts at
+    the hub; dead_end: for a node that is no peer; loop: through the hub ten times in a row; bad_hmac.
+    """
+
+    group: str
+    rate_per_s: Rate = 500.0
+    ramp_s: Seconds = 0.0
+    ways: tuple[str, ...] = ("relay", "large", "to_hub", "dead_end", "loop", "bad_hmac")
 
 
 class ChannelChurn(Lasting, frozen=True, kw_only=True, tag="channel_churn"):
@@ -420,6 +437,7 @@ Workload = (
     | ReconnectStorm
     | SyncStorm
     | GossipStorm
+    | OnionFlood
     | ChannelChurn
     | Rude
     | InvalidHtlcs

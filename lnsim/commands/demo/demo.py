@@ -318,6 +318,7 @@ class Demo(Run):
                 "failed": payments.failed,
                 "pending": int(metrics["payments.pending"]),
                 "dropped": payments.dropped,
+                "to_offers": int(metrics.get("payments.to_offers", 0)),
                 "p50_ms": round(1_000 * metrics.get("payments.p50_s", 0.0), 2),
                 "p99_ms": round(1_000 * metrics.get("payments.p99_s", 0.0), 2),
                 "failures": dict(list(failures(metrics).items())[:MAX_REASONS]),

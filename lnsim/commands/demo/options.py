@@ -47,6 +47,7 @@ AMOUNT_MSAT = (1_000, 60_000_000)
 MAX_DIALLED = 3  # peers that the hub dials and opens a channel with; the others do so themselves
 MAX_IN_FLIGHT = 24  # beyond this a slow machine would only queue, and latency would say nothing
 PAYMENT_TIMEOUT_S = 30.0
+OFFER_EVERY_S, OFFER_MSAT = 4.0, (100_000, 20_000_000)  # seldom enough to be read
 BLOCK_S = 10.0  # so that the channels of guests are confirmed too
 
 
@@ -87,6 +88,17 @@ def scenario_of(options: Options) -> Scenario:
         max_in_flight=MAX_IN_FLIGHT,
         timeout_s=PAYMENT_TIMEOUT_S,
     )
+    ours = tuple(topology.peers) if len(topology.peers) > 1 else (HUB, *topology.peers)
+    offers = replace(
+        payments,
+        payers=ours,
+        payees=ours,
+        rate_per_s=1 / OFFER_EVERY_S,
+        arrivals="fixed",
+        amount_msat=OFFER_MSAT,
+        keysend=0.0,
+        offers=1.0,
+    )
     return Scenario(
         name="demo",
         duration_s=options.for_s or math.inf,
@@ -96,7 +108,7 @@ def scenario_of(options: Options) -> Scenario:
             peers=topology.peers | others,
             chain=ChainSpec(bitcoind=options.bitcoind, block_interval_s=BLOCK_S),
         ),
-        workloads=(payments,),
+        workloads=(payments, offers),
         expect=("payments.dropped_ratio <= 100%",),  # drops are shown, and are no fault of the node
     )
 

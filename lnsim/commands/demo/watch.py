@@ -13,6 +13,7 @@ from lnsim.commands.demo.options import TOR
 from lnsim.commands.view.scene import PULSE_S, Health, Note, PeerState, Pulse, Scene, TorState
 from lnsim.process.api_client import CallFailed
 from lnsim.process.process import ProcessFailed
+from lnsim.run.cashier import BLINDED_OFFER, OFFERS
 from lnsim.run.checks.books import PHASE_FORCED
 from lnsim.run.payment_log import Line
 from lnsim.scenario.foreign import leaves
@@ -83,6 +84,10 @@ class Watch:
         if is_settled:
             ends = {self._peers[name].frontend for name in (line.payer, line.payee) if name in self._peers}
             self.carried.update(name for name in ends if name)
+            if line.kind in OFFERS:
+                offer = "blinded offer" if line.kind == BLINDED_OFFER else "BOLT 12 offer"
+                sat = (line.amount_msat or 0) // 1_000
+                self.say("good", f"{line.payer} paid {line.payee}'s {offer}: {sat:,} sat")
         else:
             self._failures[line.reason.partition(" (")[0]] += 1
         while pulses and now_s - pulses[0].began_s > PULSE_S:

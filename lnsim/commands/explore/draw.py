@@ -70,6 +70,10 @@ BITCOIND_WALLET_SHARE = 0.3  # of seeds; those with a wallet fault have bitcoind
 BITCOIND_SHARE = 0.3  # of seeds with mixed faults, in which the hub's bitcoind or wallet fails too
 FALLBACK_SHARE = 0.3  # of seeds in which the hub has a second bitcoind, and loses the one in use
 WITHDRAW_SHARE = 0.25  # of seeds without force closes
+OFFERS_SHARE = 0.4  # of everyday networks in which some payments go to offers, over blinded paths
+FLOOD_SHARE = 0.2  # of seeds that disturb more than the backend: idle peers send onion messages
+WALLETS_SHARE = 0.2  # of everyday networks with wallets that come and go
+WALLETS = "wallets"
 OTHER, BEYOND = "other", "beyond"
 
 Draw = random.Random
@@ -146,7 +150,9 @@ def _everyday(seed: int) -> tuple[Topology, tuple[wl.Workload, ...]]:
     peers = {"payers": PeersSpec(count=draw.randint(2, 4), channels=channels), IDLE: idle}
     slots = draw.choice((3, 10, 30))  # few run out
     others, between = _other_cluster(seed, channels)
-    workloads: list[wl.Workload] = [_payments(draw, channels, ("payers", wl.HUB, *others))]
+    workloads: list[wl.Workload] = [
+        _with_offers(seed, _payments(draw, channels, ("payers", wl.HUB, *others)))
+    ]
     if draw.random() < HODL_SHARE:
         in_flight = draw.randint(1, 2 * slots)
         hold_s = _seconds(draw, 0.1, 8.0)
@@ -176,7 +182,37 @@ def _everyday(seed: int) -> tuple[Topology, tuple[wl.Workload, ...]]:
         chain=ChainSpec(block_interval_s=3.0),
         graph=_graph(seed),
     )
-    return topology, tuple(workloads)
+    return _with_wallets(seed, topology, tuple(workloads))
+
+
+def _with_offers(seed: int, payments: wl.Payments) -> wl.Payments:
+    draw = random.Random(f"offers {seed}")
+    if draw.random() >= OFFERS_SHARE:
+        return payments
+    keysend, offers = payments.keysend / 2, draw.choice((0.3, 0.6))
+    return msgspec.structs.replace(payments, keysend=keysend, offers=offers, blinded=draw.choice((0.2, 0.8)))
+
+
+def _with_wallets(
+    seed: int, topology: Topology, workloads: tuple[wl.Workload, ...]
+) -> tuple[Topology, tuple[wl.Workload, ...]]:
+    """The hub holds their payments for longer than they are away, for less, or not at all."""
+    draw = random.Random(f"wallets {seed}")
+    if draw.random() >= WALLETS_SHARE:
+        return topology, workloads
+    channels = ChannelsSpec(capacity_sat=300_000, balance=0.9, announce=False)
+    peers = topology.peers | {WALLETS: PeersSpec(count=draw.randint(1, 2), channels=channels)}
+    backend = topology.cluster.backend | {"lsp": {"hold_s": draw.choice((0, 1, 10, 10))}}
+    cluster = msgspec.structs.replace(topology.cluster, backend=backend)
+    coming = wl.Wallets(
+        group=WALLETS,
+        payers=("payers", wl.HUB),
+        online_s=_seconds(draw, 1.0, 6.0),
+        offline_s=_seconds(draw, 0.2, 3.0),
+        amount_msat=(10_000, 5_000_000),
+        timeout_s=draw.choice(PATIENCE_S),
+    )
+    return msgspec.structs.replace(topology, peers=peers, cluster=cluster), (*workloads, coming)
 
 
 def _graph(seed: int) -> GraphSpec | None:
@@ -298,7 +334,10 @@ def _withdrawals(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Wor
 
 
 def _simulated_groups(scenario: Scenario) -> list[str]:
-    return [name for name in at_hub_alone(scenario.topology) if not scenario.topology.peers[name].frontends]
+    """Of peers that are always there to be commanded."""
+    away = {each.group for each in scenario.workloads if isinstance(each, wl.Wallets)}
+    peers = scenario.topology.peers
+    return [name for name in at_hub_alone(scenario.topology) if not (peers[name].frontends or name in away)]
 
 
 def _expiries(scenario: Scenario, seed: int) -> Iterator[wl.Workload]:
@@ -325,6 +364,7 @@ def _alone(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]
     yield from _deaths(scenario, seed, end_s, _whose(scenario, is_behind=False), (1,))
     yield from _fee_changes(seed, end_s)
     yield from _gossip(scenario, seed)
+    yield from _onion_flood(scenario, seed, end_s)
 
 
 def _mixed(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
@@ -343,6 +383,7 @@ def _mixed(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]
     if not is_behind:  # there each session counts
         faults += _strangers(scenario, seed, end_s)
         faults += _gossip(scenario, seed)
+        faults += _onion_flood(scenario, seed, end_s)
     if draw.random() < SLOW_SHARE:  # what is between a decision and its commit is then long enough to be hit
         delay_s = _seconds(draw, 0.003, 0.3)
         faults.append(wl.SlowDisk(delay_s=delay_s, for_s=scenario.duration_s))
@@ -417,6 +458,19 @@ def _gossip(scenario: Scenario, seed: int) -> Iterator[wl.Workload]:
         yield wl.GossipStorm(group=draw.choice(groups), rate_per_s=_seconds(draw, 2.0, 50.0))
 
 
+def _onion_flood(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
+    """Below the node's rate limits, or far above them."""
+    draw = random.Random(f"onion flood {seed}")
+    groups = [name for name, spec in scenario.topology.peers.items() if spec.channels is None]
+    if groups and draw.random() < FLOOD_SHARE:
+        yield wl.OnionFlood(
+            group=draw.choice(groups),
+            start_s=round(draw.uniform(FIRST_FAULT_S, end_s / 2), 2),
+            duration_s=_seconds(draw, 1.0, 5.0),
+            rate_per_s=_seconds(draw, 20.0, 500.0),
+        )
+
+
 def _deaths(
     scenario: Scenario, seed: int, end_s: float, whose: Sequence[str], counts: Sequence[int]
 ) -> Iterator[wl.Workload]:
@@ -440,7 +494,7 @@ def _whose(scenario: Scenario, *, is_behind: bool) -> Sequence[str]:
     """Who may die again and again. The run commands peers that open, close and fight, and has to find them there."""
     own = OWN[:-1] if is_behind else OWN
     if any(
-        isinstance(each, wl.ChannelChurn | wl.ByForce | wl.InvalidHtlcs | wl.PeerOffline)
+        isinstance(each, wl.ChannelChurn | wl.ByForce | wl.InvalidHtlcs | wl.PeerOffline | wl.Wallets)
         for each in scenario.workloads
     ):
         return own

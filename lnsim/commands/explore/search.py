@@ -194,11 +194,13 @@ def _milder(workload: wl.Workload) -> Iterator[wl.Workload]:
             yield replace(workload, rate_per_s=workload.rate_per_s / 2)
         if workload.multipart:
             yield replace(workload, multipart=0.0)
+        if workload.offers:
+            yield replace(workload, offers=0.0)
     if isinstance(workload, wl.StuckHtlcs) and workload.htlcs > 1:
         yield replace(workload, htlcs=workload.htlcs // 2)
     if isinstance(workload, wl.DataLoss) and (workload.kills or workload.again_after_s):
         yield replace(workload, kills=0, again_after_s=None)
-    if isinstance(workload, wl.InvalidHtlcs) and (half := len(workload.ways) // 2):
+    if isinstance(workload, wl.InvalidHtlcs | wl.OnionFlood) and (half := len(workload.ways) // 2):
         yield replace(workload, ways=workload.ways[:half])
         yield replace(workload, ways=workload.ways[half:])
     if isinstance(workload, wl.Fault) and workload.every_s is not None:

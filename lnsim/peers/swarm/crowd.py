@@ -17,6 +17,7 @@ from node.errors import MalformedMessage
 from node.peer.handshake import Initiator
 from node.runtime.runtime import Runtime
 from node.wire import bolt1
+from node.wire.bolt4 import OnionMessage
 from node.wire.bolt7 import GossipTimestampFilter
 from node.wire.codec import encode
 from node.wire.features import Feature, Features
@@ -152,7 +153,7 @@ class Pings:
         return found
 
 
-# What any Lightning node takes; of all this a light peer does the first two and gossip.
+# What any Lightning node takes; of all this a light peer does the first two, gossip, and counts onion messages.
 FEATURES = Features.of(
     optional=(
         Feature.OPTION_DATA_LOSS_PROTECT,
@@ -161,12 +162,14 @@ FEATURES = Features.of(
         Feature.OPTION_STATIC_REMOTEKEY,
         Feature.PAYMENT_SECRET,
         Feature.OPTION_CHANNEL_TYPE,
+        Feature.OPTION_ONION_MESSAGES,
     )
 )
 SECRET_SIZE = 32
 MAX_DISMISSED_AT_ONCE = 100  # between two looks at everybody else
 
 _NOTICES = {
+    OnionMessage.number.to_bytes(2, "big"): "onion_messages.received",
     bolt1.Warning.number.to_bytes(2, "big"): "swarm.warnings",
     bolt1.Error.number.to_bytes(2, "big"): "swarm.errors",
 }

@@ -12,6 +12,7 @@ from msgspec import Meta, Struct
 from lnsim.metrics.recorder import Recorder
 from lnsim.peers.swarm.crowd import LightCrowd, LightPeer, Place
 from lnsim.peers.swarm.dialler import DIAL_TIMEOUT_S, MAX_BACK_OFF_S, ONION_TIMEOUT_S, Dialler
+from lnsim.peers.swarm.onion_flood import Flood
 from lnsim.peers.swarm.pace import pace
 from lnsim.peers.swarm.rude import ALL_WAYS, RudePeers
 from lnsim.peers.swarm.storm import Mixture, Storm, Updates
@@ -76,6 +77,7 @@ class Swarm:
             "churn": self.churn,
             "sync": self.sync,
             "storm": self.storm,
+            "flood": self.flood,
             "rude": self.rude,
             "stats": self.stats,
             "stop": self.stop,
@@ -196,6 +198,12 @@ class Swarm:
         for place in range(min(due, len(takers))):
             takers[(first + place) % len(takers)].send(raws[place :: len(takers)])
         return 0
+
+    async def flood(self, per_s: float, duration_s: float, ways: list[str], ramp_s: float = 0.0) -> Result:
+        """Send onion messages, in the ways of `lnsim.scenario.workloads.OnionFlood`."""
+        flood = Flood(self._runtime, self._recorder, self._crowd, self._place.hub_id)
+        await flood.run(per_s, duration_s, ramp_s, ways)
+        return {}
 
     async def rude(
         self,

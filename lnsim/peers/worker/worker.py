@@ -35,7 +35,7 @@ from node.wire.ids import NodeId
 WORKER = ""  # the target that is the worker itself
 RUNTIME = "worker"  # the name under which the worker asks for a runtime of its own
 WATCH_INTERVAL_S = 0.05  # how exactly a reconnection is timed
-PAYING = frozenset({"pay", "keysend", "send"})
+PAYING = frozenset({"pay", "payoffer", "keysend", "send"})
 BY_COURIER = frozenset({"prepare", "send", "offer"})
 CHEATING = frozenset({"remember", "cheat"})
 SILENCE = frozenset({"fall_silent", "speak_again"})

@@ -37,6 +37,8 @@ class Ledger:
         self.repeated_msat: Counter[str] = Counter()  # by payee: what may have come again, see below
         self.contested: dict[str, str] = {}  # who fights for a payment on the chain, by its hash
         self.promised: list[str] = []  # payment hashes of invoices that the node under test has made
+        self.offers: dict[str, str] = {}  # whose each offer of the run is, by its id
+        self.offer_payments: dict[str, tuple[str, int]] = {}  # offer id and msat of the settled, by hash
         self.unclaimed: list[tuple[str, int]] = []  # payer and msat of what was paid downstream alone
         self.withdrawals: dict[str, str] = {}  # the peer that the hub paid on-chain, by address
         self.recoverable_msat: int | None = None  # after a data loss: the least that the hub must end with
@@ -65,7 +67,23 @@ class Ledger:
             self.failed(payer, payee, result["payment_hash"])
             return False
         self.settled(payer, payee, amount_msat, int(result["fee_msat"] or 0), result["payment_hash"])
+        if result.get("offer_id") in self.offers:
+            self.offer_payments[result["payment_hash"]] = result["offer_id"], amount_msat
         return True
+
+    def payee_of(self, payment: Mapping[str, Any]) -> str:
+        """Or nothing. The destination that a payer knows of a blinded offer is no node's id."""
+        return self.offers.get(payment.get("offer_id") or "") or self.names.get(payment["destination"], "")
+
+    def overpaid(self, payee: str, msat: int) -> None:
+        """What its payer counts as a fee, and no forwarder took: the fee of a blinded path is rounded up."""
+        self.moved_msat[payee] += msat
+        self._totals[payee].update(received_msat=msat)
+        if self.hub_alone:
+            self.moved_msat[HUB] -= msat
+            self._totals[HUB].subtract(forward_fees_msat=msat)
+        else:
+            self.earned_msat -= msat
 
     def totals(self, name: str) -> dict[str, int]:
         """What the settled payments of the run were to this node, by the names that its own books have for it."""
@@ -185,7 +203,7 @@ class Ledger:
             if found["status"] == "settled" and found["parts"] > 1:
                 most_msat = (found["parts"] - 1) * MAX_TRIMMED_MSAT
                 self.returnable_msat[payer] += min(most_msat, found["amount_msat"] + found["fee_msat"])
-                payee = self.names.get(found["destination"], "")
+                payee = self.payee_of(found)
                 if found["amount_msat"] <= MAX_TRIMMED_MSAT and await self._is_keysend(payee, found):
                     self.repeated_msat[payee] += (found["parts"] - 1) * found["amount_msat"]
 
@@ -209,7 +227,7 @@ class Ledger:
                     continue  # an older database may never learn how it ended
                 if found["status"] == "pending":
                     raise CallFailed(f"{payer}: payment {found['payment_hash'][:8]} has no end")
-                payee = self.names[found["destination"]]
+                payee = self.payee_of(found) or self.names[found["destination"]]
                 learnt += self.book(payer, payee, found["amount_msat"], found)
         self._unknown.clear()
         return learnt

@@ -75,7 +75,7 @@ def _disagreements(
     paid = {payment_hash for (_, payment_hash), payment in last.items() if payment["status"] == SETTLED}
     has_lost_data = ledger.recoverable_msat is not None
     for (payer, payment_hash), payment in last.items():
-        payee = ledger.names.get(payment["destination"], "")
+        payee = ledger.payee_of(payment)
         invoice = received.get((payee, payment_hash))
         # whoever contests an HTLC or cheats does so behind the back of its own node
         if invoice is None or payment_hash in ledger.contested or {payer, payee} & ledger.stakes_msat.keys():

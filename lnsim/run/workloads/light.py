@@ -13,7 +13,7 @@ from lnsim.scenario.stage import RUDE
 
 MIN_SYNC_S = 30.0  # that a sync may take, however late in the run it begins
 
-AtARate = wl.ConnectionChurn | wl.GossipStorm | wl.Rude
+AtARate = wl.ConnectionChurn | wl.GossipStorm | wl.OnionFlood | wl.Rude
 Light = AtARate | wl.ReconnectStorm | wl.SyncStorm
 
 
@@ -55,6 +55,11 @@ class Crowd(Entry[Light]):
                     invalid=spec.invalid,
                     graph=msgspec.to_builtins(scenario.topology.graph),
                     seed=self._stage.seed,
+                )
+            case wl.OnionFlood():
+                text = f"{spec.group}: {spec.rate_per_s:g} onion messages/s"
+                await self._at_a_rate(
+                    spec, text, spec.group, "flood", ramp_s=spec.ramp_s, ways=list(spec.ways)
                 )
             case wl.Rude():
                 text = f"rude peers, {spec.rate_per_s:g}/s"

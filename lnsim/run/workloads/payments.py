@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Iterator
 
-from lnsim.run.cashier import Cashier, Payment
+from lnsim.run.cashier import BLINDED_OFFER, OFFER, Cashier, Payment
 from lnsim.run.context import Context, Entry
 from lnsim.run.timing import Slope, ramped, sloping
 from lnsim.scenario.foreign import SAT, leaves, rounded_msat
@@ -67,6 +67,8 @@ class Plan:
         share = self._draw.random()
         if share < self._spec.keysend:
             return "keysend"
+        if share >= 1 - self._spec.offers:
+            return BLINDED_OFFER if self._draw.random() < self._spec.blinded else OFFER
         return "multipart" if share < self._spec.keysend + self._spec.multipart else "invoice"
 
     def _richness(self, name: str) -> int:
@@ -87,6 +89,8 @@ class Workload(Entry[Payments]):
         self._offered = 0
         stages = {f"{stage.name}.": window for stage, window in timed(spec) if stage.name}
         self._cashier = Cashier(context, spec.name, spec.timeout_s, stages)
+        if spec.offers:
+            self._cashier.tell_offers()
 
     async def run(self, invoices: dict[str, str] | None = None) -> None:
         """`invoices`: by payee, where payments were prepared for these already."""

@@ -64,6 +64,7 @@ def test_payments_settle_on_both_frontends(place: Path) -> None:
     assert "embedded" in result["chain"]
     assert result["backend"]["commits"] > 0
     assert result["payments"]["settled"] > 5
+    assert result["payments"]["to_offers"] == 1
     assert result["payments"]["failed"] == result["payments"]["pending"] == 0
     assert 0 < result["payments"]["p50_ms"] <= result["payments"]["p99_ms"]
     for frontend in result["frontends"]:

@@ -8,10 +8,12 @@ from channel_pair import ANCHORS, STATIC, End, Pair, codec, fx
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant
+from msgspec.structs import replace
 
 from lnsim.conformance.listener import Asked, Forwards, Neighbour
 from node.link import frames
 from node.link.messages import CloseSession, Hello
+from node.wire import bolt2
 
 
 class Talkative(End):
@@ -135,3 +137,18 @@ TestChannelled.settings = settings(
     deadline=None,
     suppress_health_check=list(HealthCheck),
 )
+
+
+@pytest.mark.parametrize(("code", "is_wrong"), [(0xC018, False), (0xC005, True), (None, True)])
+def test_a_blinded_htlc_fails_with_invalid_onion_blinding_alone(code, is_wrong):
+    pair = Overheard().ready()
+    htlc_id = pair.add(pair.bob)
+    added = replace(codec.decode(pair.bob.outbox[0]), path_key=pair.bob.node_id)
+    pair.bob.outbox[0] = codec.encode(added)
+    pair.settle()
+    if code is None:
+        failure = bolt2.UpdateFailHtlc(added.channel_id, htlc_id, b"why")
+    else:
+        failure = bolt2.UpdateFailMalformedHtlc(added.channel_id, htlc_id, bytes(32), code)
+    pair.alice.neighbour.said(pair.alice.connection, codec.encode(failure))
+    assert ["invalid_onion_blinding" in each for each in pair.alice.complaints] == [True] * is_wrong
