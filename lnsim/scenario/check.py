@@ -367,6 +367,10 @@ def _wallets(workload: wl.Wallets, scenario: Scenario) -> Complaints:
     yield from _group(workload.group, scenario, light=False)
     yield from _simulated("group", (workload.group,), scenario)
     yield from _payers("payers", workload.payers, scenario)
+    channels = getattr(scenario.topology.peers.get(workload.group), "channels", None)
+    lsp = scenario.topology.cluster.backend.get("lsp")
+    if channels is not None and channels.each == 0 and not (isinstance(lsp, dict) and lsp.get("lsps2")):
+        yield "group", "wallets without a channel buy one; set topology.cluster.backend.lsp.lsps2: true"
     if workload.group in workload.payers:
         yield "payers", f"groups other than {workload.group}, whose wallets go offline"
     if workload.amount_msat[0] > workload.amount_msat[1]:

@@ -40,7 +40,7 @@ COUNTS = {
     ),
     "backend": ("takeovers",),
     "hodl": ("attempted", "settled", "failed", "unknown"),
-    "wallets": ("left", "paid_away"),
+    "wallets": ("left", "paid_away", "channels_bought"),
     "channels": ("opened", "not_opened", "never_usable", "closed"),
     "closes": (
         "forced", "cheated", "withheld", "contested", "given_way", "nothing_to_steal", "fees_sat", "left_sat", "unclaimed_msat",

@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lnsim.scenario.model import MORTAL, BetweenSpec, ChannelsSpec, PeersSpec, Scenario, Topology
-from lnsim.scenario.workloads import HUB, WalletFault
+from lnsim.scenario.workloads import HUB, WalletFault, Wallets
 
 SHAPES = ("layers", "spread", "chain", "ring", "mesh", "public")
 PUBLIC_SEED = 1  # the same graph for the same number of nodes
@@ -89,6 +89,25 @@ def wallets(topology: Topology) -> dict[str, tuple[int, int]]:
                 coin_sat = max(LEAST_COIN_SAT, 2 * spec.channels.capacity_sat, 2 * largest_sat[name])
                 found[name] = spec.channels.each + opens[name] + SPARE_COINS, coin_sat
     return found
+
+
+def buyers(scenario: Scenario) -> list[str]:
+    """Wallets that start without a channel."""
+    groups = {each.group for each in scenario.workloads if isinstance(each, Wallets)}
+    return [
+        name
+        for group, spec in scenario.topology.peers.items()
+        if group in groups and spec.channels is not None and spec.channels.each == 0
+        for name in node_names(group, spec)
+    ]
+
+
+def peer_settings(scenario: Scenario, name: str, hub_id: str) -> dict[str, dict[str, Any]]:
+    """`node_settings`, and a buyer's trust in the hub."""
+    settings: dict[str, dict[str, Any]] = {**node_settings(scenario.topology, name)}
+    if name in buyers(scenario):
+        settings["channels"] = settings["channels"] | {"zero_conf_peers": [hub_id]}
+    return settings
 
 
 def wallet_kind(scenario: Scenario) -> str:

@@ -88,7 +88,10 @@ class Hodl(Lasting, frozen=True, kw_only=True, tag="hodl"):
 
 
 class Wallets(Lasting, frozen=True, kw_only=True, tag="wallets"):
-    """Each peer of a group is online and offline in turn, as a phone is, and `payers` pay its invoices."""
+    """Each peer of a group is online and offline in turn, as a phone is, and `payers` pay its invoices.
+
+    Wallets that start without a channel buy one from the hub with their first payment (LSPS2).
+    """
 
     group: str
     payers: tuple[str, ...]
@@ -97,6 +100,7 @@ class Wallets(Lasting, frozen=True, kw_only=True, tag="wallets"):
     rate_per_s: Rate = 2.0  # of payments to all wallets together
     away: Share = 0.3  # payments whose wallet leaves as soon as it has made the invoice
     amount_msat: AmountRange = (10_000, 1_000_000)
+    first_payment_msat: Positive = 20_000_000  # of a wallet that buys its channel
     max_in_flight: Positive = 200  # a payment beyond these is dropped, as is one while no wallet is online
     timeout_s: Annotated[float, Meta(gt=0)] = 60.0
 

@@ -28,6 +28,7 @@ class Ledger:
         self.earned_msat = 0  # in fees, by nodes that don't say how much of it each
         self.moved_msat: Counter[str] = Counter()
         self._totals: defaultdict[str, Counter[str]] = defaultdict(Counter)  # for `totals`
+        self.withheld_msat: dict[str, int] = {}  # by payment hash: what the hub keeps for a JIT channel
         self.opened: set[str] = set()  # ids of channels that the run itself opened,
         self.closed: set[str] = set()  # and of those that it closed,
         self.forced: dict[str, str] = {}  # some of them by force: the peer, by id
@@ -51,15 +52,16 @@ class Ledger:
 
     @property
     def touched_the_chain(self) -> bool:
-        return bool(self.opened or self.closed or self.withdrawals)
+        return bool(self.opened or self.closed or self.withdrawals or self.withheld_msat)
 
     def settled(self, payer: str, payee: str, amount_msat: int, fee_msat: int, payment_hash: str) -> None:
         self._known[payer].add(payment_hash)
-        self._move(payer, payee, amount_msat, fee_msat)
+        withheld_msat = self.withheld_msat.get(payment_hash, 0)
+        self._move(payer, payee, amount_msat - withheld_msat, fee_msat + withheld_msat)
         self._totals[payer].update(sent_msat=amount_msat, sent_fees_msat=fee_msat)
-        self._totals[payee].update(received_msat=amount_msat)
+        self._totals[payee].update(received_msat=amount_msat - withheld_msat)
         if self.hub_alone:
-            self._totals[HUB].update(forward_fees_msat=fee_msat)
+            self._totals[HUB].update(forward_fees_msat=fee_msat + withheld_msat)
 
     def book(self, payer: str, payee: str, amount_msat: int, result: Mapping[str, Any]) -> bool:
         """The payer's answer to a payment; whether it has settled."""

@@ -6,10 +6,11 @@ from collections.abc import Callable
 from typing import Any
 
 from lnsim.process.api_client import CallFailed
-from lnsim.run.cashier import Cashier, Payment
+from lnsim.run.cashier import INVOICE_EXPIRY_S, Cashier, Payment
 from lnsim.run.context import Context, Entry
 from lnsim.run.timing import ticks
 from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.network import buyers
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import Wallets
 
@@ -26,6 +27,7 @@ class Coming(Entry[Wallets]):
         super().__init__(context, spec, number)
         self._spells = context.draw(number, "spells")
         self._online: dict[str, asyncio.Event] = {}  # set to make the wallet leave
+        self._buying: set[str] = set()  # these are paid nothing else meanwhile
         self._cashier = WalletCashier(context, spec.timeout_s, self._invoice_made)
 
     async def run(self) -> None:
@@ -63,12 +65,24 @@ class Coming(Entry[Wallets]):
         context, spec, draw = self._context, self._spec, self._draw
         payers = context.names(spec.payers)
         async for _ in ticks(context.clock, spec.rate_per_s, 0.0, context.end_s(spec), draw):
-            if not self._online or self._cashier.in_flight >= spec.max_in_flight:
+            payees = [name for name in self._online if name not in self._buying]
+            if not payees or self._cashier.in_flight >= spec.max_in_flight:
                 self._cashier.drop(context.clock.now_s())
                 continue
-            payee = draw.choice(list(self._online))
-            payment = Payment(draw.choice(payers), payee, draw.randint(*spec.amount_msat), "invoice")
-            context.background.begin(self._cashier.make(payment), "payment to a wallet")
+            payer, payee = draw.choice(payers), draw.choice(payees)
+            if payee in self._cashier.buyers:
+                self._buying.add(payee)
+                context.background.begin(self._buy(payer, payee), "first payment to a wallet")
+            else:
+                payment = Payment(payer, payee, draw.randint(*spec.amount_msat), "invoice")
+                context.background.begin(self._cashier.make(payment), "payment to a wallet")
+
+    async def _buy(self, payer: str, payee: str) -> None:
+        outcome = await self._cashier.make(Payment(payer, payee, self._spec.first_payment_msat, "invoice"))
+        self._buying.remove(payee)
+        if outcome.settled:
+            self._cashier.buyers.remove(payee)
+            self._recorder.count("wallets.channels_bought")
 
     def _invoice_made(self, payee: str) -> None:
         if payee in self._online and self._draw.random() < self._spec.away:
@@ -82,8 +96,19 @@ class WalletCashier(Cashier):
     def __init__(self, context: Context, timeout_s: float, invoice_made: Callable[[str], None]) -> None:
         super().__init__(context, "", timeout_s)
         self._invoice_made = invoice_made
+        self.buyers = set(buyers(context.stage.scenario))
 
     async def _invoice(self, payee: str, amount_msat: int) -> dict[str, Any]:
-        made = await super()._invoice(payee, amount_msat)
+        if payee in self.buyers:
+            made: dict[str, Any] = await self._context.node(payee).call(
+                "lsp_invoice",
+                node_id=self._context.stage.hub_id,
+                amount_msat=amount_msat,
+                max_fee_msat=amount_msat,
+                expiry_s=INVOICE_EXPIRY_S,
+            )
+            self._context.ledger.withheld_msat[made["payment_hash"]] = made["fee_msat"]
+        else:
+            made = await super()._invoice(payee, amount_msat)
         self._invoice_made(payee)
         return made

@@ -26,7 +26,14 @@ from lnsim.process.waiting import all_of
 from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.clusters import BACKENDS, clustered, other_processes, process_names
 from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario, Topology
-from lnsim.scenario.network import node_names, node_settings, wallet_kind, wallet_settings, wallets
+from lnsim.scenario.network import (
+    node_names,
+    node_settings,
+    peer_settings,
+    wallet_kind,
+    wallet_settings,
+    wallets,
+)
 from lnsim.scenario.stage import Chain, Group, LinkState, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.stages.cluster import link_proxy
@@ -291,7 +298,7 @@ class ClusterStage(RealStage):
     def _node_config(self, name: str) -> dict[str, Any]:
         config = peer_config(self._place, name, self.cluster.endpoint, FLUSH_INTERVAL_S)
         topology = self.scenario.topology
-        config["backend"] |= node_settings(topology, name)
+        config["backend"] |= peer_settings(self.scenario, name, self.hub_id)
         config["backend"]["assume_channels_valid"] = topology.graph is not None
         if self.onion is not None and name in self._by_onion:
             config["backend"]["tor"] = self.onion.peer_config()

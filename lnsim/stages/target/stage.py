@@ -18,7 +18,7 @@ from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.check import needs
 from lnsim.scenario.model import PeersSpec, Scenario
-from lnsim.scenario.network import node_settings
+from lnsim.scenario.network import peer_settings
 from lnsim.scenario.workloads import FeeSpike
 from lnsim.stages.real import RealStage
 from lnsim.stages.target.target import ChainEndpoint, Target, greet
@@ -158,7 +158,7 @@ class TargetStage(RealStage):
         config["backend"]["bitcoind"]["wallet"] = self._chain.wallet(name)
         if not endpoint.zmq:
             config["backend"]["bitcoind"]["poll_interval_s"] = POLL_INTERVAL_S
-        config["backend"] |= node_settings(self.scenario.topology, name)
+        config["backend"] |= peer_settings(self.scenario, name, self.hub_id)
         return config
 
     def _swarm_config(self, spec: PeersSpec) -> dict[str, Any]:

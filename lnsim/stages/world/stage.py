@@ -19,7 +19,7 @@ from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
-from lnsim.scenario.network import node_names, node_settings, wallet_kind, wallet_settings, wallets
+from lnsim.scenario.network import node_names, peer_settings, wallet_kind, wallet_settings, wallets
 from lnsim.scenario.policies import ends
 from lnsim.scenario.stage import Chain, LinkState, Stage, fill_blocks
 from lnsim.scenario.workloads import STANDBY, InvalidHtlcs
@@ -270,7 +270,7 @@ class WorldStage(Stage):
         return clusters
 
     def _config(self, name: str) -> BackendConfig:
-        settings = node_settings(self.scenario.topology, name)
+        settings = peer_settings(self.scenario, name, self.hub_id)
         return BackendConfig(
             data_dir=str(self.world.directory / name),
             alias=name,

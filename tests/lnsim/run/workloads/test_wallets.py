@@ -1,5 +1,6 @@
 """The `wallets` workload."""
 
+from msgspec.structs import replace
 from world_scenarios import ORIGIN
 
 from lnsim.commands.run.show import Quiet
@@ -24,3 +25,14 @@ def metrics(*workloads, each=1, **backend):
 def test_wallets_miss_payments_while_away_and_all_are_back_in_the_end():
     found = metrics(AWAY, wl.PeerOffline(group="wallets", every_s=1.5, for_s=1))
     assert found["wallets.left"] >= found["wallets.paid_away"] >= found["payments.failed"] > 0
+
+
+def test_a_hub_that_holds_forwards_delivers_them_all():
+    found = metrics(AWAY, lsp={"hold_s": 20})
+    assert found["wallets.paid_away"] > 0
+    assert found["payments.failed"] == 0
+
+
+def test_wallets_without_a_channel_buy_one_and_the_books_have_its_fee():
+    found = metrics(replace(AWAY, rate_per_s=2, away=0.5), each=0, lsp={"lsps2": True, "hold_s": 20})
+    assert found["payments.settled"] > found["wallets.channels_bought"] == 2
