@@ -163,7 +163,6 @@ class Methods:
         }
         return asked | {
             "order_id": order.order_id,
-            "token": asked["token"] or "",
             "created_at": time_text(order.created_s),
             "order_state": states[0],
             "payment": {"bolt11": invoice},

@@ -18,7 +18,7 @@ class CreateOrder(Struct, frozen=True, kw_only=True):
     funding_confirms_within_blocks: U16
     channel_expiry_blocks: Annotated[int, Meta(ge=1, le=0xFFFF_FFFF)]
     announce_channel: bool
-    token: Token | None = None
+    token: Token | None = ""  # mirrored, even a null: ldk-node abandons an order that differs
     refund_onchain_address: Token | None = None  # never needed: we take no on-chain payments
 
 

@@ -26,7 +26,7 @@ async def states(line, order):
 
 @with_an_lsp()
 async def test_the_payment_is_held_until_the_client_is_back_and_its_channel_is_funded(line):
-    order, invoice = await ordered(line, token=None)
+    order, invoice = await ordered(line)
     assert order.items() >= (ORDER | {"token": "", "channel": None}).items()
     assert order["payment"]["bolt11"]["order_total_sat"] == "5000"
     assert await states(line, order) == ("CREATED", "EXPECT_PAYMENT")
@@ -85,3 +85,11 @@ async def test_an_order_outside_the_options_names_the_one_it_breaks(line):
             code == 100,
         )
     assert await line.states() == []
+
+
+@with_an_lsp()
+async def test_a_null_token_is_mirrored(line):
+    """ldk-node sends one, and abandons an order that differs from its request."""
+    order, _ = await ordered(line, token=None)
+    assert order["token"] is None
+    assert (await line.call("lsps1.get_order", order_id=order["order_id"]))["token"] is None
