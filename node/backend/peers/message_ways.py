@@ -10,14 +10,14 @@ from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
 from node.errors import ErrorCode, Refused
 from node.gossip.graph import Graph
-from node.gossip.raw import node_features
+from node.gossip.raw import node_addresses, node_features
 from node.pathfinding.message_routes import MessageSearch
 from node.pathfinding.topology import Topology
-from node.runtime.addresses import kind_of
+from node.runtime.addresses import join_address, kind_of
 from node.runtime.bucket import Bucket
 from node.runtime.handshakes import Handshakes
 from node.runtime.runtime import Runtime
-from node.wire.addresses import public_descriptor
+from node.wire.addresses import decode_addresses, public_descriptor
 from node.wire.features import Feature, Features
 from node.wire.ids import ChannelId, NodeId
 
@@ -114,17 +114,20 @@ class MessageWays:
         """Where paths to us begin; never none.
 
         A public node begins them itself, unless `hidden`. The way to a peer may lead through us, and relays send no
-        message back to where it came from.
+        message back to where it came from. But LDK routes no messages, and connects to the introduction node: so
+        without a clearnet address, peers follow.
         """
-        if self._relays(self._node_id) and not hidden:
-            return [self._node_id]
+        own = [self._node_id] if self._relays(self._node_id) and not hidden else []
+        if own and self._has_clearnet_address(self._node_id):
+            return own
         among = self._channels.by_peer if lasting else self._switchboard.peers
         peers = list(islice(filter(self.session_of, among), MAX_CANDIDATES))
         with_channel = [each for each in peers if self.has_channel(each)]
         public = [each for each in with_channel if self._relays(each)]
-        if public:
-            public.sort(key=lambda each: -self._graph.nodes[each].channels)
-            return public[:count]
+        if own or public:
+            nodes = self._graph.nodes
+            public.sort(key=lambda each: (not self._has_clearnet_address(each), -nodes[each].channels))
+            return [*own, *public][:count]
         if len(with_channel) == 1:  # a wallet, whose provider the graph does not show
             return [with_channel[0], self._node_id][:count]
         others = [] if lasting else [each for each in reversed(peers) if self._relays(each)]
@@ -177,6 +180,11 @@ class MessageWays:
 
     def _is_first_hop(self, node_id: bytes) -> bool:
         return self.session_of(node_id) is not None and self.has_channel(node_id)
+
+    def _has_clearnet_address(self, node_id: bytes) -> bool:
+        """Of an announced node."""
+        announced = decode_addresses(node_addresses(self._graph.nodes[node_id].announcement or b""))
+        return any(kind_of(join_address(*each)) != "onion" for each in announced)
 
     def _relays(self, node_id: bytes) -> bool:
         node = self._graph.nodes.get(node_id)

@@ -21,6 +21,7 @@ from node.runtime.config.model import FrontendConfig
 from node.wire.bolt12 import INVOICE, INVOICE_ERROR, INVOICE_REQUEST
 
 TEA = {"amount_msat": 5_000_000, "description": "tea"}
+ONION_ADDRESS = "pg6mmjiyjmcrsslvykfwnntlaru7p5svn6y2ymmju6nubxndf4pscryd.onion:9735"
 
 
 def backend(line, name):
@@ -362,5 +363,27 @@ def test_the_commands_and_the_allowance(tmp_path):
         dear = limited.payoffer(offer=printed, amount_msat=20_000_000)
         assert (await refusal(dear)).error_code is ErrorCode.ALLOWANCE_EXCEEDED
         assert "is disabled" in await lnnode(carol, offers.disable_offer, made["offer_id"], yes=True)
+
+    on_a_line(story)
+
+
+def test_a_public_payer_without_an_address_hears_from_an_issuer_that_does_not_route_messages():
+    """As LDK: it answers only if the reply path starts at a peer, or at a node that it can connect to."""
+
+    async def story(line):
+        async def no_route(*_, **__):
+            return ()
+
+        await elapse(70)  # until everybody has everybody's node_announcement
+        backend(line, "carol").messenger.ways._route = no_route
+        made = await line["carol"].createoffer(**TEA)
+        assert (await line["alice"].payoffer(offer=made["bolt12"]))["status"] == "settled"
+        assert backend(line, "carol").messenger.dropped["no_reply_route"] == 1
+
+        for address, starts in ((ONION_ADDRESS, ("alice", "bob")), ("203.0.113.7:9735", ("alice",))):
+            await line.restart("alice", announce_addresses=(address,))
+            await elapse(70)
+            paths = backend(line, "alice").messenger.paths_to_us(b"")
+            assert [path.first_node_id for path in paths] == [line.id(name) for name in starts]
 
     on_a_line(story)
