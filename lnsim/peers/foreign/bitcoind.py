@@ -33,7 +33,7 @@ class Bitcoind:
             password=secrets.token_hex(16),
             zmq_blocks=f"tcp://{LOOPBACK}:{zmq_blocks}",
             zmq_transactions=f"tcp://{LOOPBACK}:{zmq_transactions}",
-            cli=str(Path(sysconfig.get_path("scripts")) / "lnsim-bitcoin-cli"),
+            cli=cli_for(self._path),
         )
 
         async def answers() -> bool:
@@ -57,11 +57,19 @@ class Bitcoind:
             "zmq": at.zmq_blocks,
             "zmq_tx": at.zmq_transactions,
             "miner": MINER,
+            "cli": at.cli,
         }
 
     def close(self) -> None:
         for port in self._ports:
             port.close()
+
+
+def cli_for(bitcoind: str | None) -> str:
+    """The bitcoin-cli beside it, or else ours, which is slower: Core Lightning runs it twice for every block."""
+    if bitcoind is not None and (own := Path(bitcoind).with_name("bitcoin-cli")).exists():
+        return str(own)
+    return str(Path(sysconfig.get_path("scripts")) / "lnsim-bitcoin-cli")
 
 
 async def version(chain: ChainRpc) -> str:

@@ -138,8 +138,11 @@ class CoreLightning(Driver):
     async def pay(self, bolt11: str) -> Payment:
         return await self._paid("pay", bolt11=bolt11, retry_for=PAYMENT_S, maxfee=MAX_FEE_MSAT)
 
-    async def offer(self, amount_msat: int, description: str) -> str:
-        return str((await self.call("offer", amount=f"{amount_msat}msat", description=description))["bolt12"])
+    async def offer(self, amount_msat: int, description: str, first_node_id: str = "") -> str:
+        """Its blinded paths begin at the peer `first_node_id`, or else where it likes."""
+        hidden = {"fronting_nodes": [first_node_id]} if first_node_id else {}
+        made = await self.call("offer", amount=f"{amount_msat}msat", description=description, **hidden)
+        return str(made["bolt12"])
 
     async def pay_offer(self, offer: str, amount_msat: int) -> Payment:
         terms = {"retry_for": PAYMENT_S, "maxfee": MAX_FEE_MSAT}
@@ -173,6 +176,10 @@ class CoreLightning(Driver):
 
     async def set_fees(self, base_msat: int, ppm: int) -> None:
         await self.call("setchannel", id="all", feebase=base_msat, feeppm=ppm, enforcedelay=0)
+
+    async def announced_nodes(self) -> list[str]:
+        """Whose node_announcement it has."""
+        return [node["nodeid"] for node in (await self.call("listnodes"))["nodes"] if "alias" in node]
 
     async def edges(self) -> list[KnownEdge]:
         """It tells each direction by itself."""

@@ -186,6 +186,10 @@ class Eclair(ChainWallet):
         terms = {"feeBaseMsat": base_msat, "feeProportionalMillionths": ppm}
         await self.call("updaterelayfee", nodeIds=",".join(peers), **terms)
 
+    async def announced_nodes(self) -> list[str]:
+        """Whose node_announcement it has."""
+        return [node["nodeId"] for node in await self.call("nodes")]
+
     async def edges(self) -> list[KnownEdge]:
         """Its updates name no nodes, and its channels no updates."""
         updates = await self.call("allupdates")

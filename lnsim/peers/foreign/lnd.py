@@ -200,6 +200,10 @@ class Lnd(Driver):
         if answer["failed_updates"]:
             raise CallFailed(f"{self.name}: fees: {answer['failed_updates']}")
 
+    async def announced_nodes(self) -> list[str]:
+        """Whose node_announcement it has."""
+        return [node["pub_key"] for node in (await self.get("/v1/graph"))["nodes"] if node["last_update"]]
+
     async def edges(self) -> list[KnownEdge]:
         return [
             KnownEdge(

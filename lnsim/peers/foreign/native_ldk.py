@@ -142,6 +142,10 @@ class LdkNode(Driver):
             if each["outbound"]
         ]
 
+    async def announced_nodes(self) -> list[str]:
+        """Whose node_announcement it has."""
+        return list((await self.call("graph"))["nodes"])
+
     async def edges(self) -> list[KnownEdge]:
         edges = (await self.call("graph"))["edges"]
         return [KnownEdge(tuple(edge["node_ids"]), tuple(edge["updates"])) for edge in edges]

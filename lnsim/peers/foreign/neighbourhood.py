@@ -1,12 +1,11 @@
 """All nodes of a run that are not ours: found, started, given coins, and had as groups like any other."""
 
-import sysconfig
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
 from urllib.parse import urlsplit
 
 from lnsim.chain.chain_control import Call, ChainControl
 from lnsim.chain.model import in_coins
+from lnsim.peers.foreign.bitcoind import cli_for
 from lnsim.peers.foreign.core_lightning import CoreLightning
 from lnsim.peers.foreign.driver import BitcoindAt, Driver, require
 from lnsim.peers.foreign.eclair import Eclair
@@ -153,5 +152,5 @@ def bitcoind_of(hub: Hub) -> BitcoindAt:
         password=chain["password"],
         zmq_blocks=chain["zmq"],
         zmq_transactions=chain["zmq_tx"],
-        cli=str(Path(sysconfig.get_path("scripts")) / "lnsim-bitcoin-cli"),
+        cli=chain.get("cli") or cli_for(None),
     )

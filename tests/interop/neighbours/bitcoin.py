@@ -4,7 +4,6 @@ import asyncio
 import json
 import signal
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Self
 
 from chain_rpc import JsonRpc, RpcFailed
@@ -12,7 +11,7 @@ from ports import HOST, free_port
 from processes import Child, until
 from programs import find, ours
 
-from lnsim.peers.foreign.bitcoind import command
+from lnsim.peers.foreign.bitcoind import cli_for, command
 from lnsim.peers.foreign.driver import BitcoindAt
 
 USER, PASSWORD = "alice", "secret"
@@ -41,9 +40,7 @@ class Bitcoin:
             password=PASSWORD,
             zmq_blocks=f"tcp://{HOST}:{self.zmq_blocks}",
             zmq_transactions=f"tcp://{HOST}:{self.zmq_transactions}",
-            cli=str(Path(self.bitcoind).with_name("bitcoin-cli"))
-            if self.bitcoind
-            else ours("lnsim-bitcoin-cli"),
+            cli=cli_for(self.bitcoind),
         )
 
     async def __aenter__(self) -> Self:
