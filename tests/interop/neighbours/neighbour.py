@@ -12,25 +12,33 @@ from lnsim.peers.foreign.core_lightning import CoreLightning
 from lnsim.peers.foreign.driver import COINS, Driver
 from lnsim.peers.foreign.eclair import Eclair
 from lnsim.peers.foreign.lnd import Lnd
+from lnsim.peers.foreign.native_ldk import LdkNode
 
 SYNC_S = 240  # Core Lightning starts two processes for a block
 NEIGHBOURS = {"lnd": Lnd, "core-lightning": CoreLightning, "eclair": Eclair}
+KINDS = {**NEIGHBOURS, "ldk-node": LdkNode}  # it does not show its HTLCs, which the general stories ask for
 
 
-def installed(name: str):
-    """The stories with this neighbour, skipped before anything starts where its program is missing."""
-    program = NEIGHBOURS[name].program
-    why = f"{program} is neither in PATH nor named by {VARIABLES[program]}"
-    return pytest.param(name, marks=[pytest.mark.skip(reason=why)] if find(program) is None else ())
+def needs(*names: str):
+    """A mark that skips before anything starts where one of these neighbours' programs is missing."""
+    missing = [program for name in names if find(program := KINDS[name].program) is None]
+    why = "; ".join(f"{program} is neither in PATH nor named by {VARIABLES[program]}" for program in missing)
+    return pytest.mark.skipif(bool(missing), reason=why)
+
+
+def installed(*names: str):
+    """The parameters of a story with these neighbours."""
+    return pytest.param(*names, marks=needs(*names))
 
 
 class Neighbour:
     """`async with Neighbour(Lnd, chain, "lnd") as friend`; whatever its driver can be told, it can be told here."""
 
-    def __init__(self, kind: type[Driver], bitcoin: Bitcoin, name: str) -> None:
+    def __init__(self, kind: type[Driver], bitcoin: Bitcoin, name: str, *settings: str) -> None:
         self.bitcoin = bitcoin
         self.child = Child(name)
         self.driver = kind(find(kind.program), name, self.child.directory, bitcoin.place)
+        self.driver.settings = settings
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.driver, name)

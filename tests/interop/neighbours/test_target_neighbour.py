@@ -4,7 +4,9 @@ import asyncio
 import json
 
 import pytest
-from programs import ours
+from programs import find, ours
+
+from lnsim.commands.bench.rivals import RIVALS
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 
@@ -22,9 +24,13 @@ expect:
 
 
 async def lnsim(chain, friend, *arguments) -> dict:
-    """What a command says on its last line, aimed at the neighbour."""
+    """What a command says, aimed at the neighbour."""
     rpc = chain.url.replace("//", f"//{chain.rpc.user}:{chain.rpc.password}@")
-    argv = [ours("lnsim"), *arguments, "--json", "--target", friend.address, "--chain", rpc]
+    return await last_line(*arguments, "--target", friend.address, "--chain", rpc)
+
+
+async def last_line(*arguments) -> dict:
+    argv = [ours("lnsim"), *arguments, "--json"]
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(*argv, stdout=pipe, stderr=pipe)
     said, complained = await process.communicate()
@@ -36,6 +42,18 @@ async def test_a_neighbour_relays_beside_our_node(chain, friend):
     rows = (await lnsim(chain, friend, "bench", "relay", "--seconds", "3"))["relay"]
     assert len(rows) == 2
     assert all(row["settled_per_s"] > 0 and row["relay_cpu_ms"] > 0 for row in rows.values())
+
+
+@pytest.mark.parametrize("name", RIVALS)
+async def test_the_benchmark_starts_a_tuned_neighbour(name):
+    if missing := [program for program in (RIVALS[name].kind.program, "bitcoind") if not find(program)]:
+        pytest.skip(f"not in PATH: {', '.join(missing)}")
+    options = "--against", name, "--seconds", "1", "--load", "1:10", "--load", "2:100"
+    rows = (await last_line("bench", "relay", *options))["relay"]
+    assert rows["lnsim"]["chain"] == rows[name]["chain"] != "lnsim chain"
+    assert rows[name]["settings"] == " ".join(RIVALS[name].settings)
+    assert rows[name]["failed"] == 0
+    assert all(load["settled_per_s"] > 0 for load in rows[name]["loads"].values())
 
 
 async def test_a_neighbour_is_the_target_of_a_scenario(chain, friend, tmp_path):
