@@ -23,6 +23,50 @@ from node.errors import Refused
 
 BAD_USAGE = 2
 
+TargetOption = Annotated[
+    list[str] | None,
+    typer.Option(metavar="NODE_ID@HOST:PORT", help="For `relay`: another node to compare with. Repeatable."),
+]
+ChainOption = Annotated[
+    str, typer.Option(metavar="URL", help="http://USER:PASSWORD@HOST:PORT, the targets' regtest RPC.")
+]
+ChainCookieOption = Annotated[
+    Path | None, typer.Option(help="bitcoind's .cookie file, instead of a user and password.")
+]
+PidOption = Annotated[
+    list[int] | None,
+    typer.Option(help="A process of the target, if it cannot be found by its port. Repeatable."),
+]
+AgainstOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME",
+        help=f"For `relay`: start this node on a bitcoind, tuned, and compare ({', '.join(RIVALS)}). Repeatable.",
+    ),
+]
+TuneOption = Annotated[
+    list[str] | None,
+    typer.Option(metavar="NAME:SETTING=VALUE", help="A setting of a node of --against. Repeatable."),
+]
+LoadOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="PEERS:PAYMENTS", help="For `relay`: payers, and their payments in flight. Repeatable."
+    ),
+]
+GraphOption = Annotated[
+    Path | None,
+    typer.Option(help="For `payments`: a graph as CSV, describegraph or listchannels. Default: generated."),
+]
+SeedOption = Annotated[int, typer.Option(min=0, help="For `payments`: the first seed.")]
+SeedsOption = Annotated[int | None, typer.Option(min=1, help="For `payments`: how many seeds. Default: 10.")]
+CountOption = Annotated[
+    int | None, typer.Option(min=1, help="For `payments`: how many of each amount and seed. Default: 10.")
+]
+RememberOption = Annotated[
+    bool, typer.Option("--remember", help="For `payments`: one payer makes them all, and learns.")
+]
+
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 
 
@@ -48,55 +92,18 @@ def bench(
     database: Annotated[
         str, typer.Option("--database", help="URL of an empty PostgreSQL database, for `store`.")
     ] = "",
-    target: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="NODE_ID@HOST:PORT", help="For `relay`: another node to compare with. Repeatable."
-        ),
-    ] = None,
-    chain: Annotated[
-        str, typer.Option(metavar="URL", help="http://USER:PASSWORD@HOST:PORT, the targets' regtest RPC.")
-    ] = "",
-    chain_cookie: Annotated[
-        Path | None, typer.Option(help="bitcoind's .cookie file, instead of a user and password.")
-    ] = None,
-    pid: Annotated[
-        list[int] | None,
-        typer.Option(help="A process of the target, if it cannot be found by its port. Repeatable."),
-    ] = None,
-    against: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="NAME",
-            help=f"For `relay`: start this node on a bitcoind, tuned, and compare ({', '.join(RIVALS)}). Repeatable.",
-        ),
-    ] = None,
-    tune: Annotated[
-        list[str] | None,
-        typer.Option(metavar="NAME:SETTING=VALUE", help="A setting of a node of --against. Repeatable."),
-    ] = None,
-    load: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="PEERS:PAYMENTS", help="For `relay`: payers, and their payments in flight. Repeatable."
-        ),
-    ] = None,
-    graph: Annotated[
-        Path | None,
-        typer.Option(
-            help="For `payments`: a graph as CSV, describegraph or listchannels. Default: generated."
-        ),
-    ] = None,
-    seed: Annotated[int, typer.Option(min=0, help="For `payments`: the first seed.")] = 1,
-    seeds: Annotated[
-        int | None, typer.Option(min=1, help="For `payments`: how many seeds. Default: 10.")
-    ] = None,
-    count: Annotated[
-        int | None, typer.Option(min=1, help="For `payments`: how many of each amount and seed. Default: 10.")
-    ] = None,
-    remember: Annotated[
-        bool, typer.Option("--remember", help="For `payments`: one payer makes them all, and learns.")
-    ] = False,
+    target: TargetOption = None,
+    chain: ChainOption = "",
+    chain_cookie: ChainCookieOption = None,
+    pid: PidOption = None,
+    against: AgainstOption = None,
+    tune: TuneOption = None,
+    load: LoadOption = None,
+    graph: GraphOption = None,
+    seed: SeedOption = 1,
+    seeds: SeedsOption = None,
+    count: CountOption = None,
+    remember: RememberOption = False,
 ) -> None:
     """Benchmark the node, beside this machine's limits measured in the same run."""
     chosen = list(dict.fromkeys(names or _possible()))
