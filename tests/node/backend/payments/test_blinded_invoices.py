@@ -3,6 +3,7 @@
 import pytest
 from backend_bench import Bench
 from blinded_road import BlindedRoad, blinded_onion, relayed_by
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from node.backend.store.tables import INVOICES
@@ -13,13 +14,15 @@ from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.payment.blinded_invoice import MAX_ORIGIN_BYTES
 from node.payment.blinded_path import make_path
+from node.payment.bolt12.origin import Origin
 from node.payment.receive import MPP_TIMEOUT_S
 from node.wire.blinding import EncryptedData
 from node.wire.bolt4 import IncorrectOrUnknownPaymentDetails, InvalidOnionBlinding, decode_failure
 from node.wire.bolt7 import AnnouncementSignatures, ChannelUpdate
 
 AMOUNT_MSAT = 30_000_000
-ORIGIN = b"an offer".ljust(MAX_ORIGIN_BYTES)
+TEXT = "a refund".ljust(MAX_ORIGIN_BYTES - 74, ".")  # as long as fits
+ORIGIN = msgpack.encode(Origin(True, bytes(32), bytes(33), None, TEXT))
 
 
 @pytest.fixture
@@ -100,12 +103,9 @@ async def test_parts_over_two_paths_pay_once_also_across_restarts(road):  # bolt
 async def test_paths_have_any_number_of_dummy_hops(road):
     by_length = {len(issued.paths[0].hops): issued for issued in (issue(road) for _ in range(60))}
     assert (sorted(by_length), kept(road)) == ([2, 3, 4], (0, 0))
-    road.bench.backend.receiving.describe = lambda origin: origin.decode().strip()
     for issued in by_length.values():
         await pay(road, issued, road.alice)
-        assert (await road.ask("received", payment_hash=issued.payment_hash.hex()))[
-            "description"
-        ] == "an offer"
+        assert (await road.ask("received", payment_hash=issued.payment_hash.hex()))["description"] == TEXT
     assert outcomes(road.alice) == (3, 0)
 
 
