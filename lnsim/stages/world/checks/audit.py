@@ -218,7 +218,7 @@ def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
         )
     )
     deciding = set(chain(*kept, *place(backend, "lsp.jit._parts").values()))
-    deciding.update(held.key for held, _ in chain(*place(backend, "lsp.holds._held").values()))
+    deciding.update(held.htlc.key for held, _ in chain(*place(backend, "lsp.holds._held").values()))
     for record, waiting in place(backend, "htlcs._unconfirmed").items():
         if record.channel is channel and channel.is_unconfirmed:
             deciding.update(HtlcKey(channel.channel_id, False, effect.htlc.id) for effect, _ in waiting)
