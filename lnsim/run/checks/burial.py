@@ -57,7 +57,9 @@ async def bury(
 def _idle_blocks(closes: Views, htlcs: Views, height: int) -> int:
     """How many blocks can come before a claim is due or an HTLC nears its expiry; at most a leap."""
     closed = {close["channel_id"] for close in closes}
-    rooms = [htlc["blocks_left"] - CALM_BLOCKS for htlc in htlcs if htlc["channel_id"] not in closed]
+    rooms: list[int] = [
+        htlc["blocks_left"] - CALM_BLOCKS for htlc in htlcs if htlc["channel_id"] not in closed
+    ]
     for close in closes:
         if close["depth"] <= AT_ONCE:  # the other end may not have derived its claims yet
             return 0

@@ -83,7 +83,7 @@ class Ledger:
         self._totals[payee].update(received_msat=msat)
         if self.hub_alone:
             self.moved_msat[HUB] -= msat
-            self._totals[HUB].subtract(forward_fees_msat=msat)
+            self._totals[HUB].update(forward_fees_msat=-msat)
         else:
             self.earned_msat -= msat
 
