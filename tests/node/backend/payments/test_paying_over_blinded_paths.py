@@ -18,7 +18,9 @@ AMOUNT_MSAT = 5_000_000
 
 def blinded_invoice(payee, amount_msat=AMOUNT_MSAT, *, hidden=True, via=(), broken=None, **terms):
     """As LND writes them. `via`: the only introduction nodes to be named. `broken`: one whose fee is understated."""
-    issued = payee.node.backend.receiving.blinded_invoice(amount_msat, 3_600, b"test", hidden=hidden)
+    receiving = payee.node.backend.receiving
+    receiving.describe, receiving.on_paid = lambda _: "", lambda _: None  # it is for no offer
+    issued = receiving.blinded_invoice(amount_msat, 3_600, b"", hidden=hidden)
     paths = [
         PaymentPath(path, replace(info, **terms))
         for path, info in zip(issued.paths, issued.payinfos, strict=True)
