@@ -73,6 +73,7 @@ WITHDRAW_SHARE = 0.25  # of seeds without force closes
 OFFERS_SHARE = 0.4  # of everyday networks in which some payments go to offers, over blinded paths
 FLOOD_SHARE = 0.2  # of seeds that disturb more than the backend: idle peers send onion messages
 WALLETS_SHARE = 0.2  # of everyday networks with wallets that come and go
+LSPS2_SHARE = 0.4  # of these: they have no channel until their first payment buys one
 WALLETS = "wallets"
 OTHER, BEYOND = "other", "beyond"
 
@@ -201,15 +202,19 @@ def _with_wallets(
     if draw.random() >= WALLETS_SHARE:
         return topology, workloads
     channels = ChannelsSpec(capacity_sat=300_000, balance=0.9, announce=False)
-    peers = topology.peers | {WALLETS: PeersSpec(count=draw.randint(1, 2), channels=channels)}
-    backend = topology.cluster.backend | {"lsp": {"hold_s": draw.choice((0, 1, 10, 10))}}
+    count, lsp = draw.randint(1, 2), {"hold_s": draw.choice((0, 1, 10, 10))}
+    amount_msat = (10_000, 5_000_000)
+    if random.Random(f"lsps2 {seed}").random() < LSPS2_SHARE:
+        channels, lsp, amount_msat = ChannelsSpec(each=0), lsp | {"lsps2": True}, (10_000_000, 20_000_000)
+    peers = topology.peers | {WALLETS: PeersSpec(count=count, channels=channels)}
+    backend = topology.cluster.backend | {"lsp": lsp}
     cluster = msgspec.structs.replace(topology.cluster, backend=backend)
     coming = wl.Wallets(
         group=WALLETS,
         payers=("payers", wl.HUB),
         online_s=_seconds(draw, 1.0, 6.0),
         offline_s=_seconds(draw, 0.2, 3.0),
-        amount_msat=(10_000, 5_000_000),
+        amount_msat=amount_msat,
         timeout_s=draw.choice(PATIENCE_S),
     )
     return msgspec.structs.replace(topology, peers=peers, cluster=cluster), (*workloads, coming)
