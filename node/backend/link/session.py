@@ -9,6 +9,7 @@ from node.link import frames
 from node.link.flow import ReceiveWindow, SendWindow
 from node.link.messages import Traffic
 from node.peer.handshake import Initiator, Responder
+from node.peer.transport import MAX_MESSAGE_SIZE
 from node.wire.codec import Message, Unknown, encode
 from node.wire.features import Features
 from node.wire.ids import NodeId
@@ -125,6 +126,9 @@ class Session:
         if self.state is not SessionState.READY:
             return
         raw = message.raw if isinstance(message, Unknown) else encode(message)
+        if len(raw) > MAX_MESSAGE_SIZE:  # the frontend would drop the link, with everybody's sessions on it
+            self.link.end_session(self, "overflow")
+            return
         self.link.gather(frames.peer(self.number, self.send_window.sent(len(raw)), raw))
         if self.send_window.unacked_bytes > 16 * self.send_window.limit:
             self.link.end_session(self, "overflow")

@@ -13,6 +13,7 @@ from node.peer.routing import LSPS_TYPE
 
 MESSAGE_TYPE = LSPS_TYPE
 MAX_MESSAGE_BYTES = 16_384  # honest ones have a few hundred
+MAX_ERROR_CHARACTERS = 400  # it may quote the request, escaped to several times its size
 
 Json = dict[str, Any]
 Amount = Annotated[str, Meta(pattern=r"\A[0-9]{1,20}\Z")]
@@ -108,9 +109,10 @@ def result(request_id: str | int, value: Json) -> bytes:
 
 
 def error(request_id: str | int | None, refusal: LspsRefused) -> bytes:
-    said: Json = {"code": int(refusal.rpc_code), "message": str(refusal)}
+    text = str(refusal)[:MAX_ERROR_CHARACTERS]
+    said: Json = {"code": int(refusal.rpc_code), "message": text}
     if refusal.data:  # only where it says more: LDK cannot read an error whose data is an object
-        said["data"] = {"message": str(refusal), **refusal.data}
+        said["data"] = {"message": text, **refusal.data}
     return msgspec.json.encode({"jsonrpc": "2.0", "id": request_id, "error": said})
 
 

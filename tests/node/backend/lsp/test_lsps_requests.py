@@ -6,6 +6,8 @@ from world_line import elapse
 from node.backend.lsp.orders import MAX_PER_CLIENT
 from node.backend.lsp.transport import BURST
 from node.backend.store.tables import LSP_ORDERS
+from node.peer.transport import MAX_MESSAGE_SIZE
+from node.wire.codec import Unknown
 from node.wire.features import Feature, Features
 
 
@@ -76,3 +78,21 @@ async def test_a_flood_of_requests_is_refused_then_dropped_and_others_are_served
     assert {each["error"]["code"] for each in answers if "error" in each} == {-32_000}
     assert len(answers) < 2 * BURST + 5
     assert await line.call("lsps0.list_protocols") == {"protocols": [1, 2]}
+
+
+@with_an_lsp()
+async def test_an_error_that_quotes_the_request_fits_a_message(line):
+    unprintable = b"\x7f" * 16_000  # each is quoted as five bytes
+    (answer,) = await line.say([b'{"jsonrpc":"%s","id":1,"method":"x"}' % unprintable])
+    assert answer["error"]["code"] == -32_700
+    assert await line.call("lsps0.list_protocols") == {"protocols": [1, 2]}
+
+
+@with_an_lsp()
+async def test_a_message_that_is_too_large_ends_its_own_session_alone(line):
+    bob = line.nodes["bob"].backend
+    session_of = bob.switchboard.session_of
+    with_alice = session_of(line.id("alice"))
+    session_of(line.id("carol")).post(bob.journal, Unknown(40_001, bytes(MAX_MESSAGE_SIZE - 1)))
+    await line.until(lambda: session_of(line.id("carol")) is None)
+    assert session_of(line.id("alice")) is with_alice
