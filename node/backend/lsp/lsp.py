@@ -101,6 +101,6 @@ class Lsp:
             part.sweep()
         if self._runtime.monotonic() >= self._prune_s:
             self._prune_s = self._runtime.monotonic() + PRUNE_S
-            self.orders.prune(self._prepaid.deleted)
+            self.orders.prune(self._prepaid.is_in_use, self._prepaid.deleted)
             self.purchases.prune(self._runtime.now())
             self.transport.prune()

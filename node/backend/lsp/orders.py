@@ -122,10 +122,12 @@ class Orders:
         )
         return self.put(opened)
 
-    def prune(self, deleted: Callable[[Order], None]) -> None:
+    def prune(self, is_in_use: Callable[[Order], bool], deleted: Callable[[Order], None]) -> None:
         now_s = self._runtime.now()
         for known in self:
             if now_s < known.expires_s + KEPT_S or known.channel_id in self._channels.by_id:
+                continue
+            if is_in_use(known):  # after a long outage, its payment is yet to be refunded
                 continue
             order = self.current(known)
             is_kept = order.channel_id is not None and now_s < order.expires_s + KEPT_WITH_CHANNEL_S

@@ -54,10 +54,18 @@ class PrepaidChannels:
         terms = _terms(order)
         self._orders.add(order)
         self._by_hash[terms.payment_hash] = order.alias
+        self._busy[order.alias] = None
         about = f"Channel of {terms.asked.lsp_balance_sat} sat, LSPS1 order {order.order_id}"
         sale = Sale.of(terms.preimage, hold=True)
-        row = await self._receiving.invoice(order.fee_msat, about, self._config.valid_s, sale)
+        try:
+            row = await self._receiving.invoice(order.fee_msat, about, self._config.valid_s, sale)
+        finally:
+            del self._busy[order.alias]
         return self._orders.put(replace(order, terms=replace(terms, bolt11=row.bolt11)))
+
+    def is_in_use(self, order: Order) -> bool:
+        """Whether a task works on it, and would store it again. `sweep` starts one for each held payment."""
+        return order.alias in self._busy
 
     def deleted(self, order: Order) -> None:
         if isinstance(order.terms, Prepaid):

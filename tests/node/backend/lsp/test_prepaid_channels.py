@@ -66,6 +66,21 @@ async def test_a_client_that_stays_away_is_refunded_and_leaves_no_rows(line):
     assert (await line.states(), await line["bob"].invoices()) == ([], [])
 
 
+@with_an_lsp(valid_s=20)
+async def test_a_payment_that_was_held_through_a_long_outage_is_refunded(line):
+    _, invoice = await ordered(line)
+    await line.leave("carol")
+    paying = line.paying(invoice, timeout_s=1)
+    await line.until(line.nodes["bob"].backend.receiving.held)
+    await line.leave("bob")
+    await elapse(26)  # the order is due to be deleted
+    await line.start("bob", **line.settings)
+    await line.connect("alice", "bob")
+    assert (await paying)["status"] == "failed"
+    await elapse(3)
+    assert (await line.states(), await line["bob"].invoices()) == ([], [])
+
+
 @with_an_lsp()
 async def test_an_order_outside_the_options_names_the_one_it_breaks(line):
     options = await line.call("lsps1.get_info")
