@@ -186,7 +186,7 @@ class JitChannels:
 
     def _forward(self, order: Order, channel: Channel, parts: list[Part]) -> None:
         shares = _shares(order, channel, parts)
-        if shares is None:
+        if shares is None or self._is_underpriced(order, channel, parts):
             self._refuse(order.alias, parts, UnknownNextPeer())
             return
         self._drop(order.alias, parts)
@@ -216,11 +216,24 @@ class JitChannels:
             each.node_id != order.node_id for each in risked.values()
         )
 
+    def _capacity_sat(self, terms: Jit, parts: list[Part]) -> int:
+        total_msat = _total_msat(parts)
+        wanted_sat = -(-(total_msat + (terms.payment_msat or total_msat)) // SAT)
+        return min(max(self._config.min_channel_sat, wanted_sat), self._config.max_channel_sat)
+
+    def _is_underpriced(self, order: Order, channel: Channel, parts: list[Part]) -> bool:
+        """Without an agreed amount, one payment could size the channel and fail, and a smaller one set the fee."""
+        terms = _terms(order)
+        return (
+            terms.payment_msat is None
+            and self._capacity_sat(terms, parts) < channel.funding_sat
+            and terms.quote.fee_msat(_total_msat(parts))
+            < terms.quote.fee_msat(channel.funding_sat * SAT // 2)
+        )
+
     async def _open(self, order: Order, session: Session, parts: list[Part]) -> None:
         terms, peer = _terms(order), self._switchboard.peer(order.node_id)
-        total_msat, errors = _total_msat(parts), peer.errors
-        wanted_sat = -(-(total_msat + (terms.payment_msat or total_msat)) // SAT)
-        capacity_sat = min(max(self._config.min_channel_sat, wanted_sat), self._config.max_channel_sat)
+        capacity_sat, errors = self._capacity_sat(terms, parts), peer.errors
         delay = terms.quote.max_client_to_self_delay
         choices = Choices(zero_conf=True, max_to_self_delay=delay, fees=Setting(disabled=True))
         try:
@@ -238,7 +251,7 @@ class JitChannels:
     def _objection(self, order: Order, channel: Channel) -> str:
         """The last look before it costs anything."""
         parts = self._payment(order, None)
-        if not parts or not all(map(self._can_wait, parts)):
+        if not parts or not all(map(self._can_wait, parts)) or self._is_underpriced(order, channel, parts):
             return "the payment is gone"
         shares, limits = _shares(order, channel, parts), channel.remote
         if (

@@ -22,14 +22,22 @@ from node.payment.invoice_fields import HintHop
 
 async def bought(line, amount_msat, size_msat, *, agreed_msat=10**7, cltv_delta=80):
     """An invoice of Carol's for an order of another size, or of none."""
+    return await invoice_of(line, amount_msat, await ordered(line, size_msat, cltv_delta), agreed_msat)
+
+
+async def ordered(line, size_msat, cltv_delta=80):
+    """The route hints of a new order."""
     (quote,) = (await line.call("lsps2.get_info"))["opening_fee_params_menu"]
     size = None if size_msat is None else str(size_msat)
     order = await line.call("lsps2.buy", opening_fee_params=quote, payment_size_msat=size)
-    hint = HintHop(line.id("bob"), short_channel_id(order["jit_channel_scid"], ""), 0, 0, cltv_delta)
+    return ((HintHop(line.id("bob"), short_channel_id(order["jit_channel_scid"], ""), 0, 0, cltv_delta),),)
+
+
+async def invoice_of(line, amount_msat, hints, agreed_msat=10**7):
     carol = line.nodes["carol"].backend
-    row = await carol.receiving.invoice(amount_msat, "", 3_600, Sale(), route_hints=((hint,),))
+    row = await carol.receiving.invoice(amount_msat, "", 3_600, Sale(), route_hints=hints)
     carol.lsp.purchases.add(LspPurchaseRow(row.payment_hash, line.id("bob"), agreed_msat, 1 << 40))
-    return {"bolt11": row.bolt11}
+    return {"bolt11": row.bolt11, "payment_hash": row.payment_hash.hex()}
 
 
 async def is_paid(line, invoice):
@@ -90,6 +98,18 @@ async def test_an_order_without_an_amount_takes_its_fee_of_what_comes(line):
     assert await is_paid(line, await bought(line, 20_000_000, None))
     (order,) = await line["bob"].lsp_orders(state="paid")
     assert (order["paid_msat"], order["capacity_sat"]) == (2_000_000, 100_000)
+
+
+@with_an_lsp()
+async def test_a_small_payment_does_not_buy_the_channel_of_a_large_one(line):
+    hints = await ordered(line, None)
+    large = await invoice_of(line, AMOUNT_MSAT, hints)
+    await line["carol"].cancel(payment_hash=large["payment_hash"])
+    assert not await is_paid(line, large)
+    assert not await is_paid(line, await invoice_of(line, 10_000_000, hints))
+    assert await is_paid(line, await invoice_of(line, AMOUNT_MSAT, hints))
+    (order,) = await line["bob"].lsp_orders(state="paid")
+    assert (order["paid_msat"], order["capacity_sat"]) == (FEE_MSAT, 600_000)
 
 
 @with_an_lsp()
