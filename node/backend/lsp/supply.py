@@ -5,6 +5,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.wallet.fundings import NOT_FUNDED
 from node.backend.channels.batch import Batch, Purse, Wants
 from node.backend.channels.channels import Channels
 from node.backend.channels.openings import Choices, Openings
@@ -74,6 +75,10 @@ class Supply:
             ((record, _),) = wants
             if why := objection(record.channel):
                 self._channels.tell(lambda: self._channels.apply_all([record], ev.Abandon(why)))
+            elif chain.sweeper.open.lacking_sat:
+                # clients that never sign could keep the UTXOs locked for as long as they like
+                abandon = ev.Abandon("force closes need the wallet's UTXOs for their fees", NOT_FUNDED)
+                self._channels.tell(lambda: self._channels.apply_all([record], abandon))
             else:
                 self._funding.add(order.alias)
                 chain.fund(wants, Purse())

@@ -11,6 +11,7 @@ from world_line import elapse
 
 from node.backend import metrics
 from node.backend.api.given import short_channel_id
+from node.backend.chain.sweep.sweeper import OpenClaims
 from node.backend.lsp import jit
 from node.backend.lsp.supply import FORCE_CLOSE_BLOCKS
 from node.backend.payments.receiving import Sale
@@ -167,6 +168,16 @@ async def test_one_utxo_funds_payments_that_arrive_together_for_as_long_as_it_la
     paid = await asyncio.gather(*(line.paying(each, timeout_s=1) for each in invoices))
     assert sorted(each["status"] for each in paid) == ["failed", "settled", "settled", "settled"]
     assert await line.failures() == ["temporary_channel_failure"]
+
+
+@with_an_lsp()
+async def test_no_utxo_is_locked_for_a_client_while_a_force_close_lacks_fees(line):
+    sweeper, invoice = line.nodes["bob"].backend.chain.sweeper, await line.jit_invoice()
+    sweeper.open = OpenClaims(lacking_sat=5_000)
+    assert not await is_paid(line, invoice)
+    assert (await line.failures(), await line.sold()) == (["temporary_channel_failure"], [])
+    sweeper.open = OpenClaims()
+    assert await is_paid(line, await line.jit_invoice())
 
 
 @with_an_lsp()
