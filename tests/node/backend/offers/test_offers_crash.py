@@ -1,4 +1,4 @@
-"""Whoever pays an offer or a refund is killed at each commit, and is asked again afterwards."""
+"""The payer or the payee of an offer or a refund is killed at each commit."""
 
 import asyncio
 from contextlib import suppress
@@ -86,3 +86,37 @@ async def test_a_retry_after_a_crash_pays_exactly_once(template, tmp_path, monke
         return died
 
     assert await at_every_commit(story, tmp_path, "A", position) > 2
+
+
+@pytest.mark.parametrize("position", ["before", "durable"])
+async def test_a_payee_that_crashes_is_paid_and_counts_it_once(template, tmp_path, position):
+    source, chain, texts = template
+
+    async def story(directory, fuse):
+        copy(source, directory)
+        world = World(directory, chain, seed=fuse.commits_left)
+        await world.start()
+        invoice = await world["A"].backend.commands.fetchinvoice(offer=texts["offer"])
+        before_msat, world["B"].fuse = world["B"].balance_msat, fuse
+
+        async def pay():
+            with suppress(Refused):
+                await world["A"].backend.commands.pay(bolt11=invoice["bolt12"])
+
+        world["A"].runtime.spawn(pay(), PAY_TASK)
+        await world.quiet()
+        world["B"].fuse = None
+        died = await world.recover()
+        await world.quiet()
+        world.check_channels(1)
+        payee = world["B"].backend.commands
+        (paid,), (received,) = await world["A"].backend.commands.payments(), await payee.invoices()
+        assert (paid["status"], paid["preimage"]) == ("settled", received["preimage"])
+        assert world["B"].balance_msat == before_msat + AMOUNT_MSAT
+        assert [(each["payments"], each["received_msat"]) for each in await payee.offers()] == [
+            (1, AMOUNT_MSAT)
+        ]
+        await world.stop()
+        return died
+
+    assert await at_every_commit(story, tmp_path, "B", position) > 2
