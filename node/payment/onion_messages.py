@@ -37,6 +37,7 @@ class Delivered(Struct, frozen=True):
     reply_path: BlindedPath | None
     path_key: bytes
     blinded_id: bytes  # our node id on that path
+    came_by: bytes | None = None  # the peer that handed it to us
 
 
 class Onward(Struct, frozen=True):

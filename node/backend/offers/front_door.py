@@ -68,5 +68,10 @@ class FrontDoor:
         self._answers.level -= 1
 
     def refuse(self, message: Delivered, error: Refused | MalformedMessage) -> None:
+        self.answer(message, INVOICE_ERROR, invoice_error.write(error))
+
+    def answer(self, message: Delivered, number: int, content: bytes) -> None:
+        """What came by a blinded path of ours is answered by the same peer: a connection would show our node id."""
         if message.reply_path is not None:
-            self._messenger.reply(message.reply_path, INVOICE_ERROR, invoice_error.write(error))
+            behind = message.came_by if message.path_id else None
+            self._messenger.reply(message.reply_path, number, content, behind=behind)

@@ -92,7 +92,7 @@ class Issuing:
         except (Refused, MalformedMessage) as error:
             self._parts.door.refuse(message, error)
         else:
-            self._parts.messenger.reply(message.reply_path, INVOICE, made)  # bolt12.request_reader.reply
+            self._parts.door.answer(message, INVOICE, made)  # bolt12.request_reader.reply
 
     def _invoice(self, content: bytes) -> bytes:
         parts, own = self._parts, self.shelf.kept.get(offer.id_of(content))

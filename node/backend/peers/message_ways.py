@@ -99,13 +99,26 @@ class MessageWays:
             return relays
         return ()
 
-    async def _route(self, node_id: bytes, choice: int, *, is_reply: bool) -> tuple[bytes, ...]:
-        """It starts with a channel peer: LND takes messages from no other."""
+    async def way_through(self, peer: bytes, node_id: bytes) -> tuple[bytes, ...]:
+        """The nodes between us and one that must not learn who replies, starting with this peer. Never connects.
+
+        Without a route, a channel peer gets the reply from us. Any other node may be connected to `peer`.
+        """
+        if node_id in (peer, self._node_id):
+            return ()
+        relays = await self._route(node_id, 0, is_reply=True, first=peer)
+        return relays or (() if self._is_first_hop(node_id) else (peer,))
+
+    async def _route(
+        self, node_id: bytes, choice: int, *, is_reply: bool, first: bytes | None = None
+    ) -> tuple[bytes, ...]:
+        """It starts with `first`, or else with a channel peer: LND takes messages from no other."""
         topology = await self._topology()
         if is_reply and self._edges.refill(self._runtime.monotonic(), EDGES_PER_S, EDGES_BURST) <= 0:
             return ()
         search = MessageSearch(topology, self._node_id, self._relays)
-        found = list(islice(search.routes(node_id, self._is_first_hop), choice + 1))
+        is_first = self._is_first_hop if first is None else lambda each: each == first
+        found = list(islice(search.routes(node_id, is_first), choice + 1))
         if is_reply:
             self._edges.level -= search.edges
         return found[choice % len(found)] if found else ()

@@ -4,6 +4,8 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from node.backend.link.session import Session
 from node.backend.peers.message_ways import MessageWays
 from node.backend.store.journal import Journal
@@ -115,21 +117,40 @@ class Messenger:
         self._start(relays, path, number, content, reply_path)
 
     def reply(
-        self, path: BlindedPath, number: int, content: bytes, *, reply_path: BlindedPath | None = None
+        self,
+        path: BlindedPath,
+        number: int,
+        content: bytes,
+        *,
+        reply_path: BlindedPath | None = None,
+        behind: bytes | None = None,
     ) -> None:
-        """Answer a stranger, at a bounded cost; a failure is only counted."""
+        """Answer a stranger, at a bounded cost; a failure is only counted.
+
+        `behind`: the peer that hides us from the stranger, who chose `path` and must learn no more from the answer's way.
+        """
         if len(path.hops) > MAX_REPLY_HOPS or self._replying >= MAX_REPLYING:
             self._drop("no_reply_route")
             return
         self._replying += 1
-        self._runtime.spawn(self._reply(path, number, content, reply_path), "onion message")
+        self._runtime.spawn(self._reply(path, number, content, reply_path, behind), "onion message")
 
     async def _reply(
-        self, path: BlindedPath, number: int, content: bytes, reply_path: BlindedPath | None
+        self,
+        path: BlindedPath,
+        number: int,
+        content: bytes,
+        reply_path: BlindedPath | None,
+        behind: bytes | None,
     ) -> None:
         try:
-            path = self._after_us(path)  # bolt4.messages.reply
-            relays = await self.ways.way_to(path.first_node_id, is_reply=True)
+            path, ours = entered(path, self._node_id, self._secret, self.ways)  # bolt4.messages.reply
+            if behind is None:
+                relays = await self.ways.way_to(path.first_node_id, is_reply=True)
+            elif ours:  # on to a connected peer or nowhere, as if we relayed somebody else's answer
+                relays = ()
+            else:
+                relays = await self.ways.way_through(behind, path.first_node_id)
             self._start(relays, path, number, content, reply_path)
         except Refused as error:
             self._drop("no_reply_route", error)
@@ -215,7 +236,7 @@ class Messenger:
         for _ in range(MAX_OWN_HOPS):
             opened = open_message(self._secret, message)
             if isinstance(opened, Delivered):
-                self._deliver(opened)
+                self._deliver(replace(opened, came_by=sender))
                 return
             if opened.next_hop != self._node_id:
                 self._relay(sender, opened)

@@ -17,6 +17,7 @@ from node.errors import ErrorCode, Invalid, Refused
 from node.frontend.frontend import Frontend
 from node.operations import daily, offers
 from node.payment.bolt12 import invoice_error, offer, pasted, request, text
+from node.payment.onion_messages import path_over
 from node.runtime.config.model import FrontendConfig
 from node.wire.bolt12 import INVOICE, INVOICE_ERROR, INVOICE_REQUEST
 
@@ -308,6 +309,41 @@ def test_a_blinded_offer_does_not_give_its_issuer_away():
             await refusal(line["erin"].createoffer(blinded=True))
         ).error_code is ErrorCode.CHANNEL_UNAVAILABLE
         assert not (await line["erin"].createoffer())["blinded"]
+
+    on_a_line(story)
+
+
+@pytest.mark.parametrize("amount_msat", [5_000_000, 1], ids=["invoice", "error"])
+def test_a_reply_path_does_not_draw_a_blinded_offers_issuer_out(amount_msat):
+    async def story(line):
+        await join_privately(line)
+        await line.start("erin")
+        await line.connect("erin", "bob")
+        hidden = pasted.parse_offer((await line["dave"].createoffer(**TEA))["bolt12"])
+        dave, erin, heard = backend(line, "dave"), backend(line, "erin").messenger, []
+        dave.dialler.know(line.id("erin"), line.nodes["erin"].listen_address)
+        for number in (INVOICE, INVOICE_ERROR):
+            erin.listen(number, heard.append)
+
+        async def ask(*names):
+            """How many replies came, and how many of them Bob relayed."""
+            bob = backend(line, "bob").messenger.handled
+            heard.clear()
+            bob.clear()
+            back = path_over(b"E" * 32, [line.id(name) for name in names])
+            content = a_request(hidden, invreq_amount=amount_msat)
+            await erin.send(hidden.fields.offer_paths[0], INVOICE_REQUEST, content, reply_path=back)
+            await elapse(1)
+            return len(heard), bob["relayed"] - 1
+
+        # as with any other node on the reply path: a relay does not connect
+        assert await ask("dave", "erin") == (0, 0)
+        assert await ask("erin") == (1, 1)
+        assert dave.switchboard.session_of(line.id("erin")) is None
+
+        await line.connect("erin", "dave")  # as to every node that she suspects
+        assert await ask("erin") == (1, 1)
+        assert await ask("dave", "erin") == (1, 0)
 
     on_a_line(story)
 
