@@ -18,6 +18,7 @@ from node.wire.ids import NodeId
 
 MAX_PATHS = 3
 MAX_DUMMY_HOPS = 2  # of a path that begins at a peer
+BALANCE_BITS = 6  # leading bits of a balance that an invoice may depend on: steps of 2% to 3%
 
 
 class Terms(Protocol):
@@ -72,9 +73,11 @@ class BlindedInvoices:
         paths = []
         if public:
             paths.append(blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None))
-            if sum(receivable_msat(record.channel) for record in public) >= ticket.amount_msat:
+            if sum(_inbound_msat(record)[0] for record in public) >= ticket.amount_msat:
                 return paths
-            usable = [record for record in usable if record.channel.remote_announcement is None]
+            # a peer outside the graph leads no payer to us, and its id is not for strangers
+            nodes = self._graph.nodes
+            usable = [r for r in usable if r.channel.remote_announcement is None and r.node_id in nodes]
         dummy_hops = entropy(1)[0] % (MAX_DUMMY_HOPS + 1)
         for entrance in self._entrances(usable, ticket.amount_msat):
             with suppress(Refused):  # a peer with absurd terms is left out
@@ -87,12 +90,20 @@ class BlindedInvoices:
 
     def _entrances(self, records: list[Record], amount_msat: int) -> Iterator[Entrance]:
         """Peers that payers can find come first, then those that can bring the most."""
-        able = [(r, receivable_msat(r.channel)) for r in records if r.channel.features.route_blinding]
+        able = [(r, _inbound_msat(r)) for r in records if r.channel.features.route_blinding]
         able.sort(key=lambda each: (each[0].node_id in self._graph.nodes, each[1]), reverse=True)
-        for record, inbound_msat in able:
+        for record, (lower_msat, upper_msat) in able:
             hop = self._terms.way_in(record)
             least_msat, most_msat = self._terms.amounts_in_msat(record)
-            if inbound_msat < amount_msat:  # only then is the balance told: the payer has to split
-                most_msat = min(most_msat, inbound_msat)
+            if upper_msat < amount_msat:  # only then is the balance told: the payer has to split
+                most_msat = min(most_msat, lower_msat)
             if hop is not None and least_msat <= min(most_msat, amount_msat):
                 yield Entrance(hop, least_msat, most_msat)
+
+
+def _inbound_msat(record: Record) -> tuple[int, int]:
+    """Bounds of what a channel can receive. Anybody can request invoices, and would see each payment in an exact figure."""
+    exact_msat = receivable_msat(record.channel)
+    step_msat = 1 << max(0, exact_msat.bit_length() - BALANCE_BITS)
+    lower_msat = exact_msat - exact_msat % step_msat
+    return lower_msat, lower_msat + step_msat - 1

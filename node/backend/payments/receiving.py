@@ -398,6 +398,9 @@ class Receiving:
 
     def _receive(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Received:
         row = self._open.get(htlc.payment_hash) or self._new_row(htlc, final)
+        if row.origin and row.is_unstored and not self.holds(htlc) and self.describe(row.origin) is None:
+            self._reject(htlc, final)  # refused since its first part, which times out
+            return row
         event = receive.PartArrived(
             htlc=htlc,
             payload=final.payload,

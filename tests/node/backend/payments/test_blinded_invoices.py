@@ -9,9 +9,11 @@ from msgspec.structs import replace
 from node.backend.store.tables import INVOICES
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.limits import receivable_msat
 from node.crypto.failures import unwrap_failure
 from node.crypto.hashes import sha256
 from node.errors import Refused
+from node.gossip.graph import KnownNode
 from node.payment.blinded_invoice import MAX_ORIGIN_BYTES
 from node.payment.blinded_path import make_path
 from node.payment.bolt12.origin import Origin
@@ -147,11 +149,37 @@ async def test_a_public_node_is_its_own_introduction_node_unless_hidden(road):
     issued = issue(road)
     assert (starts(road, issued), issued.payinfos[0].fee_msat(AMOUNT_MSAT)) == (["us"], 0)
     assert sorted(starts(road, issue(road, hidden=True))) == ["alice", "bob"]
+    assert starts(road, issue(road, 800_000_000)) == ["us"], "a private peer is no way in, and is not named"
+    road.bench.backend.graph.nodes[road.bob.node_id] = KnownNode(road.bob.node_id, 1)
     assert starts(road, issue(road, 800_000_000)) == ["us", "bob"], (
         "the announced channel cannot bring so much"
     )
     await pay(road, issued, road.alice)
     assert outcomes(road.alice) == (1, 0)
+
+
+async def test_invoices_do_not_show_a_small_payment_in_a_balance(road):
+    for peer in (road.alice, road.bob):
+        tell_terms(road, peer, htlc_maximum_msat=10**10)
+    inbound_msat = receivable_msat(road.bench.record(road.alice).channel)
+
+    def limits():
+        invoices = (issue(road, each) for each in (inbound_msat, inbound_msat + 1, 10**12))
+        return [each.payinfos[starts(road, each).index("alice")].htlc_maximum_msat for each in invoices]
+
+    before = limits()
+    await pay(road, issue(road, 10_000), road.alice, 10_000, 10_000)
+
+    assert (outcomes(road.alice), limits()) == ((1, 0), before)
+    assert before[0] == before[1] >= inbound_msat >= before[2] > 0.96 * inbound_msat
+
+
+async def test_a_set_is_not_completed_once_its_origin_is_refused(road):
+    issued = issue(road)
+    await pay(road, issued, road.alice, 10_000_000)
+    road.bench.backend.receiving.describe = lambda _: None
+    await pay(road, issued, road.bob, 20_000_000)
+    assert (outcomes(road.alice), outcomes(road.bob)) == ((0, 0), (0, 1))
 
 
 async def test_peers_that_cannot_serve_are_left_out(road):
