@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from base64 import b64decode, b64encode
 from itertools import permutations
 
 import pytest
@@ -11,12 +12,15 @@ from peers import PaymentFailed
 from processes import until
 from star import Star, star
 
+from lnsim.process.api_client import CallFailed
+
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
 WITH_OFFERS = ("core-lightning", "ldk-node", "eclair")
 EACH = [installed(name) for name in WITH_OFFERS]
 AMOUNT_MSAT = 12_345_678
 HELD_S = 0.5
+REFUSED_FOR_ITS_REPLY_PATH = re.compile(r"InvalidResponsePayload.*ReplyPath.*Invoice\(")
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -78,8 +82,18 @@ async def test_our_offer_behind_a_blinded_path_is_paid(network, name):
 async def test_their_blinded_payments_pass_through_us(network, payer, payee):
     offer = await offer_behind(network, payee)
     assert await introduction_nodes(network, offer) == {network.hub.node_id}
-    async with network.forwarding(payer, payee):
-        await network[payer].pay_offer(offer, AMOUNT_MSAT)
+    if (payer, payee) == ("core-lightning", "ldk-node"):
+        # The reply path starts at the payer. LDK would connect to it, but loopback addresses are not announced.
+        await network[payer].connect(network[payee].node_id, network[payee].host, network[payee].port)
+    try:
+        async with network.forwarding(payer, payee):
+            await network[payer].pay_offer(offer, AMOUNT_MSAT)
+    except CallFailed as failed:
+        if (payer, payee) == ("eclair", "ldk-node") and REFUSED_FOR_ITS_REPLY_PATH.search(str(failed)):
+            pytest.xfail(
+                "we relayed the invoice, but Eclair before 0.14.1 refuses the reply path that LDK adds"
+            )
+        raise
 
 
 @needs("core-lightning", "eclair")
@@ -118,12 +132,26 @@ async def test_refunds_in_both_directions(network):
 
 @needs("lnd")
 async def test_lnd_pays_lnd_through_a_blinded_path_with_us(network):
-    """A path has at least one node before the payee, and the hub is its only peer."""
     invoice = await network["lnd-2"].blinded_invoice(AMOUNT_MSAT)
     paths = (await network["lnd"].get(f"/v1/payreq/{invoice}"))["blinded_paths"]
-    assert paths
+    introductions = {b64decode(path["blinded_path"]["introduction_node"]).hex() for path in paths}
+    assert introductions == {network.hub.node_id}
     async with network.forwarding("lnd", "lnd-2"):
         await network["lnd"].pay(invoice)
+
+
+@needs("lnd")
+async def test_a_failure_in_a_blinded_path_reaches_lnd_as_ours(network):
+    payer, payee = network["lnd"], network["lnd-2"]
+    invoice = await payee.blinded_invoice(AMOUNT_MSAT)
+    payment_hash = bytes.fromhex((await payer.get(f"/v1/payreq/{invoice}"))["payment_hash"])
+    await payee.post("/v2/invoices/cancel", payment_hash=b64encode(payment_hash).decode())
+    with pytest.raises(PaymentFailed) as failed:
+        await payer.pay(invoice)
+    failures = {
+        (each["failure"]["code"], each["failure"]["failure_source_index"]) for each in failed.value.attempts
+    }
+    assert failures == {("INVALID_ONION_BLINDING", 1)}
 
 
 @needs("lnd")
