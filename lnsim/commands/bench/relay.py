@@ -43,10 +43,11 @@ from node.runtime.release import release
 
 ONE_LOAD = (Load(2, 100),)
 # Some nodes are bound by a delay, some by the HTLCs that a channel takes, some by the size of a commitment.
-SWEEP = (*ONE_LOAD, Load(2, 400), Load(8, 400), Load(8, 1_200))
+SWEEP = (Load(2, 40), *ONE_LOAD, Load(2, 400), Load(8, 200), Load(8, 600))
 PUSHED = 0.9  # of a payee's channel: what can be forwarded to it
 OUR_CAPACITY_SAT = 10 * CAPACITY_SAT  # it would drain channels of the size that others accept
 SPARE = 2.5  # times the payments that the best rate so far would need: none is made while others are measured
+CATCH_UP_S = 0.2  # of single payments after a load: they wait for what the relay has put off, and the next load does not
 POLL_S = 0.5
 HINTS_TIMEOUT_S = 60.0  # until a node has told its peers what it asks for a forward
 OURS = "lnsim"
@@ -116,7 +117,7 @@ def _scenario(loads: Sequence[Load], capacity_sat: int, *, on_bitcoind: bool = F
     pairs = range(max(load.peers for load in loads))
     peers = {f"payer{n}-": PeersSpec(count=1, channels=channel) for n in pairs}
     peers |= {f"payee{n}-": PeersSpec(count=1, channels=replace(channel, balance=PUSHED)) for n in pairs}
-    workloads = []
+    workloads: list[Payments] = []
     for load in loads:
         # small loads take the peers in turns, so that no channel runs dry
         chosen = [(len(workloads) + n) % len(pairs) for n in range(load.peers)]
@@ -140,14 +141,18 @@ async def _through(
     await all_of(*(node.call("begin_express", **hub) for node in everybody))
     warm = await pay(context, users[-1 if warm_up_s else 0], warm_up_s or min(WARM_UP_S, seconds), invoices)
     per_s, found = warm.settled / warm.duration_s, {}
+    unmeasured = [warm, await pay(context, [1], CATCH_UP_S, invoices)]
+    await _prepare(context, [1], invoices, round(per_s * seconds))
+    alone = await pay(context, [1], seconds, invoices)
     for load, each in zip(loads, users, strict=True):
         await _prepare(context, each, invoices, round(SPARE * per_s * seconds) + load.in_flight)
         figures = found[str(load)] = await _measure(context, cpu_s, each, seconds, invoices)
         figures |= {"peers": load.peers, "in_flight": load.in_flight}
         per_s = max(per_s, figures["settled_per_s"])
-    alone = await pay(context, [1], seconds, invoices)
+        unmeasured.append(await pay(context, [1], CATCH_UP_S, invoices))
     await all_of(*(node.call("end_express") for node in everybody))
-    failed = sum(each["failed"] for each in found.values()) + warm.failures.total() + alone.failures.total()
+    failed = sum(each["failed"] for each in found.values())
+    failed += sum(each.failures.total() for each in (alone, *unmeasured))
     return max(found.values(), key=lambda each: each["settled_per_s"]) | {
         "failed": failed,
         "alone_p50_ms": alone.latency_ms(0.5),
