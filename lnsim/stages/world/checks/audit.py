@@ -300,7 +300,12 @@ def _forwards(ties: Mapping[HtlcKey, Forward]) -> Mapping[Any, Any]:
 
 
 def _invoices(rows: Mapping[bytes, Received]) -> Mapping[Any, Any]:
-    return {key: _promised(row) if row.state.phase is Phase.OPEN else row for key, row in rows.items()}
+    """Without blinded invoices that are paid in part: their HTLCs bring them back."""
+    return {
+        key: _promised(row) if row.state.phase is Phase.OPEN else row
+        for key, row in rows.items()
+        if not (row.is_unstored and row.state.phase is Phase.OPEN)
+    }
 
 
 def _promised(row: Received) -> Received:
