@@ -8,10 +8,10 @@ from lndapi.features import feature_map
 from lndapi.node import SAT, View
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import Invalid
-from node.payment.blinded import PaymentPath
 from node.payment.custom_records import FIRST_CUSTOM_TYPE, KEYSEND_PREIMAGE
 from node.payment.invoice import MAX_AMOUNT_MSAT, HintHop, Invoice
 from node.payment.order import BLOCK_MARGIN, FINAL_BLOCKS
+from node.payment.payment_path import PaymentPath
 from node.payment.request import parse_invoice
 
 DEFAULT_FINAL_BLOCKS = 80  # LND's, for its invoices and for a route to a payee whose own is unknown

@@ -5,30 +5,19 @@ To route finding and in a `Route`, a path is one made-up channel from its introd
 
 from collections.abc import Sequence
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from node.crypto import sphinx
-from node.crypto.hashes import sha256
 from node.errors import Refused
+from node.payment.payment_path import PaymentPath
 from node.payment.route import Onion, Route, forwarding_payloads
 from node.wire.blinding import BlindedPath, BlindedPayInfo, PaymentRelay
 from node.wire.bolt4 import HopPayload
-from node.wire.codec import encode_record, encode_tlvs
+from node.wire.codec import encode_tlvs
 
 # BIP 341's point without a known secret: no node of the graph can have it
 PAYEE = bytes.fromhex("0250929b74c1a04954b78b4b6035e97a5e078a5a0f28ec96d547bfee9ace803ac0")
 MILLION = 1_000_000
-
-
-class PaymentPath(Struct, frozen=True):
-    path: BlindedPath
-    info: BlindedPayInfo
-
-    @property
-    def short_channel_id(self) -> int:
-        """Made up: above every real one, and different for each path."""
-        return 1 << 63 | int.from_bytes(sha256(encode_record(self.path))[:8], "big")
 
 
 def is_blinded(route: Route) -> bool:

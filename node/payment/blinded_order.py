@@ -5,10 +5,11 @@ from msgspec.structs import replace
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.crypto.sphinx import HOP_PAYLOADS_LENGTH
 from node.errors import ErrorCode, Invalid, Refused
-from node.payment.blinded import PaymentPath, path_payloads, without_own_hop
+from node.payment.blinded import path_payloads, without_own_hop
 from node.payment.blinded_path import is_valid
 from node.payment.onion_messages import HOP_OVERHEAD
 from node.payment.path_entry import Names, entered
+from node.payment.payment_path import PaymentPath
 from node.payment.send import MAX_SENT_PARTS, Payment
 from node.wire.features import Features
 

@@ -8,8 +8,8 @@ from msgspec import Struct
 
 from node.crypto import keys
 from node.errors import Invalid, MalformedMessage
-from node.payment.blinded import PaymentPath
 from node.payment.invoice_paths import decode_path, encode_path
+from node.payment.payment_path import PaymentPath
 from node.wire.features import Feature, Features
 
 PAYMENT_HASH = 1

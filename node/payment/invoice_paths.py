@@ -1,8 +1,8 @@
 """bLIP 39: a blinded path in a BOLT 11 invoice, as LND writes it."""
 
 from node.errors import MalformedMessage
-from node.payment.blinded import PaymentPath
 from node.payment.blinded_path import is_valid
+from node.payment.payment_path import PaymentPath
 from node.wire.blinding import BlindedHop, BlindedPath, BlindedPayInfo
 from node.wire.codec import decode_record, encode_record
 from node.wire.fields import POINT_SIZE, decode_bigsize, encode_bigsize, take

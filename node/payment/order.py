@@ -7,8 +7,8 @@ from msgspec import Struct
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_FINAL_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Invalid, Refused
-from node.payment.blinded import PaymentPath
 from node.payment.invoice import HintHop, Invoice
+from node.payment.payment_path import PaymentPath
 from node.payment.route import Route
 from node.payment.send import MAX_SENT_PARTS, Payment
 from node.wire.features import Feature

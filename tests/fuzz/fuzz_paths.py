@@ -8,13 +8,13 @@ from node.crypto import sphinx
 from node.crypto.blinding import blind
 from node.crypto.keys import public_key
 from node.errors import MalformedMessage, Refused
-from node.payment.blinded import PaymentPath
 from node.payment.blinded_order import with_usable_paths
 from node.payment.blinded_path import make_path
 from node.payment.invoice_paths import decode_path, encode_path
 from node.payment.onion_messages import Delivered, Payload, build_message, extended, open_message
 from node.payment.order import pay_blinded
 from node.payment.path_entry import entered
+from node.payment.payment_path import PaymentPath
 from node.wire import codec
 from node.wire.blinding import BlindedPayInfo, EncryptedData, PaymentRelay
 from node.wire.bolt4 import OnionMessage

@@ -3,10 +3,10 @@
 from msgspec.structs import replace
 
 from node.errors import Invalid
-from node.payment.blinded import PaymentPath
 from node.payment.bolt12.invoice import Invoice
 from node.payment.bolt12.offer import MAX_DESCRIPTION_BYTES
 from node.payment.order import pay_blinded
+from node.payment.payment_path import PaymentPath
 from node.payment.send import Payment
 
 

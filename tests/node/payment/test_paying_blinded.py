@@ -13,10 +13,11 @@ from node.crypto.failures import build_failure, wrap_failure
 from node.crypto.keys import public_key
 from node.errors import ErrorCode, MalformedMessage, Refused
 from node.payment import blinded, invoice, order, send
-from node.payment.blinded import PAYEE, PaymentPath, without_own_hop
+from node.payment.blinded import PAYEE, without_own_hop
 from node.payment.blinded_order import with_usable_paths
 from node.payment.blinded_path import aggregate, amount_to_forward, make_path
 from node.payment.invoice_paths import decode_path, encode_path
+from node.payment.payment_path import PaymentPath
 from node.payment.route import Hop
 from node.wire import bolt4
 from node.wire.blinding import BlindedHop, BlindedPath, BlindedPayInfo, EncryptedData, PaymentRelay, sciddir

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from node.crypto.keys import public_key
 from node.errors import Already, Refused
 from node.payment import invoice
-from node.payment.blinded import PaymentPath
+from node.payment.payment_path import PaymentPath
 from node.runtime.config.model import StandaloneConfig
 from node.standalone import Standalone
 from node.wire.features import Features
