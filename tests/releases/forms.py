@@ -21,6 +21,7 @@ from node.backend.store.store import SCHEMA
 from node.channel.model import Channel
 from node.channel.onchain.revoked import CommitmentOf010, GoneHtlc
 from node.payment.forward import Forward
+from node.payment.lsps.order import Order
 from node.payment.send import Payment
 from node.payment.terms import History, Setting
 
@@ -38,6 +39,7 @@ STORED = {
     "fees": Setting,
     "own_terms": History,
     "learned": Stored,
+    "lsp_orders": Order,
     "meta": Notes,
     "meta wallet_address": KnownAddress,
     "meta leases": Lease,

@@ -264,6 +264,7 @@ def test_every_benchmark_is_tested():
         "history",
         "onion_flood",
         "onion_replay",
+        "payments",  # in test_bench_payments.py
         "postgres",
         "relay",
         "store",
