@@ -34,6 +34,7 @@ from node.errors import Refused
 SEED = 0
 CLUSTER = ClusterSpec(channels={"max_accepted_htlcs": 483})  # BOLT 2: most HTLCs that one side may offer
 CAPACITY_SAT = 16_000_000  # LND takes no larger one as it comes
+OUR_CAPACITY_SAT = 10 * CAPACITY_SAT  # it would drain channels of the size that others accept
 AMOUNT_MSAT = 1_000_000  # above every dust limit, so each HTLC has an output, a script and a signature
 PAYMENT_TIMEOUT_S = 120.0
 WARM_UP_S = 1.0
@@ -48,7 +49,7 @@ SCENARIO = Scenario(
         Topology(
             cluster=CLUSTER,
             peers={"payer": PeersSpec(count=1), "payee": PeersSpec(count=1)},
-            channels=(BetweenSpec(of=("payer", HUB, "payee"), capacity_sat=CAPACITY_SAT, balance=0.0),),
+            channels=(BetweenSpec(of=("payer", HUB, "payee"), capacity_sat=OUR_CAPACITY_SAT, balance=0.0),),
         )
     ),
     workloads=(PAYMENTS,),

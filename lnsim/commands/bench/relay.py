@@ -16,6 +16,7 @@ from lnsim.commands.bench.forwards import (
     AMOUNT_MSAT,
     CAPACITY_SAT,
     CLUSTER,
+    OUR_CAPACITY_SAT,
     PAYMENTS,
     SEED,
     WARM_UP_S,
@@ -45,7 +46,6 @@ ONE_LOAD = (Load(2, 100),)
 # Some nodes are bound by a delay, some by the HTLCs that a channel takes, some by the size of a commitment.
 SWEEP = (Load(2, 40), *ONE_LOAD, Load(2, 400), Load(8, 200), Load(8, 600))
 PUSHED = 0.9  # of a payee's channel: what can be forwarded to it
-OUR_CAPACITY_SAT = 10 * CAPACITY_SAT  # it would drain channels of the size that others accept
 SPARE = 2.5  # times the payments that the best rate so far would need: none is made while others are measured
 CATCH_UP_S = 0.2  # of single payments after a load: they wait for what the relay has put off, and the next load does not
 POLL_S = 0.5
