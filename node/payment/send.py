@@ -28,6 +28,7 @@ from node.payment.blame import ChannelDirection, Observation, OnionFailure, Verd
 from node.payment.custom_records import CustomRecords
 from node.payment.htlc import HtlcKey
 from node.payment.invoice import HintHop
+from node.payment.payment_path import PaymentPath
 from node.payment.route import FinalPayload, Route
 from node.wire.bolt4 import FAILURES, MppTimeout, TemporaryChannelFailure, UnknownNextPeer
 
@@ -151,7 +152,7 @@ class Payment(Struct, frozen=True, kw_only=True):
     is_deleted: bool = False  # from the lists; what remains is for the accounts, and against paying twice
     offer_id: bytes = b""  # of the BOLT 12 offer that it pays
     bolt12: str = ""  # that offer's invoice
-    blinded_paths: tuple[blinded.PaymentPath, ...] = ()  # the only ways to the payee
+    blinded_paths: tuple[PaymentPath, ...] = ()  # the only ways to the payee
     stuck: NoRoute | None = None  # why the last search found nothing, while parts were pending
 
     @property
@@ -426,7 +427,7 @@ def _find_routes(payment: Payment, max_parts: int) -> FindRoutes:
     )
 
 
-def _as_hint(found: blinded.PaymentPath) -> tuple[HintHop]:
+def _as_hint(found: PaymentPath) -> tuple[HintHop]:
     info = found.info
     fees = info.fee_base_msat, info.fee_proportional_millionths
     return (HintHop(found.path.first_node_id, found.short_channel_id, *fees, info.cltv_expiry_delta),)
