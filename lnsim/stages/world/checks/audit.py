@@ -220,7 +220,8 @@ def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
     deciding = set(chain(*kept, *place(backend, "lsp.jit._parts").values()))
     deciding.update(held.htlc.key for held, _ in chain(*place(backend, "lsp.holds._held").values()))
     for record, waiting in place(backend, "htlcs._unconfirmed").items():
-        if record.channel is channel and channel.is_unconfirmed:
+        # a channel that is closing never becomes usable, so the next sweep decides its HTLCs
+        if record.channel is channel and (channel.is_unconfirmed or channel.closing is not None):
             deciding.update(HtlcKey(channel.channel_id, False, effect.htlc.id) for effect, _ in waiting)
     invoices = place(backend, "receiving._open").values()
     deciding.update(part.key for row in invoices for part in row.state.parts)
