@@ -71,7 +71,7 @@ class Process:
         self.tasks[task] = None
         task.add_done_callback(self._left, context=NOBODY)
         if self.state is Life.OVER:
-            task.cancel()
+            _abandon(task)
 
     def _left(self, task: asyncio.Task[Any]) -> None:
         del self.tasks[task]
@@ -117,7 +117,7 @@ class Process:
         for give_back in self.detach:
             give_back()
         for task in list(self.tasks):  # nothing is left to the collector's mood
-            task.cancel()
+            _abandon(task)
         self._loop.again([turn for turn in self._held if not turn.timed])
         self._held.clear()
         self._on_end(self)
@@ -140,3 +140,9 @@ class Process:
             self.state, self.is_open = Life.RUNS, True
             held, self._held = self._held, []
             self._loop.again(held)
+
+
+def _abandon(task: asyncio.Task[Any]) -> None:
+    """Its clean-up may wait for ever for a part of its dead process, which is no fault."""
+    task._log_destroy_pending = False  # type: ignore[attr-defined]  # no public way  # noqa: SLF001 - same
+    task.cancel()

@@ -1,0 +1,32 @@
+"""What a killed process leaves behind."""
+
+import asyncio
+import gc
+
+from town import elapse
+
+from lnsim.stages.world.loop import run
+from lnsim.stages.world.world import World
+
+
+def test_a_clean_up_that_a_kill_leaves_waiting_is_no_complaint():
+    async def never_ends():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.Event().wait()
+
+    async def story():
+        world, complaints = World(1), []
+        world.complain = complaints.append
+        for _ in range(2):  # the second life replaces the first, which nothing holds then
+            runtime = world.process("backend")
+            runtime.spawn(never_ends(), "call")
+            await elapse(1)
+            runtime.process.kill()
+            await elapse(1)
+        gc.collect()
+        world.close()
+        return complaints
+
+    assert run(story()) == []
