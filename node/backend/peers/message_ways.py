@@ -126,7 +126,7 @@ class MessageWays:
     def introduction_nodes(self, count: int, *, lasting: bool, hidden: bool = False) -> list[NodeId]:
         """Where paths to us begin; never none.
 
-        A public node begins them itself, unless `hidden`. The way to a peer may lead through us, and relays send no
+        A public node begins them itself, unless `hidden`. The way to a peer may lead through us, and LND sends no
         message back to where it came from. But LDK routes no messages, and connects to the introduction node: so
         without a clearnet address, peers follow.
         """

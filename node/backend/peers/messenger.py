@@ -36,6 +36,7 @@ PER_TURN = 2  # opened in one turn of the loop: under a millisecond
 MAX_REPLY_HOPS = 20  # of a stranger's path: each costs us as much as a message
 MAX_AHEAD_BYTES = 128 * 1024  # unwritten, to a frontend or a peer
 MAX_REPLYING = 1_000  # replies that wait for a route or a connection
+ECHO_SHARE = 1 / 5  # of the rate to a peer, for messages that came from it
 CAUSES = (
     "peer_rate",
     "node_rate",
@@ -76,6 +77,7 @@ class Messenger:
         self._budget = OnionBudget(limits.onion_messages_per_s, per_peer, runtime.monotonic())
         self._replying = 0
         self._onward = PeerRates(per_peer)
+        self._echoes = PeerRates(max(1.0, per_peer * ECHO_SHARE))
         self.handled = Counter(relayed=0, received=0, sent=0)
         self.dropped = Counter(dict.fromkeys(CAUSES, 0))
 
@@ -97,8 +99,8 @@ class Messenger:
         return unblind(self._secret, path_key).onion_secret
 
     def sweep(self) -> None:
-        self._budget.peers.sweep(self._runtime.monotonic())
-        self._onward.sweep(self._runtime.monotonic())
+        for rates in (self._budget.peers, self._onward, self._echoes):
+            rates.sweep(self._runtime.monotonic())
 
     # sending
 
@@ -254,12 +256,13 @@ class Messenger:
     def _relay(self, sender: bytes, onward: Onward) -> None:
         hop = onward.next_hop
         peer = hop if isinstance(hop, bytes) else self.ways.peer_behind(hop)
-        size = len(onward.message.onion_message_packet)
-        if peer == sender:  # one message could bounce between two nodes hundreds of times
+        size, now_s = len(onward.message.onion_message_packet), self._runtime.monotonic()
+        # the way to a path's start may lead through its next hop; but one message could also bounce hundreds of times
+        if peer == sender and self._echoes.spend(sender, size, now_s) is None:
             self._drop("echo")
         elif peer is None or (session := self.ways.session_of(peer)) is None:
             self._drop("no_next_peer")
-        elif self._onward.spend(peer, size, self._runtime.monotonic()) is None:
+        elif self._onward.spend(peer, size, now_s) is None:
             self._drop("next_peer_rate")
         elif self._write(session, onward.message):  # bolt4.messages.forward
             self.handled["relayed"] += 1

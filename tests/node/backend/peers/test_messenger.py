@@ -115,7 +115,6 @@ def test_bad_messages_are_counted_and_cost_no_session():
         session = board.session_of(line.id("alice"))
         await line.start("dave")
         for message in (
-            via(line, "bob", "alice"),
             via(line, "bob", "dave"),
             via(line, "bob"),
             via(line, *["bob"] * 6),
@@ -123,10 +122,31 @@ def test_bad_messages_are_counted_and_cost_no_session():
         ):
             post(line, "alice", "bob", message)
 
-        await line.until(lambda: bob.dropped.total() == 5)
+        await line.until(lambda: bob.dropped.total() == 4)
 
-        assert +bob.dropped == {"echo": 1, "no_next_peer": 1, "unwanted": 1, "invalid": 2}
+        assert +bob.dropped == {"no_next_peer": 1, "unwanted": 1, "invalid": 2}
         assert board.session_of(line.id("alice")) is session
+
+    on_a_line(story)
+
+
+def test_a_reply_may_turn_back_and_bouncing_leaves_room_for_other_messages():
+    async def story(line):
+        bob, carol, got = of(line, "bob"), of(line, "carol"), inbox(line, "bob")
+        of(line, "alice").reply(path_over(KEY, [line.id(name) for name in ("bob", "carol", "bob")]), ASK, b"")
+        await line.until(lambda: got)
+
+        post(line, "alice", "bob", via(line, *["bob", "carol"] * 150))  # it counts as 22 at each hop
+        await elapse(10)
+        assert (bob.dropped + carol.dropped, bob.handled["relayed"]) == ({"echo": 1}, 3)
+
+        got, before = inbox(line, "carol"), carol.handled["relayed"]
+        post(line, "alice", "bob", via(line, *["bob", "carol"] * 6), 20)
+        await elapse(1)
+        post(line, "alice", "bob", via(line, "bob", "carol"), 20)
+        await elapse(1)
+        assert carol.handled["relayed"] - before <= LIMITS.onion_messages_per_s_per_peer
+        assert (len(got), set(bob.dropped + carol.dropped)) == (20, {"echo"})
 
     on_a_line(story)
 
