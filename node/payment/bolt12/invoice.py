@@ -38,6 +38,10 @@ class Invoice(Struct, frozen=True, kw_only=True):
         return Features.from_bytes(self.fields.invoice_features or b"").supports(Feature.BASIC_MPP)
 
     @property
+    def requires_mpp(self) -> bool:
+        return Features.from_bytes(self.fields.invoice_features or b"").requires(Feature.BASIC_MPP)
+
+    @property
     def text(self) -> str:
         return text.encode(text.INVOICE, self.raw)
 

@@ -7,7 +7,7 @@ from node.payment.bolt12.invoice import Invoice
 from node.payment.bolt12.offer import MAX_DESCRIPTION_BYTES
 from node.payment.order import pay_blinded
 from node.payment.payment_path import PaymentPath
-from node.payment.send import Payment
+from node.payment.send import Constraints, Payment
 
 
 def payment(
@@ -28,6 +28,12 @@ def payment(
         deadline_s=deadline_s,
         description=(invoice.fields.offer_description or "")[:MAX_DESCRIPTION_BYTES],
     )
+    if invoice.requires_mpp:  # bolt12.invoice_reader.compulsory_mpp
+        if max_parts < 2:
+            raise Invalid(
+                f"max_parts: {max_parts} is too small, because the invoice requires MPP; use at least 2"
+            )
+        made = replace(made, constraints=Constraints(max_part_msat=(invoice.amount_msat + 1) // 2))
     if invoice.offer_id is None:
         return made  # the invoice repeats the refund, which whoever may list payments could then claim
     return replace(made, offer_id=invoice.offer_id, bolt12=invoice.text)

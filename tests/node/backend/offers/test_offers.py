@@ -20,6 +20,7 @@ from node.payment.bolt12 import invoice_error, offer, pasted, request, text
 from node.payment.onion_messages import path_over
 from node.runtime.config.model import FrontendConfig
 from node.wire.bolt12 import INVOICE, INVOICE_ERROR, INVOICE_REQUEST
+from node.wire.features import Feature, Features
 
 TEA = {"amount_msat": 5_000_000, "description": "tea"}
 ONION_ADDRESS = "pg6mmjiyjmcrsslvykfwnntlaru7p5svn6y2ymmju6nubxndf4pscryd.onion:9735"
@@ -309,6 +310,72 @@ def test_a_blinded_offer_does_not_give_its_issuer_away():
             await refusal(line["erin"].createoffer(blinded=True))
         ).error_code is ErrorCode.CHANNEL_UNAVAILABLE
         assert not (await line["erin"].createoffer())["blinded"]
+
+    on_a_line(story)
+
+
+def test_a_wallet_pays_the_blinded_offer_and_claims_the_blinded_refund_of_its_only_peer(monkeypatch):
+    """Messages and HTLCs go Dave, Bob, one of Bob's peers, and Bob again."""
+    # as with many peers: no payment path is left to begin at Dave
+    monkeypatch.setattr("node.backend.payments.blinded_invoices.MAX_PATHS", 2)
+
+    async def story(line):
+        await join_privately(line)
+        await elapse(70)  # until everybody has everybody's node_announcement
+        bob, dave = line["bob"], line["dave"]
+        made = await bob.createoffer(**TEA, blinded=True)
+        paid = await dave.payoffer(offer=made["bolt12"], timeout_s=RESEND_S)
+        assert (paid["status"], (await bob.offer(offer_id=made["offer_id"]))["payments"]) == ("settled", 1)
+        await elapse(1)
+        (forward,) = [each for name in ("alice", "carol") for each in await line[name].forwards()]
+        assert forward["in_channel"] == forward["out_channel"]
+
+        refund = await bob.createrefund(**TEA, blinded=True)
+        assert (await dave.claimrefund(refund=refund["bolt12"], timeout_s=RESEND_S))["paid"]
+        assert list(backend(line, "dave").switchboard.peers) == [line.id("bob")]
+
+    on_a_line(story)
+
+
+def test_an_invoice_that_requires_mpp_is_paid_in_parts(monkeypatch):  # bolt12.invoice_reader.compulsory_mpp
+    monkeypatch.setattr("node.payment.bolt12.invoice.FEATURES", Features.of(compulsory=(Feature.BASIC_MPP,)))
+
+    async def story(line):
+        made = await line["carol"].createoffer(amount_msat=5_000_001, description="tea")
+        assert "max_parts" in str(await refusal(line["alice"].payoffer(offer=made["bolt12"], max_parts=1)))
+        paid = await line["alice"].payoffer(offer=made["bolt12"], max_parts=2)
+        assert (paid["status"], paid["parts"]) == ("settled", 2)
+        assert [each["received_msat"] for each in await line["carol"].invoices()] == [5_000_001]
+
+    on_a_line(story)
+
+
+def test_a_flood_of_valid_requests_gets_few_invoices_and_leaves_nothing_behind(monkeypatch):
+    burst, per_s, flood_s = 10, 4, 5
+    monkeypatch.setattr("node.backend.offers.front_door.MAX_SAVED_ANSWERS", burst)
+    monkeypatch.setattr("node.backend.offers.front_door.ANSWERS_PER_S", per_s)
+
+    async def story(line):
+        wanted, bob = (
+            pasted.parse_offer((await line["bob"].createoffer(**TEA))["bolt12"]),
+            backend(line, "bob"),
+        )
+        senders, heard = [backend(line, name).messenger for name in ("alice", "carol")], []
+        for each in senders:
+            each.listen(INVOICE, heard.append)
+        await elapse(140)  # until no announcement is stored any more
+        commits, count = bob.store.commits, 20 * flood_s
+        for number in range(count):
+            sender, content = senders[number % 2], a_request(wanted, invreq_metadata=b"%d" % number)
+            await sender.send(line.id("bob"), INVOICE_REQUEST, content, reply_path=sender.paths_to_us(b"")[0])
+            await elapse(flood_s / count)
+        await elapse(1)
+
+        assert burst < len(heard) <= burst + per_s * flood_s, "one limit for all senders"
+        assert +bob.messenger.dropped == {"unwanted": count - len(heard)}
+        assert (bob.store.commits, bob.receiving._open, bob.messenger._replying) == (commits, {}, 0)
+        paid = await line["alice"].pay(bolt11=text.encode("lni", heard[-1].content))
+        assert [each["payment_hash"] for each in await line["bob"].invoices()] == [paid["payment_hash"]]
 
     on_a_line(story)
 
