@@ -330,7 +330,7 @@ class Backend:
         return Messenger(self.runtime, self.journal, self._secret, self.node_id, self.config.limits, ways)
 
     def _offers(self) -> Offers:
-        return Offers(
+        offers = Offers(
             self.runtime,
             self.journal,
             self.store,
@@ -342,6 +342,8 @@ class Backend:
             self._secret,
             lambda: self.chain.outlook.check_htlcs(),  # noqa: PLW0108 - the chain is not there yet
         )
+        self.channels.on_distrust = offers.refunding.distrust
+        return offers
 
     def _lsp(self) -> Lsp:
         return Lsp(

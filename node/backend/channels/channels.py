@@ -161,6 +161,7 @@ class Channels:
         self.on_data_loss: Callable[[], None] = (
             _nothing  # a peer or the chain shows that the database is stale
         )
+        self.on_distrust: Callable[[], None] = _nothing  # so does that, or a static channel backup
         self._to_sign: dict[Record, None] = {}
         self._news: deque[Callable[[], None]] = deque()
         self._telling = False
@@ -429,6 +430,7 @@ class Channels:
         """The database is stale: so is every channel whose peer has not confirmed it since our start, until it does."""
         unconfirmed = (r for r in self.by_id.values() if r.channel.is_unconfirmed and not r.channel.unproven)
         self.apply_all(unconfirmed, ev.Restored())
+        self.on_distrust()
 
     def _enter(self, record: Record) -> None:
         channel_id = record.channel.channel_id

@@ -24,6 +24,7 @@ from node.wire.codec import decode_tlvs
 
 MAX_TRIES = 10  # payments for one refund: each leaves a row, and whoever has the refund can make them fail
 MAX_PARTS, PAYMENT_TIMEOUT_S = 8, 60.0
+CANNOT_PAY = "the payer cannot pay this invoice"  # our channels and limits are not the claimant's business
 
 log = logs.get("offers")
 
@@ -53,10 +54,18 @@ class Refunding:
 
     def restored(self) -> Statements:
         """After `load`, of an older copy: any refund may have been paid since, so none is paid any more."""
-        kept, now_s = self.shelf.kept, self._parts.runtime.now()
-        ended = [replace(each, disabled_s=now_s) for each in kept.values() if each.disabled_s is None]
-        kept.update((each.id, each) for each in ended)
+        ended = self._all_disabled()
+        self.shelf.kept.update((each.id, each) for each in ended)
         return [(REFUNDS.put, [row_of(each) for each in ended])]
+
+    def distrust(self) -> None:
+        """The same, where the database turns out to be stale while the node runs."""
+        for each in self._all_disabled():
+            self.shelf.write(each)
+
+    def _all_disabled(self) -> list[OwnRefund]:
+        kept, now_s = self.shelf.kept.values(), self._parts.runtime.now()
+        return [replace(each, disabled_s=now_s) for each in kept if each.disabled_s is None]
 
     async def create(
         self,
@@ -143,7 +152,7 @@ class Refunding:
             refusal = await self._pay(refund_id, found)
         except Refused as error:
             log.warning("refund_not_paid", refund_id=refund_id.hex(), error=str(error))
-            refusal = "the payer cannot pay this invoice"  # our channels and limits are not its business
+            refusal = CANNOT_PAY
         finally:
             self._busy.pop(refund_id).decided.set()
         if refusal:
@@ -157,6 +166,8 @@ class Refunding:
             return ""
         if state != "open":
             return f"the refund is {'being paid' if state == 'paying' else state}"
+        if own.payment_hash == found.payment_hash:  # else the copies of one claim could use up all tries
+            return CANNOT_PAY
         parts.check_chain()
         now_s = parts.runtime.now()
         payment = paying.payment(

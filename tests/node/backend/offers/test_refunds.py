@@ -1,6 +1,7 @@
 """Refunds between whole nodes: Carol pays, and Alice or Bob claims."""
 
 import asyncio
+import shutil
 
 import pytest
 from bolt12_forms import an_invoice
@@ -73,8 +74,9 @@ def test_a_refund_outlives_bad_invoices_and_a_failed_payment(monkeypatch):
         assert await line["carol"].payments() == []
 
         unpayable = an_invoice(refund.raw, invoice_created_at=now_s, invoice_amount=5_000_000)
-        await alice.messenger.send(path, INVOICE, unpayable)
-        await elapse(1)
+        for _ in range(3):  # copies, as a claimant sends them until it is paid
+            await alice.messenger.send(path, INVOICE, unpayable)
+            await elapse(1)
         assert ([each["status"] for each in await line["carol"].payments()], await states(line)) == (
             ["failed"],
             ["open"],
@@ -121,6 +123,30 @@ def test_a_refund_ends_when_disabled_expired_or_restored():
         copy.replace(line.world.directory / "carol" / DATABASE)
         await line.start("carol", accept_older=True)
         assert ((await states(line))[0], await line["carol"].payments()) == ("disabled", [])
+
+    on_a_line(story)
+
+
+def test_a_refund_ends_when_a_peer_shows_that_the_machine_was_rolled_back():
+    async def story(line):
+        made = await line["bob"].createrefund(**COLD_TEA)
+        directory, snapshot = line.world.directory / "bob", line.world.directory / "snapshot"
+
+        async def restart_bob(meanwhile):
+            await line.nodes["bob"].stop()
+            meanwhile()
+            await line.start("bob")
+            for name in ("alice", "carol"):
+                await line.connect(name, "bob")
+            await elapse(10)
+
+        await restart_bob(lambda: shutil.copytree(directory, snapshot))
+        assert await claimed(line, "alice", made) is True
+        await restart_bob(lambda: (shutil.rmtree(directory), snapshot.rename(directory)))
+        assert "the refund is disabled" in str(await claimed(line, "carol", made))
+        await restart_bob(lambda: None)
+        assert [each["state"] for each in await line["bob"].refunds()] == ["disabled"]
+        assert await claimed(line, "carol", await line["bob"].createrefund(**COLD_TEA)) is True
 
     on_a_line(story)
 
