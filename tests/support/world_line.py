@@ -10,7 +10,7 @@ from lnsim.stages.world.world import World
 from node.backend.api.views import short_channel_id
 from node.gossip import raw as gossip
 from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
-from node.standalone import Standalone
+from node.standalone import Standalone, open_store
 
 elapse = asyncio.sleep  # virtual time: nobody waits
 NAMES = ("alice", "bob", "carol")  # in a line, with an announced channel between neighbours
@@ -22,7 +22,7 @@ class Line:
         self.chain = EmbeddedNode(self.world.now, datadir=self.world.directory)
         self.nodes = {}
 
-    async def start(self, name, *, accept_older=False, **changes):
+    async def start(self, name, *, accept_older=False, opened=open_store, **changes):
         backend = BackendConfig(
             data_dir=str(self.world.directory / name),
             alias=name,
@@ -35,6 +35,7 @@ class Line:
             self.world.process(name),
             self.chain.client(""),
             self.chain.hints(),
+            opened=opened,
             accept_older=accept_older,
         )
         self.nodes[name] = node
