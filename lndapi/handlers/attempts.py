@@ -84,6 +84,8 @@ def shown_attempt(attempt: View, payment: View) -> ln.HTLCAttempt:
     if payment["payment_secret"]:
         last.mpp_record.payment_addr = bytes.fromhex(payment["payment_secret"])
         last.mpp_record.total_amt_msat = payment["total_msat"]
+    if len(route.hops) > 1 and not last.chan_id:  # a blinded path
+        last.total_amt_msat = payment["total_msat"]
     last.metadata = bytes.fromhex(payment["payment_metadata"] or "")
     last.custom_records.update(
         shown_records(payment["custom_records"], payment["keysend"] and payment["preimage"])

@@ -315,7 +315,7 @@ async def decode_pay_req(node: Node, request: ln.PayReqString) -> ln.PayReq:
         fallback_addr=fallback(invoice),
         cltv_expiry=invoice.min_final_cltv_expiry_delta,
         route_hints=terms.shown_hints(invoice.route_hints),
-        payment_addr=invoice.payment_secret,
+        payment_addr=invoice.payment_secret or terms.NO_PAYMENT_ADDR,
         features=feature_map(invoice.features.bits),
         blinded_paths=map(terms.shown_path, invoice.blinded_paths),
     )

@@ -113,7 +113,7 @@ def _of_invoice(request: router_pb2.SendPaymentRequest) -> View:
         if value:
             raise wrong(f"{name} and payment_request cannot appear together")
     invoice = terms.decoded(request.payment_request)
-    if request.payment_addr not in (b"", invoice.payment_secret):
+    if request.payment_addr not in (b"", invoice.payment_secret or terms.NO_PAYMENT_ADDR):
         raise wrong("payment_addr: differs from that of payment_request; leave it out")
     if invoice.amount_msat and amount_msat:
         raise wrong("amount must not be specified when paying a non-zero amount invoice")

@@ -16,6 +16,7 @@ from node.payment.request import parse_invoice
 
 DEFAULT_FINAL_BLOCKS = 80  # LND's, for its invoices and for a route to a payee whose own is unknown
 MAX_CLTV_LIMIT = FINAL_BLOCKS[-1] + BLOCK_MARGIN  # the node's, and LND's too
+NO_PAYMENT_ADDR = bytes(32)  # what LND shows for an invoice with blinded paths
 MAX_DECODED = 4_000  # invoices kept decoded: consoles list the same ones again and again
 NO_FIRST_HOP_RECORDS = {
     "first_hop_custom_records": "the node adds only its own accountable signal to update_add_htlc"

@@ -13,6 +13,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from lnd_rest_encoding import b64, lines, url64
 from macaroon_caveats import narrowed
+from msgspec.structs import replace
 from protobuf_messages import messages
 
 from lndapi.codec.plain import to_plain
@@ -23,6 +24,11 @@ from lndapi.table import CALLS
 from lnsim.process.waiting import wait_until
 from node.bitcoin.addresses import address_of
 from node.bitcoin.scripts import p2wpkh
+from node.crypto.keys import public_key
+from node.payment import invoice
+from node.payment.bolt12 import pasted
+from node.payment.payment_path import PaymentPath
+from node.wire.features import Features
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -165,6 +171,59 @@ async def test_a_channel_to_leave_by(stage):
     assert (await stage.post("/v2/router/send", **order))["result"][
         "failure_reason"
     ] == "FAILURE_REASON_NO_ROUTE"
+
+
+async def blinded_invoice(stage, amount_msat, **changes):
+    """Alice's, as LND writes them: signed by a key of its own, and without a payment secret."""
+    offer = await stage.alice.call("createoffer", amount_msat=amount_msat, description="tea", blinded=False)
+    issued = pasted.parse_invoice(
+        (await stage.cluster.api.call("fetchinvoice", offer=offer["bolt12"]))["bolt12"], ""
+    )
+    made = invoice.Invoice(
+        network="regtest",
+        timestamp_s=issued.fields.invoice_created_at,
+        node_id=public_key(PREIMAGE),
+        amount_msat=amount_msat,
+        payment_hash=issued.payment_hash,
+        payment_secret=b"",
+        description="tea",
+        features=Features(sum(1 << bit for bit in (8, 15, 17, 25, 262))),
+        blinded_paths=tuple(PaymentPath(path, replace(info, **changes)) for path, info in issued.paths),
+    )
+    return invoice.encode(made, PREIMAGE)
+
+
+async def test_an_invoice_with_blinded_paths_is_decoded_and_paid(stage):
+    text = await blinded_invoice(stage, 6_000_000)
+    read = await stage.get(f"/v1/payreq/{text}")
+    (path,) = read["blinded_paths"]
+    assert path["blinded_path"]["introduction_node"] == b64(bytes.fromhex(stage.alice.node_id))
+    assert (read["destination"], read["num_msat"]) == (public_key(PREIMAGE).hex(), "6000000")
+    assert (read["features"]["262"]["is_known"], read["payment_addr"]) == (True, b64(bytes(32)))
+
+    order = {"payment_request": text, "payment_addr": read["payment_addr"], "no_inflight_updates": True}
+    paid = (await stage.post("/v2/router/send", **order, max_shard_size_msat=3_000_000))["result"]
+    assert (paid["status"], paid["value_msat"], paid["payment_request"]) == ("SUCCEEDED", "6000000", text)
+    ends = [each["route"]["hops"][-1] for each in paid["htlcs"]]
+    assert [(each["pub_key"], each["total_amt_msat"], each["mpp_record"]) for each in ends] == [
+        (read["destination"], "6000000", None)
+    ] * 2
+    assert (await stage.post("/v2/router/send", **order))["error"]["message"] == "invoice is already paid"
+
+
+async def test_blinded_paths_above_the_limits_are_no_route(stage):
+    """Clients learn that a payment has failed from its status: after an error, they keep it pending."""
+    for terms, limit in (({"fee_base_msat": 2_000}, {"fee_limit_msat": 1_999}), ({}, {"cltv_limit": 30})):
+        order = {
+            "payment_request": await blinded_invoice(stage, 1_000_000, **terms),
+            "no_inflight_updates": True,
+        }
+        answer = await stage.post("/v2/router/send", **order, **limit)
+        assert answer.get("result", answer)["failure_reason"] == "FAILURE_REASON_NO_ROUTE", answer
+        async with stage.ask(
+            "GET", f"/v2/router/track/{url64(answer['result']['payment_hash'])}"
+        ) as response:
+            assert [line["result"]["status"] for line in await lines(response)] == ["FAILED"]
 
 
 async def test_paying_a_node_that_asked_for_nothing(stage):

@@ -219,6 +219,22 @@ class Sending:
         result = await outgoing.done
         return outgoing.payment, result
 
+    def given_up_if_pathless(self, payment: send.Payment) -> send.Payment:
+        """If none of its blinded paths can be used, one that `pay` stores as failed, and does not refuse."""
+        try:
+            if payment.blinded_paths:
+                self._with_usable_paths(payment)
+        except Refused as error:
+            if error.error_code is ErrorCode.NO_ROUTE:
+                return msgspec.structs.replace(
+                    payment,
+                    blinded_paths=(),
+                    giving_up=True,
+                    last_reason=str(error),
+                    failure_code=error.error_code,
+                )
+        return payment
+
     async def add_part(self, other: send.Payment) -> tuple[send.Payment, int] | None:
         """Send this as a part of the payment in flight with its hash: that payment, and the part's id. Raises Refused.
 

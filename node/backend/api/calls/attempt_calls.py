@@ -83,7 +83,8 @@ class AttemptCalls(Calls):
             if payment.destination == node.node_id and not circular:
                 raise Invalid("circular: the payee is this node; set it to pay over a circular route")
             payment = replace(payment, custom_records=given_routes.custom_records(custom_records))
-            begun = await self._start(self._constrained(payment, constraints, max_part_msat))
+            payment = self._constrained(payment, constraints, max_part_msat)
+            begun = await self._start(node.sending.given_up_if_pathless(payment))
         return payment_details(begun, begun.index)
 
     def _constrained(
