@@ -158,7 +158,7 @@ class ChannelsOnChain:
     def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None:
         """Why no new HTLC is to be taken or offered in this channel now, if so."""
         if self.watches.is_spent_unseen(channel_id):
-            return "the channel's funding output is spent"
+            return "the channel's funding output may be spent, and the rescan has yet to tell"
         trouble = self.outlook.blindness
         # a long gap between blocks may be chance: a payment to us then only needs a later expiry
         return None if trouble is None or (is_final and trouble.cause == STALLED) else trouble.text

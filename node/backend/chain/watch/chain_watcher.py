@@ -106,7 +106,7 @@ class ChainWatcher:
         return self._searches.unread
 
     def is_spent_unseen(self, key: Key) -> bool:
-        """Whether the watched output is known to be spent, though no news has told by what."""
+        """Whether the watched output is spent, or may be, though no news has told by what."""
         return self._searches.is_spent(key)
 
     async def look(self) -> None:

@@ -55,7 +55,7 @@ class _Search:
         self.since = since  # how far down each watch wants it
         self.backoff = backoff
         self.unchecked = list(since)  # against the UTXO set
-        self.spent = set[Key]()  # as the UTXO set says
+        self.spent = set[Key]()  # as the UTXO set says, or for all that we know of it
         self.skipped: list[BlockId] = []  # above the cursor, and unread
         self.retries: list[BlockId] = []  # skipped before, and to be tried in this pass
         self.is_stuck = False  # at the cursor, for this pass
@@ -100,7 +100,7 @@ class LookBack:
         )
 
     def is_spent(self, key: Key) -> bool:
-        """Whether the watched output has left the UTXO set, and the block that spent it is not found yet."""
+        """Whether the watched output may have left the UTXO set, and no block that spent it is found yet."""
         if not (searches := (*self._active, *self._parked)):  # asked twice for every forward
             return False
         return any(key in each.spent and key in each.since for each in searches) and self._watches.waits(key)
@@ -180,6 +180,7 @@ class LookBack:
             unspent = await self._unspent(part, needs_trust=True)
         except Refused as error:  # the blocks tell the same, only more slowly
             log.debug("not_looked_up", error=str(error))
+            search.spent.update(part, search.unchecked)
             search.unchecked = []
             return
         for key, is_there in unspent.items():

@@ -81,6 +81,16 @@ async def test_an_unreadable_block_holds_up_only_the_watch_that_needs_it(node, f
     assert (watch.watcher.unread, watch.watcher.is_spent_unseen(112)) == (None, False)
 
 
+async def test_without_a_trusted_utxo_set_an_output_may_be_spent_until_the_search_ends(node):
+    ((height, outpoint),) = (await spends_in_blocks(node, 1)).items()
+    client = Holes(node, {height})
+    client.is_trusted = False
+    watch = Watch(node, client=client)
+    watch.watcher.watch_spent("funding", *outpoint, since_height=height)
+    await watch.next(Trail)
+    assert watch.watcher.is_spent_unseen("funding")
+
+
 async def test_a_pruned_range_is_not_walked_to_its_end(node):
     ((height, outpoint),) = (await spends_in_blocks(node, 1)).items()
     node.mine(3 * MAX_SKIPPED)
