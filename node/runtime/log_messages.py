@@ -41,6 +41,7 @@ MESSAGES = {
     "frontend_down": "A frontend disconnected.",
     "frontend_rejected": "A frontend was rejected.",
     "frontend_up": "A frontend connected.",
+    "funding_readmitted": "The evicted funding of a force-closed channel was put back into the mempool by CPFP.",
     "graph_gap": "Graph updates were missed; the frontend is fetching them.",
     "handshake_not_ours": "A frontend ran a handshake itself, which `handshakes` does not allow.",
     "handshakes_stay_at_the_backend": "The backend does not allow handshakes in frontends.",

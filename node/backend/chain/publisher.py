@@ -173,11 +173,19 @@ class Publisher:
         waiting = self._waiting[name]
         if waiting.why == CLAIM:
             return Need.SEND if waiting.spends & self._claimed else Need.KEEP
-        records = (self._channels.by_id.get(each) for each in waiting.channel_ids)
-        channel = next((record.channel for record in records if record is not None), None)
+        channel = self._channel_of(waiting)
         if waiting.why == COMMITMENT and channel is not None and channel.unproven:
             return Need.DROP  # since it was stored, the database has turned out stale: it may be revoked
         return need(name, channel)
+
+    def _channel_of(self, waiting: _Waiting) -> Channel | None:
+        records = (self._channels.by_id.get(each) for each in waiting.channel_ids)
+        return next((record.channel for record in records if record is not None), None)
+
+    def _has_deadline(self, waiting: _Waiting) -> bool:
+        """The missing input, as a zero-conf funding, may come with any block, and HTLCs cannot wait out a pause."""
+        channel = self._channel_of(waiting)
+        return channel is not None and bool(channel.offered or channel.received)
 
     def publish(self, tx: bytes, why: str) -> None:
         """Now, and at every block until it is in one; the row is in the store already."""
@@ -227,7 +235,7 @@ class Publisher:
             if needs[name] is Need.KEEP or waiting.why == CLAIM:  # the sweeper sends those again
                 continue
             waiting.blocks += 1
-            if is_reorg or waiting.blocks >= waiting.next_try:
+            if is_reorg or waiting.blocks >= waiting.next_try or self._has_deadline(waiting):
                 self._due[name] = None
         if self._due and not self._is_trying:
             self._is_trying = True

@@ -49,6 +49,7 @@ class Need(Struct, frozen=True, kw_only=True):
     replaced_fee_sat: int = 0  # of the transactions that it replaces: RBF asks for more, whatever the feerate
     needs_change: bool = False  # it has no other output
     change_outputs: int = 1  # more split a large UTXO, so that the next transactions have one each
+    unconfirmed: tuple[Utxo, ...] = ()  # that it spends already: the funding output of a zero-conf channel
 
 
 class Selection(Struct, frozen=True):
@@ -129,7 +130,7 @@ def _with(need: Need, inputs: tuple[Utxo, ...]) -> Selection | None:
 
 def _slow_ancestors(need: Need, inputs: Sequence[Utxo]) -> tuple[int, int]:
     """Weight and fee of the unconfirmed ancestors that a miner has to take too, and that pay less than the target."""
-    parents = {each.outpoint[0]: each for each in inputs}.values()
+    parents = {each.outpoint[0]: each for each in (*need.unconfirmed, *inputs)}.values()
     slow = [u for u in parents if u.ancestor_fee_sat < fee_sat(need.feerate_per_kw, u.ancestor_weight)]
     return sum(each.ancestor_weight for each in slow), sum(each.ancestor_fee_sat for each in slow)
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import (
     ChainClient,
@@ -36,12 +37,14 @@ from node.channel.onchain.claim_fees import (
 )
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import Claim, anchor, claims
-from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, P2WPKH_INPUT_WEIGHT, Need, Selection, select
+from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, P2WPKH_INPUT_WEIGHT, Need, Selection, Utxo, select
+from node.channel.opening import output_script
 from node.errors import Refused
 from node.runtime import logs
 
 CHILD_WEIGHT = BARE_WEIGHT + 279 + P2WPKH_INPUT_WEIGHT + CHANGE_WEIGHT  # with the anchor and one UTXO
 HTLC_TX_WEIGHT = 706 + P2WPKH_INPUT_WEIGHT + CHANGE_WEIGHT  # with its fee input
+MAX_DOUBTED_WEIGHT = 4_000  # of a funding and its ancestors, which a fallback could make up to raise our fee
 # Where only our balance waits, CPFP saves time and nothing else:
 CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT = 5, 10_000
 
@@ -56,10 +59,20 @@ class Stuck(Struct, frozen=True):
     anchor: Claim | None  # ours
     sat: int  # in HTLCs with a deadline
     deadline_height: int | None
+    funding: Utxo | None = None  # while the mempool has it: a miner has to take it too
 
     @property
     def fee_sat(self) -> int:
         return self.record.channel.funding_sat - sum(output.sat for output in parse(self.tx).outputs)
+
+    @property
+    def feerate_per_kw(self) -> int:
+        """Without a child."""
+        fee, size = self.fee_sat, weight(self.tx)
+        if self.funding is None:
+            return fee * 1_000 // size
+        together = (fee + self.funding.ancestor_fee_sat) * 1_000 // (size + self.funding.ancestor_weight)
+        return min(fee * 1_000 // size, together)
 
     def needs_sat(self, height: int, estimates: Mapping[int, int]) -> int:
         """What others should leave in the wallet for it."""
@@ -98,20 +111,21 @@ class Pusher:
         curve = push_feerate_per_kw(stuck.sat, stuck.deadline_height, size, height, estimates)
         wished = self._bids.wished(stuck.record)
         wanted = max(self._bids.paced(ours.outpoint, curve, height, estimates), wished)
-        if stuck.fee_sat * 1_000 >= wanted * weight(stuck.tx):  # a child would pay for nothing but itself
-            self._bids.offered(ours.outpoint, stuck.fee_sat * 1_000 // weight(stuck.tx))
+        market = min(wanted, push_market_per_kw(stuck.deadline_height, height, estimates))
+        # an operator's feerate is paid whatever is at stake
+        budget_sat = (
+            channel.funding_sat if wished >= wanted else max(fee_sat(wished, size), _budget_sat(stuck))
+        )
+        stuck = replace(stuck, funding=await self._funding(channel, ours, max(market, wished), budget_sat))
+        if stuck.feerate_per_kw >= wanted:  # a child would pay for nothing but itself
+            self._bids.offered(ours.outpoint, stuck.feerate_per_kw)
             return
         child, entry = await self._child_in_mempool(stuck, ours)
         known = self._bids.get(ours.outpoint) if child else None
         if known and not is_worth_bumping(known.feerate_per_kw, wanted):  # bolt5.failing.raise_fee
             return
-        # an operator's feerate is paid whatever is at stake
-        budget_sat = (
-            channel.funding_sat if wished >= wanted else max(fee_sat(wished, size), _budget_sat(stuck))
-        )
         if not budget_sat or not await self._is_unconfirmed(channel, height):
             return
-        market = min(wanted, push_market_per_kw(stuck.deadline_height, height, estimates))
         kept_sat += fee_sat(market, HTLC_TX_WEIGHT) * (len(channel.offered) + len(channel.received))
         must = wished or is_urgent(stuck.deadline_height, height)
 
@@ -124,6 +138,7 @@ class Pusher:
                 replaced_fee_sat=entry.descendant_fee_sat if entry and must else 0,
                 needs_change=True,
                 change_outputs=lent.change_outputs,
+                unconfirmed=(stuck.funding,) if stuck.funding else (),
             )
             chosen = select(need, lent.kept, lent.free)
             is_short = chosen is None or (chosen.feerate_per_kw < market and chosen.fee_sat < budget_sat)
@@ -136,6 +151,28 @@ class Pusher:
                 self._bids.replaced(entry)
 
         await self._wallet.spend(child, {ours.outpoint}, fund)
+
+    async def _funding(
+        self, channel: Channel, ours: Claim, feerate_per_kw: int, budget_sat: int
+    ) -> Utxo | None:
+        """The funding output while it is in the mempool. A funding of ours that was evicted is put back first."""
+        funding = channel.funding
+        if funding is None or funding.height:
+            return None
+        entry = await self._bids.entry(funding.txid)
+        if entry is None:
+            try:
+                await self._wallet.readmit(funding.txid, ours.outpoint, feerate_per_kw, budget_sat)
+            except RpcError as error:  # another bitcoind may have it, and take the commitment's child
+                log.warning("not_pushed", txid=funding.txid[::-1].hex(), error=str(error))
+            entry = await self._bids.entry(funding.txid)
+        if entry is None:
+            return None
+        size = entry.ancestor_weight
+        if not self._client.is_trusted:
+            size = min(size, MAX_DOUBTED_WEIGHT)
+        outpoint = funding.txid, funding.output_index
+        return Utxo(outpoint, channel.funding_sat, output_script(channel), size, entry.ancestor_fee_sat)
 
     async def _child_in_mempool(self, stuck: Stuck, ours: Claim) -> tuple[bytes | None, MempoolEntry | None]:
         """Only we can spend our anchor while the commitment is unconfirmed."""
@@ -150,7 +187,8 @@ class Pusher:
         entry = await self._bids.entry(child)
         if entry is not None and self._client.is_trusted and not self._bids.is_ours(ours.outpoint, child):
             feerate = (stuck.fee_sat + entry.fee_sat) * 1_000 // (weight(stuck.tx) + entry.weight)
-            self._bids.adopt(ours.outpoint, Bid(child, feerate))
+            with_ancestors = entry.ancestor_fee_sat * 1_000 // entry.ancestor_weight
+            self._bids.adopt(ours.outpoint, Bid(child, min(feerate, with_ancestors)))
         return child, entry
 
     async def _is_unconfirmed(self, channel: Channel, height: int) -> bool:
@@ -233,5 +271,5 @@ def _budget_sat(stuck: Stuck) -> int:
 def _improves(stuck: Stuck, ours: Claim, chosen: Selection, replaced: MempoolEntry | None) -> bool:
     """Whether the child raises the commitment's feerate, and pays enough to replace the one before."""
     child_weight, child_fee_sat = chosen.weight - weight(stuck.tx), chosen.fee_sat + ours.sat
-    is_faster = child_fee_sat * weight(stuck.tx) > stuck.fee_sat * child_weight
+    is_faster = child_fee_sat * 1_000 // child_weight > stuck.feerate_per_kw
     return is_faster and is_replacement(child_fee_sat, child_weight, replaced)

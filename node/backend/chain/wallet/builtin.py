@@ -329,12 +329,13 @@ class BuiltinWallet:
         self.sync.expect(parsed)
         return signing.sign(self._addresses, tx, spent)
 
-    async def send(self, tx: bytes, *, is_child: bool = False) -> bytes:
+    async def send(self, tx: bytes, *, is_child: bool = False, parent: bytes = b"") -> bytes:
+        """`parent`: the mempool takes it only in a package with this child."""
         parsed = parse_transaction(tx)
         txid, before = parsed.txid, self.tracker.known.get(parsed.txid)
         if not self.tracker.our_inputs(parsed) or (before is not None and (before.is_sent or before.height)):
             self.sync.expect(parsed)
-            return await self._client.send_raw_transaction(tx, is_child=is_child)
+            return await self._broadcast(tx, parent, is_child=is_child)
         self.sync.sending.add(txid)
         self.sync.on_way.add(txid)
         self.tracker.add(parsed, int(self._runtime.now()))
@@ -342,7 +343,7 @@ class BuiltinWallet:
         self.scanner.save()
         try:
             await self._journal.stored()
-            return await self._client.send_raw_transaction(tx, is_child=is_child)
+            return await self._broadcast(tx, parent, is_child=is_child)
         except RpcError:
             await self.sync.fresh()  # the error may answer a repeated request, whose first try went through
             if self.tracker.known[txid].height or self.tracker.is_in_mempool(txid):
@@ -356,6 +357,12 @@ class BuiltinWallet:
         finally:
             self.sync.sending.discard(txid)
             self.sync.wake()
+
+    async def _broadcast(self, tx: bytes, parent: bytes, *, is_child: bool) -> bytes:
+        if not parent:
+            return await self._client.send_raw_transaction(tx, is_child=is_child)
+        await self._client.submit_package([parent, tx])
+        return parse_transaction(tx).txid
 
     async def abandon(self, txid: bytes) -> None:
         async with self.sync.rebroadcasting:

@@ -37,10 +37,13 @@ class ChannelWatches:
         self._watcher = watcher
         self._sweep = sweep
         self.lost_sat = 0  # in this life: what others took from closed channels that was ours
+        self._unwatched = frozenset[ChannelId]()  # while blocks came before our start
 
     def is_spent_unseen(self, channel_id: ChannelId) -> bool:
         if not self._watcher.is_spent_unseen((SPENDING, channel_id)):
             return False
+        if channel_id in self._unwatched:  # its funding may have confirmed meanwhile, and been spent
+            return True
         record = self._channels.by_id.get(channel_id)
         # an unconfirmed funding is missing from the UTXO set too
         return record is None or not (record.channel.is_zero_conf and not record.channel.depth)
@@ -48,6 +51,8 @@ class ChannelWatches:
     def resume(self, seen: int | None) -> None:
         """After a restart. `seen`: the height up to which the channels were told everything."""
         since = None if seen is None else seen + 1 - WATCH_DELAY_BLOCKS
+        if seen != self._watcher.tip.height:
+            self._unwatched = frozenset(self._channels.by_id)
         for record in list(self._channels.by_id.values()):
             funding = record.channel.funding
             if funding is not None:
