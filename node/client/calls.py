@@ -319,6 +319,23 @@ class Calls:
         """List settled forwards, or failed ones."""
 
     @TypedCall
+    def lsp_orders(self, *, state: str = "", node_id: str = "") -> list[r.LspOrder]:
+        """List the channels that wallets have ordered by LSPS1 or LSPS2, newest first."""
+
+    @TypedCall
+    def lsp_invoice(
+        self,
+        node_id: str,
+        amount_msat: int,
+        max_fee_msat: int,
+        *,
+        description: str = "",
+        expiry_s: int = 3_600,
+        token: str = "",
+    ) -> r.JitInvoice:
+        """Create an invoice whose payment has a connected LSP open a JIT channel to this node (LSPS2)."""
+
+    @TypedCall
     def wallet(self) -> r.Balance:
         """Return the on-chain balance."""
 

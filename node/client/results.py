@@ -397,6 +397,34 @@ class Forward(Struct, frozen=True):
     out_htlc_id: int | None
 
 
+class LspOrder(Struct, frozen=True):
+    """A channel that a wallet has ordered. `state` is waiting, expired, opened, paid or failed."""
+
+    order_id: str
+    protocol: str
+    node_id: str
+    state: str
+    alias: str
+    created_s: float
+    expires_s: float
+    payment_msat: int | None
+    fee_msat: int | None
+    paid_msat: int
+    channel_id: str | None
+    capacity_sat: int | None
+    keep_until_height: int | None
+    failure: str
+
+
+class JitInvoice(Struct, frozen=True):
+    """An invoice that buys a JIT channel. The LSP withholds `fee_msat` of its payment."""
+
+    payment_hash: str
+    bolt11: str
+    number: int
+    fee_msat: int
+
+
 class Balance(Struct, frozen=True):
     """The on-chain balance. `free_sat` excludes the anchor reserve and channels being opened."""
 
