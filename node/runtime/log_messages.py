@@ -42,6 +42,8 @@ MESSAGES = {
     "frontend_rejected": "A frontend was rejected.",
     "frontend_up": "A frontend connected.",
     "funding_readmitted": "The evicted funding of a force-closed channel was put back into the mempool by CPFP.",
+    "funding_bumped": "A zero-conf funding was fee-bumped by CPFP, because an HTLC in its channel nears its expiry.",
+    "funding_not_bumped": "A zero-conf funding that HTLCs depend on could not be fee-bumped enough; the next block retries.",
     "graph_gap": "Graph updates were missed; the frontend is fetching them.",
     "handshake_not_ours": "A frontend ran a handshake itself, which `handshakes` does not allow.",
     "handshakes_stay_at_the_backend": "The backend does not allow handshakes in frontends.",

@@ -3,6 +3,7 @@
 import asyncio
 
 import msgspec
+from ledgers import sat
 from wallets import rpc, setting
 from world_line import Line
 
@@ -10,6 +11,7 @@ from lnsim.stages.world.loop import run
 from node.payment.lsps.rpc import MESSAGE_TYPE
 from node.runtime.config.lsp import LspConfig
 from node.runtime.config.model import ChannelConfig
+from node.wire.bolt2 import FundingCreated
 
 AMOUNT_MSAT, FEE_MSAT = 300_000_000, 3_000_000
 
@@ -37,6 +39,25 @@ class LspLine(Line):
         await self.start(name, channels=config, reconnect=False)
         await self.connect(name, "bob")
 
+    def stall(self, name="carol"):
+        """It accepts channels, and never signs. The list grows with each funding that waits for it."""
+        channels, ignored = self.nodes[name].backend.channels, []
+        apply = channels.apply
+
+        def unless_funded(record, event):
+            if isinstance(getattr(event, "message", None), FundingCreated):
+                return ignored.append(event)
+            return apply(record, event)
+
+        channels.apply = unless_funded
+        return ignored
+
+    async def feerate(self, per_kw):
+        """The chain's estimate, once Bob has it."""
+        rpc(self.chain, "setfeeestimate", 1, 4 * per_kw / 1e8)
+        self.chain.mine(1)
+        await self.until(lambda: self.nodes["bob"].backend.chain.feerate_per_kw == per_kw)
+
     async def leave(self, name):
         await self.nodes.pop(name).stop()
 
@@ -47,6 +68,9 @@ class LspLine(Line):
     async def jit_invoice(self, name="carol", amount_msat=AMOUNT_MSAT, **more):
         bob = self.id("bob").hex()
         return await self[name].lsp_invoice(node_id=bob, amount_msat=amount_msat, max_fee_msat=10**7, **more)
+
+    def mempool_fees(self):
+        return [sat(each["fees"]["base"]) for each in rpc(self.chain, "getrawmempool", True).values()]
 
     async def sold(self):
         """Bob's channels with wallets."""

@@ -1,6 +1,7 @@
 """What an operator has to see to now, each with its remedy. Prometheus knows more: what grows, and for how long."""
 
 from collections.abc import Iterator, Sequence
+from itertools import islice
 
 from node.backend.api.bitcoinds import bitcoind_troubles
 from node.backend.api.members import troubles
@@ -52,6 +53,11 @@ def _zero_conf(node: Node) -> Iterator[View]:
             + _named([ch.channel_id for ch in ours]),
             "`lnnode bump-tx` speeds it up by CPFP; never replace it",
             urgent=False,
+        )
+    for name, why in islice(node.chain.funding_cpfp.obstacles.items(), MAX_NAMED):
+        yield _alarm(
+            f"HTLCs near their expiry need our funding {name[::-1].hex()} to confirm, and CPFP falls short: {why}",
+            "the node tries again with each block; `lnnode bump-tx` can pay more. Never replace it",
         )
     if theirs := [ch for ch in late if not ch.is_opener and ch.local_msat]:
         yield _alarm(

@@ -21,7 +21,7 @@ def reserve_remedy(node: Node) -> tuple[str, str]:
     for name in (each[::-1].hex() for each in evicted if tracker.is_held(each)):
         return (
             f"; the funding {name} is not in the mempool, and no fee bump may spend its inputs",
-            f"{DEPOSIT}; once a rebroadcast is accepted, `lnnode bump-tx {name} FEERATE` speeds the funding up",
+            f"run `lnnode bump-tx {name} FEERATE`, or {DEPOSIT}",
         )
     return "", DEPOSIT
 

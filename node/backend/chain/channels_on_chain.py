@@ -13,9 +13,11 @@ from node.backend.chain.public_channels import PUBLIC, PublicChannels
 from node.backend.chain.publisher import MUTUAL_CLOSE, Publisher
 from node.backend.chain.sweep.sweeper import Sweeper
 from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.funding_cpfp import FundingCpfp
 from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.health import WalletHealth
 from node.backend.chain.wallet.manual_spends import ManualSpends
+from node.backend.chain.wallet.precedence import Precedence
 from node.backend.chain.wallet.reserve import Reserve
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher
@@ -91,6 +93,7 @@ class ChannelsOnChain:
         self.outlook = outlook
         self._wallets = watcher.listener = wallets
         self.reserve = Reserve(channels, wallets)
+        self.precedence = Precedence()
         wallets.reserve_sat = self.reserve.wanted_sat
         self.fundings = Fundings(runtime, journal, channels, client, self.reserve, wallets)
         self.publisher = Publisher(runtime, journal, channels, client, wallets)
@@ -109,6 +112,9 @@ class ChannelsOnChain:
             watcher.tip.height,
         )
         self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
+        self.funding_cpfp = FundingCpfp(
+            channels, client, wallets, self.reserve, self.precedence, self.publisher, self.manual, tied_to
+        )
         self.unused_addresses: dict[
             AddressType, str
         ] = {}  # the last of each type that was asked for as unused
@@ -304,6 +310,7 @@ class ChannelsOnChain:
             await self._commitment_fees.follow(blocks)
         except Refused as error:
             log.debug("no_fee_estimate", error=str(error))
+        await self.funding_cpfp.bump(self.height, self.feerate_per_kw)
         await self.reserve.look()
 
     @property
@@ -319,7 +326,7 @@ class ChannelsOnChain:
 
     def fund(self, wants: Wants, purse: Purse) -> None:
         rate = purse.feerate_per_kw or self.feerate_per_kw  # bolt2.funding_created.our_fee
-        self.fundings.fund(wants, rate, purse.coins, purse.min_confirmations)
+        self.fundings.fund(wants, rate, purse.coins, purse.min_confirmations, purse.max_fee_sat)
 
     async def quote(self, outputs: Sequence[Output], purse: Purse, *, less_fee: bool) -> FundedTransaction:
         """The unsigned transaction that would pay these outputs now. Raises Refused."""

@@ -25,14 +25,25 @@ class Purse(Struct, frozen=True):
     coins: tuple[tuple[bytes, int], ...] = ()  # txid and output; none: the wallet chooses
     feerate_per_kw: int | None = None  # none: what the chain asks for
     min_confirmations: int = 0  # of each input
+    max_fee_sat: int | None = None
 
 
 class Batch:
     def __init__(
-        self, channels: Channels, count: int, fund: Callable[[Wants], None], *, is_timed: bool = True
+        self,
+        channels: Channels,
+        count: int,
+        fund: Callable[[Wants], None],
+        *,
+        is_timed: bool = True,
+        timeout_s: float | None = None,
     ) -> None:
-        """`fund` is called once, with what all `count` channels want of the wallet. Unless `is_timed`, its maker gives up."""
+        """`fund` is called once, with what all `count` channels want of the wallet. Unless `is_timed`, its maker gives up.
+
+        `timeout_s`: instead of the usual time for an open.
+        """
         self.is_timed = is_timed
+        self.timeout_s = timeout_s
         self._channels = channels
         self._count = count
         self._fund = fund

@@ -29,6 +29,7 @@ from node.wire.features import ChannelType, Features
 from node.wire.ids import ChannelId
 
 OPEN_TIMEOUT_S = 60.0  # from open_channel to the published funding transaction
+NO_ANSWER = "the peer did not answer in time"
 # Aliases look like ids of blocks that the chain will not reach for a century, and fit into a signed 64-bit integer.
 FIRST_ALIAS = 0x700000 << 40
 ALIASES = 0x0FFFFF << 40
@@ -210,11 +211,11 @@ class Openings:
             self._fees[record] = choices.fees
         batch.add(record)
         self._batches[record] = batch
-        await asyncio.wait({reply}, timeout=OPEN_TIMEOUT_S if batch.is_timed else None)
+        await asyncio.wait({reply}, timeout=(batch.timeout_s or OPEN_TIMEOUT_S) if batch.is_timed else None)
         self._batches.pop(record, None)
         if not reply.done():
             # Nothing happens where the peer has signed: the funding is on its way, and who is refused funds twice.
-            self._channels.apply(record, ev.Abandon("the peer did not answer in time"))
+            self._channels.apply(record, ev.Abandon(NO_ANSWER))
         _check(await reply)
         return record
 

@@ -170,6 +170,8 @@ class JitChannels:
 
     def _payment(self, order: Order, channel: Channel | None) -> list[Part]:
         """The parts of the first payment that is complete. One payment at a time, or each would pay the fee."""
+        if channel is not None and channel.sent_msat:  # it has claimed parts, and not those with the fee
+            return []
         size_msat = _terms(order).payment_msat
         offered = [] if channel is None else list(channel.offered.values())
         by_hash: dict[bytes, list[Part]] = {}
@@ -236,8 +238,9 @@ class JitChannels:
         capacity_sat, errors = self._capacity_sat(terms, parts), peer.errors
         delay = terms.quote.max_client_to_self_delay
         choices = Choices(zero_conf=True, max_to_self_delay=delay, fees=Setting(disabled=True))
+        objection, fee_msat = partial(self._objection, order), _fee_msat(terms, parts)
         try:
-            await self._supply.open(order, session, capacity_sat, choices, partial(self._objection, order))
+            await self._supply.open(order, session, capacity_sat, choices, objection, fee_msat=fee_msat)
         except Refused as error:
             log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))
             is_rejected = peer.errors is not errors
@@ -283,6 +286,8 @@ class JitChannels:
         record, height = self._orders.channel(order), self._chain().height
         if record is None or record.channel.phase not in {Phase.FUNDING_CONFIRMED, Phase.NORMAL}:
             self._orders.fail(order, "its channel was closed before the fee was paid", height)
+        elif record.channel.sent_msat and not record.channel.offered:
+            self._orders.fail(order, "the client claimed only a part of the payment", height)
         elif self._runtime.now() >= order.expires_s and not (
             record.channel.offered or order.alias in self._parts
         ):
@@ -298,10 +303,13 @@ def _total_msat(parts: list[Part]) -> int:
     return sum(amount_msat(part.held) for part in parts)
 
 
+def _fee_msat(terms: Jit, parts: list[Part]) -> int:
+    return terms.quote.fee_msat(terms.payment_msat or _total_msat(parts))
+
+
 def _shares(order: Order, channel: Channel, parts: list[Part]) -> list[int] | None:
     """Of what is still owed, and is not in flight."""
-    terms = _terms(order)
-    fee_msat = terms.quote.fee_msat(terms.payment_msat or _total_msat(parts))
+    fee_msat = _fee_msat(_terms(order), parts)
     pending_msat = sum(
         h.extra_fee_msat for h in channel.offered.values() if not isinstance(h.resolution, Fulfilled)
     )

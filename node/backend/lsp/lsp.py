@@ -53,14 +53,14 @@ class Lsp:
         self._htlcs = htlcs
         settings, session_of = config.lsp, switchboard.session_of
         orders = self.orders = Orders(runtime, journal, channels, events, settings)
-        supply = self._supply = Supply(channels, openings, orders, chain)
+        supply = self._supply = Supply(channels, openings, orders, chain, settings)
         self.jit = JitChannels(runtime, switchboard, htlcs, announcer, orders, supply, chain, settings)
         self._prepaid = PrepaidChannels(runtime, session_of, htlcs, receiving, orders, supply, settings)
         self.holds = OfflineHolds(
             runtime, channels, switchboard, htlcs, events, announcer.channel_of, settings.hold_s
         )
         self.purchases = Purchases(journal, channels, htlcs)
-        methods = Methods(runtime, config, node_secret, openings, orders, self._prepaid)
+        methods = Methods(runtime, config, node_secret, openings, orders, self._prepaid, chain)
         self.transport = Transport(runtime, journal, session_of, methods.by_name)
         self._prune_s = 0.0
         htlcs.provider = self

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.channels.openings import Openings
 from node.backend.link.session import Session
 from node.backend.lsp.orders import Orders
@@ -14,6 +15,7 @@ from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.crypto.hashes import hmac_sha256
 from node.payment.lsps import lsps1, lsps2, rpc
 from node.payment.lsps.order import Jit, Order, Prepaid, State
+from node.payment.lsps.prices import least_fee_msat
 from node.payment.lsps.rpc import Code, Json, LspsRefused, NoParams, Request, params_of, time_text
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
@@ -33,6 +35,7 @@ class Methods:
         openings: Openings,
         orders: Orders,
         prepaid: PrepaidChannels,
+        chain: Callable[[], ChannelsOnChain],
     ) -> None:
         self._runtime = runtime
         self._config = config.lsp
@@ -41,6 +44,7 @@ class Methods:
         self._openings = openings
         self._orders = orders
         self._prepaid = prepaid
+        self._chain = chain
         self.by_name: dict[str, Method] = {}
         if config.lsp.protocols:
             self.by_name["lsps0.list_protocols"] = self._protocols
@@ -66,6 +70,10 @@ class Methods:
         most_sat = self._config.max_channel_sat
         return most_sat if takes_large else min(most_sat, LARGE_FUNDING_SAT - 1)
 
+    def _least_fee_msat(self) -> int:
+        config = self._config
+        return least_fee_msat(config.min_fee_msat, self._chain().feerate_per_kw, config.chain_fee_percent)
+
     def _order(self, session: Session, terms: Jit | Prepaid, expires_s: float) -> Order:
         alias, now_s = self._openings.new_alias(), self._runtime.now()
         return Order(alias=alias, node_id=session.node_id, terms=terms, created_s=now_s, expires_s=expires_s)
@@ -74,17 +82,19 @@ class Methods:
 
     async def _get_menu(self, session: Session, request: Request) -> Json:
         self._check_token(params_of(request, lsps2.GetInfo).token, Code.LSPS2_UNRECOGNIZED_TOKEN)
-        config = self._config
+        config, fee_msat = self._config, self._least_fee_msat()
+        least_msat = max(config.min_payment_msat, fee_msat + SAT)
+        most_msat = min(config.max_payment_msat, self._max_channel_sat(session) // 2 * SAT)
+        if least_msat > most_msat:
+            return msgspec.structs.asdict(lsps2.Menu([]))
         quote = lsps2.Quote(
-            min_fee_msat=str(config.min_fee_msat),
+            min_fee_msat=str(fee_msat),
             proportional=config.fee_ppm,
             valid_until=time_text(self._runtime.now() + config.valid_s),
             min_lifetime=config.lifetime_blocks,
             max_client_to_self_delay=config.max_to_self_delay,
-            min_payment_size_msat=str(config.min_payment_msat),
-            max_payment_size_msat=str(
-                min(config.max_payment_msat, self._max_channel_sat(session) // 2 * SAT)
-            ),
+            min_payment_size_msat=str(least_msat),
+            max_payment_size_msat=str(most_msat),
         )
         return msgspec.structs.asdict(lsps2.Menu([lsps2.promised(quote, self._key, session.node_id)]))
 
@@ -121,7 +131,7 @@ class Methods:
         self._check_token(asked.token, Code.LSPS1_UNRECOGNIZED_TOKEN)
         lsps1.check_order(asked, self._options(session))
         fee_msat = lsps2.opening_fee_msat(
-            int(asked.lsp_balance_sat) * SAT, config.min_fee_msat, config.fee_ppm
+            int(asked.lsp_balance_sat) * SAT, self._least_fee_msat(), config.fee_ppm
         )
         terms = Prepaid(asked, -(-fee_msat // SAT), self._runtime.entropy(32))
         order = self._order(session, terms, self._runtime.now() + config.valid_s)

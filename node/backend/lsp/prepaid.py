@@ -111,9 +111,10 @@ class PrepaidChannels:
             return
         choices = Choices(allows_zero_conf=True, max_to_self_delay=self._config.max_to_self_delay)
         objection, announce = partial(self._objection, order), asked.announce_channel
+        capacity_sat, fee_msat = int(asked.lsp_balance_sat), order.fee_msat or 0
         try:
             await self._supply.open(
-                order, session, int(asked.lsp_balance_sat), choices, objection, announce=announce
+                order, session, capacity_sat, choices, objection, fee_msat=fee_msat, announce=announce
             )
         except Refused as error:
             log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))

@@ -8,7 +8,7 @@ from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.chain.wallet.fundings import NOT_FUNDED
 from node.backend.channels.batch import Batch, Purse, Wants
 from node.backend.channels.channels import Channels
-from node.backend.channels.openings import Choices, Openings
+from node.backend.channels.openings import NO_ANSWER, Choices, Openings
 from node.backend.link.session import Session
 from node.backend.lsp.orders import Orders
 from node.backend.relay.channel_htlcs import INTERNAL
@@ -17,8 +17,11 @@ from node.channel.feerates import for_close
 from node.channel.model import ENDED, Channel, Phase
 from node.errors import Refused
 from node.payment.lsps.order import Order, State
+from node.payment.lsps.prices import max_funding_fee_sat
+from node.runtime.config.lsp import LspConfig
 from node.wire.features import Feature
 
+SIGN_S = 20.0  # for a client to accept its channel and sign: two round trips, while UTXOs are locked for it
 FORCE_CLOSE_BLOCKS = 144  # for the client of an unpaid channel to agree to its close
 
 
@@ -28,8 +31,14 @@ class Contended(Refused):
 
 class Supply:
     def __init__(
-        self, channels: Channels, openings: Openings, orders: Orders, chain: Callable[[], ChannelsOnChain]
+        self,
+        channels: Channels,
+        openings: Openings,
+        orders: Orders,
+        chain: Callable[[], ChannelsOnChain],
+        config: LspConfig,
     ) -> None:
+        self._config = config
         self._channels = channels
         self._openings = openings
         self._orders = orders
@@ -45,19 +54,27 @@ class Supply:
         choices: Choices,
         objection: Callable[[Channel], str],
         *,
+        fee_msat: int,
         announce: bool = False,
     ) -> None:
         """`objection`: why not to fund it after all, once the client has said its limits. Raises Refused."""
-        opened = self._opened
-        try:
-            await self._open(order, session, capacity_sat, choices, objection, announce=announce)
-        except Refused as error:
-            if self._opened != opened or self._funding - {order.alias}:
-                raise Contended(str(error)) from error
-            raise
-        finally:
-            self._funding.discard(order.alias)
-        self._opened += 1
+        purse = Purse(max_fee_sat=max_funding_fee_sat(fee_msat, self._config.chain_fee_percent))
+        async with self._chain().precedence.sale():
+            opened = self._opened
+            try:
+                await self._open(order, session, capacity_sat, choices, objection, purse, announce=announce)
+            except Refused as error:
+                is_contended = self._opened != opened or self._funding - {order.alias}
+                self._funding.discard(order.alias)
+                await self._chain().fundings.unlock_released()
+                if is_contended and NO_ANSWER not in str(
+                    error
+                ):  # or those that stall would keep each other going
+                    raise Contended(str(error)) from error
+                raise
+            finally:
+                self._funding.discard(order.alias)
+            self._opened += 1
 
     async def _open(
         self,
@@ -66,6 +83,7 @@ class Supply:
         capacity_sat: int,
         choices: Choices,
         objection: Callable[[Channel], str],
+        purse: Purse,
         *,
         announce: bool,
     ) -> None:
@@ -81,7 +99,7 @@ class Supply:
                 self._channels.tell(lambda: self._channels.apply_all([record], abandon))
             else:
                 self._funding.add(order.alias)
-                chain.fund(wants, Purse())
+                chain.fund(wants, purse)
 
         async with chain.reserve.promise(capacity_sat):
             if self._channels.delivery.session_of(order.node_id) is not session:
@@ -94,7 +112,7 @@ class Supply:
                 feerate_per_kw=chain.commitment_feerate(anchors=anchors),
                 announce=announce,
                 kind=None,
-                batch=Batch(self._channels, 1, fund),
+                batch=Batch(self._channels, 1, fund, timeout_s=SIGN_S),
                 choices=replace(choices, alias=order.alias, memo=f"{order.protocol} order {order.order_id}"),
             )
         await chain.publisher.tried(record.channel.funded.funding.txid)

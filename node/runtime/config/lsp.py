@@ -16,13 +16,19 @@ class LspConfig(Section, frozen=True):
         tuple[Annotated[str, Meta(min_length=1, max_length=256)], ...],
         about("Tokens of which a client must give one. If empty, anybody can buy."),
     ] = ()
-    min_fee_msat: Annotated[
-        int, about("Least fee for a channel. It should cover opening and closing it.", ge=1_000)
-    ] = 2_000_000
+    min_fee_msat: Annotated[int, about("Least fee for a channel, at any feerate.", ge=1_000)] = 2_000_000
     fee_ppm: Annotated[
         int,
         about("Fee in millionths of the first payment (LSPS2) or of the capacity (LSPS1).", ge=0, le=500_000),
     ] = 10_000
+    chain_fee_percent: Annotated[
+        int,
+        about(
+            "Least fee for a channel, in percent of a funding's on-chain fee at the current feerate. 0: ignore the feerate.",
+            ge=0,
+            le=1_000,
+        ),
+    ] = 100
     min_payment_msat: Annotated[int, about("Smallest first payment of a JIT channel.", ge=1)] = 10_000_000
     max_payment_msat: Annotated[int, about("Largest first payment of a JIT channel.", ge=1)] = 1_000_000_000
     min_channel_sat: Annotated[

@@ -13,8 +13,8 @@ pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 FEE_MSAT = 5_000
 AMOUNT_MSAT = 50_000_000
 # For an invoice without an amount, ldk-node ignores the minimum fee and takes the share of what is left after the fee.
-# With these terms it arrives at the same fee.
-LSP = {"lsps1": True, "lsps2": True, "min_fee_msat": 1_000, "fee_ppm": 100}
+# With these terms it arrives at the same fee, which is below the cost of the funding.
+LSP = {"lsps1": True, "lsps2": True, "min_fee_msat": 1_000, "fee_ppm": 100, "chain_fee_percent": 0}
 ZERO_CONF_TYPE = [12, 22, 46, 50]  # static_remotekey, anchors, scid_alias, zeroconf
 
 

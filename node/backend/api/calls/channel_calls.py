@@ -105,11 +105,12 @@ class ChannelCalls(Calls):
         return await self._node.once.run(key, "open", (node_id, funding_sat, push_msat), work)
 
     async def _open(self, wanted: Wanted, choices: Choices, purse: Purse, *, is_all: bool) -> View:
-        if is_all:
-            wanted, purse = await self._largest(wanted, purse)
-        async with self._funded(wanted):
-            record = await self._opened(wanted, choices, self._node.openings.batch(1, purse))
-            return await self._published([record])
+        async with self._node.chain.precedence.own():
+            if is_all:
+                wanted, purse = await self._largest(wanted, purse)
+            async with self._funded(wanted):
+                record = await self._opened(wanted, choices, self._node.openings.batch(1, purse))
+                return await self._published([record])
 
     async def _choices(self, wanted: Wanted) -> Choices:
         """Raises Refused for what is wrong with it, before any peer is asked."""
@@ -171,7 +172,7 @@ class ChannelCalls(Calls):
     async def _open_many(
         self, channels: list[Wanted], choices: list[Choices], purse: Purse, label: str
     ) -> View:
-        async with self._funded(*channels):
+        async with self._node.chain.precedence.own(), self._funded(*channels):
             made = await self._open_together(
                 channels, choices, self._node.openings.batch(len(channels), purse)
             )

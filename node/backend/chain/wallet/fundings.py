@@ -120,13 +120,23 @@ class Fundings:
             self._runtime.spawn(self._tidy(), "unlock")
 
     def fund(
-        self, wants: Wants, feerate_per_kw: int, coins: Sequence[Outpoint] = (), min_confirmations: int = 0
+        self,
+        wants: Wants,
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint] = (),
+        min_confirmations: int = 0,
+        max_fee_sat: int | None = None,
     ) -> None:
         """One transaction for all that these channels want; each is answered. `coins`: to be spent, instead of any."""
-        self._runtime.spawn(self._fund(wants, feerate_per_kw, coins, min_confirmations), "fund")
+        self._runtime.spawn(self._fund(wants, feerate_per_kw, coins, min_confirmations, max_fee_sat), "fund")
 
     async def _fund(
-        self, wants: Wants, feerate_per_kw: int, coins: Sequence[Outpoint], min_confirmations: int
+        self,
+        wants: Wants,
+        feerate_per_kw: int,
+        coins: Sequence[Outpoint],
+        min_confirmations: int,
+        max_fee_sat: int | None,
     ) -> None:
         (_, first), *others = wants
         more = [Output(effect.amount_sat, effect.script) for _, effect in others]
@@ -137,7 +147,7 @@ class Fundings:
                 made = await self._wallet.fund(
                     first.script, first.amount_sat, feerate_per_kw, more, coins, min_confirmations
                 )
-                _check_fee(made.fee_sat, amount_sat)
+                _check_fee(made.fee_sat, amount_sat, max_fee_sat)
                 await self.check_reserve(amount_sat, made.fee_sat)
             except Refused as error:
                 log.warning("not_funded", error=str(error))
@@ -347,6 +357,11 @@ class Fundings:
             self._unaccepted |= coins
             self._write(replace(self._notes, ours=self._notes.ours - coins))
 
+    async def unlock_released(self) -> None:
+        """Returns once the wallet can select the coins of abandoned fundings again."""
+        if self._is_due:
+            await self._tidy()
+
     async def _tidy(self) -> None:
         async with self._one:
             await self._try_to_unlock()
@@ -390,7 +405,9 @@ def named(outpoint: Outpoint) -> str:
     return f"{outpoint[0][::-1].hex()}:{outpoint[1]}"
 
 
-def _check_fee(fee_sat: int, amount_sat: int) -> None:
+def _check_fee(fee_sat: int, amount_sat: int, max_fee_sat: int | None) -> None:
+    if max_fee_sat is not None and fee_sat > max_fee_sat:
+        raise Refused(f"the funding would cost {fee_sat} sat of fees, and the limit is {max_fee_sat}")
     if fee_sat > amount_sat // MAX_FEE_SHARE:
         raise Refused(f"{fee_sat} sat of fees for a channel of {amount_sat}")
 

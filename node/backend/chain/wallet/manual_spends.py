@@ -1,4 +1,4 @@
-"""RBF, CPFP and broadcasts that the operator asks for, checked against what channels need.
+"""RBF, CPFP and broadcasts that the operator or `funding_cpfp` asks for, checked against what channels need.
 
 The broadcast is the only effect, and the wallet remembers it. While one runs, no funding, withdrawal or fee bump selects
 UTXOs.
@@ -15,7 +15,7 @@ from node.backend.chain.bitcoind.chain_client import (
     UnspentOutput,
     WalletCoin,
 )
-from node.backend.chain.publisher import Publisher
+from node.backend.chain.publisher import FUNDING, Publisher
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.fee_wallet import added
 from node.backend.chain.wallet.fundings import Fundings, named
@@ -116,8 +116,56 @@ class ManualSpends:
         """
         async with self._fundings.exclusive():
             with _nothing_sent():
-                child, fee_sat = await self._child(outpoint, feerate_per_kw, max_fee_sat)
+                funding = await self._evicted_funding(outpoint)
+                if funding is None:
+                    child, fee_sat = await self._child(outpoint, feerate_per_kw, max_fee_sat)
+                else:
+                    child, fee_sat = await self._package_child(funding, outpoint, feerate_per_kw, max_fee_sat)
+            if funding is not None:
+                await self._client.submit_package([funding, child])
             return await self._wallet.send(child, is_child=True), fee_sat
+
+    async def _evicted_funding(self, outpoint: Outpoint) -> bytes | None:
+        """Our funding, if the wallet does not list this output because the mempool has dropped it, or its child."""
+        if self._publisher.waiting.get(outpoint[0]) != FUNDING:
+            return None
+        if any(coin.outpoint == outpoint for coin in await self._wallet.wallet_coins()):
+            return None
+        (spender,) = await self._client.mempool_spenders([outpoint])
+        if spender or outpoint in await self._wallet.locked():
+            return None
+        is_mined = await self._client.txout(*outpoint, with_mempool=False) is not None
+        is_waiting = outpoint[0] in self._publisher.waiting  # still
+        return self._publisher.transaction(outpoint[0]) if is_waiting and not is_mined else None
+
+    async def _package_child(
+        self, funding: bytes, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
+    ) -> tuple[bytes, int]:
+        """The anchor reserve is not asked: the balance lacks this output until the package is accepted."""
+        (details,) = await self._wallet.wallet_details([funding], self._wallets.network)
+        if outpoint[1] not in details.our_outputs:
+            raise Missing(f"coin: {named(outpoint)} is not an output of the wallet; use the funding's change")
+        await self._check_only_children_follow(outpoint)
+        parent = parse_transaction(funding)
+        output = parent.outputs[outpoint[1]]
+        paid_sat = sum(details.our_inputs.values()) - sum(each.sat for each in parent.outputs)
+        utxo = Utxo(outpoint, output.sat, output.script, parent.weight, paid_sat)
+        chosen = _selected(utxo, feerate_per_kw, max_fee_sat, None)
+        return await self._signed(chosen), chosen.fee_sat
+
+    async def _check_only_children_follow(self, outpoint: Outpoint) -> None:
+        """A new child voids all that was evicted from this output on: that must be no funding and no payment."""
+        raws = await self._wallet.raw_wallet_transactions(await self._wallet.unconfirmed_txids())
+        txs, voided = [parse_transaction(raw) for raw in raws.values()], [outpoint]
+        for each in voided:
+            self._check_free(each)
+            for tx in (tx for tx in txs if any(spent.outpoint == each for spent in tx.inputs)):
+                (details,) = await self._wallet.wallet_details([tx.raw], self._wallets.network)
+                if not len(tx.inputs) == len(tx.outputs) == len(details.our_outputs) == 1:
+                    raise Refused(
+                        f"coin: a child of {named(outpoint)} would cancel {tx.txid[::-1].hex()}; `abandon` that first"
+                    )
+                voided.append((tx.txid, 0))
 
     async def _child(
         self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
@@ -144,10 +192,14 @@ class ManualSpends:
             parse(parent).inputs
         ):  # else the balance does not count it yet
             await self._fundings.check_reserve(0, chosen.fee_sat - (replaced.fee_sat if replaced else 0))
+        return await self._signed(chosen), chosen.fee_sat
+
+    async def _signed(self, chosen: Selection) -> bytes:
         inputs, change = added(chosen, await self._wallet.new_script())
         bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
-        signed = await self._wallet.sign(bare, {outpoint: UnspentOutput(output.sat, output.script, 0)})
-        return signed, chosen.fee_sat
+        return await self._wallet.sign(
+            bare, {u.outpoint: UnspentOutput(u.sat, u.script, 0) for u in chosen.inputs}
+        )
 
     async def _earlier_child(
         self, outpoint: Outpoint, listed: dict[Outpoint, WalletCoin]
@@ -224,8 +276,8 @@ def _selected(
 ) -> Selection:
     if not is_usable(utxo.script):
         raise Refused(f"coin: {named(utxo.outpoint)} has a script whose spend cannot be sized")
-    if replaced is not None and feerate_per_kw < _package_per_kw(replaced) + INCREMENT_PER_KW:
-        least = _package_per_kw(replaced) + INCREMENT_PER_KW
+    if replaced is not None and feerate_per_kw < package_per_kw(replaced) + INCREMENT_PER_KW:
+        least = package_per_kw(replaced) + INCREMENT_PER_KW
         raise Refused(
             f"feerate_per_kw: {feerate_per_kw} does not replace the earlier child; use at least {least}"
         )
@@ -245,7 +297,7 @@ def _selected(
     return chosen
 
 
-def _package_per_kw(entry: MempoolEntry) -> int:
+def package_per_kw(entry: MempoolEntry) -> int:
     return min(entry.feerate_per_kw, entry.ancestor_fee_sat * 1_000 // entry.ancestor_weight)
 
 

@@ -1,7 +1,10 @@
 """Zero-conf channels on both chains and with both wallets: Alice is listed and opens one, and we open one to Bob."""
 
+import asyncio
+
 import pytest
 from backend_bench import CONFIG
+from ledgers import sat
 from msgspec.structs import replace
 
 from node.backend.api.wanted import Wanted
@@ -84,8 +87,124 @@ async def test_a_force_close_confirms_with_its_funding(road):
     assert await road.claims("to_local")
 
 
+async def stuck(road, amount_msat=100_000_000, blocks_left=14):
+    """The txid of a funding at 1 sat/vB, with a forward that Bob does not answer."""
+    await open_from(road, road.alice)
+    txid = (await open_to_bob(road, feerate_per_kw=253))["funding_txid"]
+    await road.forward(SECRET, amount_msat, ahead=blocks_left)
+    return txid
+
+
+async def fees_followed(road):
+    await road.bench.until(lambda: all(task.get_name() != "fees" for task in asyncio.all_tasks()))
+
+
+async def passed_over(road, blocks=1):
+    """By blocks that take nothing."""
+    for _ in range(blocks):
+        await road.blocks(1, empty=True)
+        await fees_followed(road)
+
+
+def family(road, txid):
+    """Count, fee and feerate of a transaction with all that descends from it."""
+    entry = road.ledger.rpc("getmempoolentry", txid)
+    fee_sat = sat(entry["fees"]["descendant"])
+    return entry["descendantcount"], fee_sat, fee_sat * 250 // entry["descendantsize"]
+
+
+async def late_alarms(road):
+    return [each["text"] for each in await road.ask("alarms") if each["urgent"] and "CPFP" in each["text"]]
+
+
+@pytest.mark.wallets("builtin", "bitcoind")
+async def test_a_funding_is_bumped_as_its_forward_nears_expiry_also_after_a_restart(road):
+    txid = await stuck(road)
+    road.ledger.sat_per_vbyte = 10
+    await passed_over(road, 3)
+    assert family(road, txid)[0] == 1
+    await road.bench.drop()
+    road.ledger.mine_only()
+    await road.bench.start()
+    await road.bench.until(lambda: family(road, txid)[0] == 2)
+    await road.restart()
+    await passed_over(road, 3)
+    count, _, per_kw = family(road, txid)
+    assert (count, 2_490 <= per_kw < 2_600) == (2, True)
+    await passed_over(road)
+    count, _, per_kw = family(road, txid)
+    assert (count, 4_990 <= per_kw < 5_200) == (3, True)
+    await road.blocks(1)
+    assert (road.channel(road.bob).depth, road.channel(road.bob).funding.txid[::-1].hex()) == (1, txid)
+
+
+@pytest.mark.wallets("builtin", "bitcoind")
+@pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
+async def test_an_evicted_funding_returns_in_a_package_with_its_child(road):
+    txid = await stuck(road, blocks_left=11)
+    for sat_per_vbyte in (20, 40):  # the second time, its first child goes with it
+        road.ledger.evict(txid)
+        road.ledger.fill_mempool(sat_per_vbyte)
+        await passed_over(road)
+        count, _, per_kw = family(road, txid)
+        assert (count, per_kw >= 249 * sat_per_vbyte) == (2, True)
+
+
 @pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 class TestOnOneChain:
+    async def test_a_funding_is_bumped_for_an_htlc_that_its_peer_sent_and_we_have_the_preimage_of(self, road):
+        await open_from(road, road.alice)
+        txid = (await open_to_bob(road, feerate_per_kw=253, push_msat=300_000_000))["funding_txid"]
+        road.alice, road.bob = road.bob, road.alice
+        await road.forward(SECRET, 100_000_000, ahead=8)
+        await road.leave(road.alice)
+        (htlc_id,) = road.channel(road.bob).offered
+        road.bob.do(road.bob.half, ev.Fulfill(htlc_id, SECRET))
+        await road.bench.settle()
+        road.ledger.sat_per_vbyte = 10
+        for _ in range(44):  # the incoming HTLC is closed for in 58 blocks
+            road.ledger.mine_only()
+        await passed_over(road)
+        assert family(road, txid)[0] == 1
+        await passed_over(road)
+        assert family(road, txid)[0] == 2
+
+    async def test_the_children_of_a_funding_cost_at_most_a_quarter_of_what_is_at_stake(self, road):
+        txid = await stuck(road, 20_000_000, blocks_left=11)
+        own_sat = family(road, txid)[1]
+        for sat_per_vbyte in (8, 400, 400):
+            road.ledger.sat_per_vbyte = sat_per_vbyte
+            await passed_over(road)
+        count, fee_sat, _ = family(road, txid)
+        assert (count, 4_900 < fee_sat - own_sat <= 5_000) == (3, True)
+        (text,) = await late_alarms(road)
+        assert txid in text
+
+    @pytest.mark.wallets("builtin", "bitcoind")
+    async def test_a_funding_whose_change_funds_another_is_bumped_through_that_and_never_voids_it(self, road):
+        txid = await stuck(road, blocks_left=11)
+        coins = [f"{txid}:{each['output']}" for each in await road.ask("coins") if each["txid"] == txid]
+        second = await road.ask(
+            "open",
+            node_id=road.alice.node_id.hex(),
+            funding_sat=100_000,
+            coins=coins,
+        )
+        road.ledger.sat_per_vbyte = 20
+        await passed_over(road)
+        count, _, per_kw = family(road, txid)
+        assert (count, per_kw >= 4_990, family(road, second["funding_txid"])[0]) == (3, True, 2)
+
+        road.ledger.evict(txid)
+        road.ledger.fill_mempool(30)
+        await passed_over(road)
+        assert road.ledger.rpc("getrawmempool") == []
+        (text,) = await late_alarms(road)
+        assert "is needed by a funding transaction" in text
+        road.ledger.fill_mempool(0)
+        await passed_over(road, 2)
+        assert (family(road, txid)[0] >= 3, await late_alarms(road)) == (True, [])
+
     async def test_a_peer_that_is_not_listed_gets_an_error(self, road):
         road.bob.open(road.bench.backend.node_id, zero_conf=True)
         await road.bench.settle()

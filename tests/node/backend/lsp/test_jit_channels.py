@@ -10,15 +10,19 @@ from wallets import rpc
 from world_line import elapse
 
 from node.backend import metrics
+from node.backend.api.calls.route_calls import GivenHop
 from node.backend.api.given import short_channel_id
 from node.backend.chain.sweep.sweeper import OpenClaims
-from node.backend.lsp import jit
+from node.backend.lsp import jit, supply
 from node.backend.lsp.supply import FORCE_CLOSE_BLOCKS
 from node.backend.payments.receiving import Sale
 from node.backend.store.tables import LspPurchaseRow
+from node.channel import events as ev
+from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.operations.lsp import orders
 from node.payment.invoice_fields import HintHop
+from node.payment.lsps.rpc import scid_text
 
 
 async def bought(line, amount_msat, size_msat, *, agreed_msat=10**7, cltv_delta=80):
@@ -26,11 +30,11 @@ async def bought(line, amount_msat, size_msat, *, agreed_msat=10**7, cltv_delta=
     return await invoice_of(line, amount_msat, await ordered(line, size_msat, cltv_delta), agreed_msat)
 
 
-async def ordered(line, size_msat, cltv_delta=80):
+async def ordered(line, size_msat, cltv_delta=80, name="carol"):
     """The route hints of a new order."""
-    (quote,) = (await line.call("lsps2.get_info"))["opening_fee_params_menu"]
+    (quote,) = (await line.call("lsps2.get_info", name))["opening_fee_params_menu"]
     size = None if size_msat is None else str(size_msat)
-    order = await line.call("lsps2.buy", opening_fee_params=quote, payment_size_msat=size)
+    order = await line.call("lsps2.buy", name, opening_fee_params=quote, payment_size_msat=size)
     return ((HintHop(line.id("bob"), short_channel_id(order["jit_channel_scid"], ""), 0, 0, cltv_delta),),)
 
 
@@ -43,6 +47,18 @@ async def invoice_of(line, amount_msat, hints, agreed_msat=10**7):
 
 async def is_paid(line, invoice):
     return (await line.paying(invoice, timeout_s=1))["status"] == "settled"
+
+
+async def send_part(line, hints, payment_hash, amount_msat, payer="alice"):
+    """One HTLC for an order of Dave's."""
+    (first,), expiry = await line[payer].channels(), line.chain.chain.height + 60
+    hops = [
+        GivenHop(line.id("bob").hex(), first["short_channel_id"], amount_msat, expiry + 80),
+        GivenHop(line.id("dave").hex(), scid_text(hints[0][0].short_channel_id), amount_msat, expiry),
+    ]
+    await line[payer].startpart(
+        payment_hash=payment_hash.hex(), hops=hops, payment_secret="00" * 32, total_msat=2 * AMOUNT_MSAT
+    )
 
 
 async def never_claim(line, name):
@@ -224,3 +240,94 @@ async def test_a_wallet_takes_no_payment_that_is_short_by_more_than_it_agreed_to
         await line["carol"].lsp_invoice(node_id=bob, amount_msat=AMOUNT_MSAT, max_fee_msat=1_000)
     with pytest.raises(Refused, match="zero_conf_peers"):
         await line.jit_invoice("alice")
+
+
+@with_an_lsp(utxo_sat=1_000_000)
+async def test_clients_that_stall_in_turn_delay_the_operator_by_one_short_timeout(line):
+    await line.wallet("dave")
+    first, second = line.stall("carol"), line.stall("dave")
+    paying = [line.paying(await line.jit_invoice(), timeout_s=1)]
+    await line.until(lambda: first)
+    began_s = line.world.now()
+    opening = asyncio.ensure_future(line["bob"].open(node_id=line.id("alice").hex(), funding_sat=None))
+    paying.append(line.paying(await line.jit_invoice("dave"), timeout_s=1))
+    await opening
+    assert line.world.now() - began_s < supply.SIGN_S + 1
+    assert ([each["capacity_sat"] > 950_000 for each in await line.sold()], second) == ([True], [])
+    assert [each["status"] for each in await asyncio.gather(*paying)] == ["failed"] * 2
+
+
+@with_an_lsp(utxo_sat=1_000_000)
+async def test_a_withdrawal_waits_for_the_utxo_of_a_client_that_stalls(line):
+    stalled, address = line.stall(), (await line["alice"].newaddress())["address"]
+    paying = line.paying(await line.jit_invoice(), timeout_s=1)
+    await line.until(lambda: stalled)
+    sent = await line["bob"].withdraw(address=address, amount_sat=900_000)
+    assert (rpc(line.chain, "getrawmempool"), (await paying)["status"]) == ([sent["txid"]], "failed")
+
+
+@with_an_lsp()
+async def test_a_quote_covers_the_funding_fee_in_a_spike(line):
+    await line.feerate(25_000)
+    (quote,) = (await line.call("lsps2.get_info"))["opening_fee_params_menu"]
+    assert int(quote["min_payment_size_msat"]) > int(quote["min_fee_msat"]) > FEE_MSAT
+    assert await is_paid(line, await bought(line, AMOUNT_MSAT, AMOUNT_MSAT, agreed_msat=10**8))
+    (order,), (fee_sat,) = await line["bob"].lsp_orders(), line.mempool_fees()
+    assert fee_sat <= order["paid_msat"] // 1_000 < 1.1 * fee_sat
+
+    await line.feerate(2_000_000)  # the fee would be above the largest payment
+    with pytest.raises(Refused, match="sells no channels now"):
+        await line.jit_invoice()
+
+
+@with_an_lsp()
+async def test_a_quote_is_honoured_until_the_funding_costs_twice_its_fee(line):
+    hints = await ordered(line, AMOUNT_MSAT)
+    await line.feerate(10_500)
+    assert not await is_paid(line, await invoice_of(line, AMOUNT_MSAT, hints))
+    assert (await line.failures(), line.mempool_fees()) == (["temporary_channel_failure"], [])
+    await line.feerate(9_500)
+    await line["alice"].resetpairs()
+    assert await is_paid(line, await invoice_of(line, AMOUNT_MSAT, hints))
+    assert FEE_MSAT < 1_000 * sum(line.mempool_fees()) <= 2 * FEE_MSAT
+
+
+@with_an_lsp(chain_fee_percent=0)
+async def test_an_operator_can_sell_below_cost(line):
+    await line.feerate(25_000)
+    invoice = await line.jit_invoice()
+    assert (invoice["fee_msat"], await is_paid(line, invoice)) == (FEE_MSAT, True)
+
+
+@with_an_lsp()
+async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_channel(line):
+    least_msat, preimage = AMOUNT_MSAT // 4, b"p" * 32
+    await line.wallet("dave", htlc_minimum_msat=least_msat)
+    hints, dave = await ordered(line, AMOUNT_MSAT, name="dave"), line.nodes["dave"].backend
+    dave.htlcs.htlc_ready = lambda *_: None  # the test answers them
+    for amount_msat in (least_msat, AMOUNT_MSAT - least_msat):
+        await send_part(line, hints, sha256(preimage), amount_msat)
+    await line.until(
+        lambda: any(r.channel.received and r.channel.is_quiet for r in dave.channels.by_id.values())
+    )
+    (record,) = dave.channels.by_id.values()
+    free, charged = sorted(record.channel.received.values(), key=lambda each: each.extra_fee_msat)
+    assert (free.extra_fee_msat, charged.extra_fee_msat) == (0, FEE_MSAT)
+    dave.channels.apply(record, ev.Fulfill(free.id, preimage))
+    await line.until(lambda: record.channel.received_msat and record.channel.is_quiet)
+    await elapse(1)
+
+    await line.start("erin")  # Alice's payment is over
+    await line.connect("erin", "bob")
+    await line["erin"].open(node_id=line.id("bob").hex(), funding_sat=500_000, announce=False)
+    line.chain.mine(1)
+    await line.until(
+        lambda: all(r.channel.is_usable for r in line.nodes["erin"].backend.channels.by_id.values())
+    )
+    await send_part(line, hints, sha256(preimage), least_msat, "erin")  # while the fee is in flight
+    await elapse(jit.PARTS_S + 2)
+    assert (record.channel.next_received_id, await line.failures()) == (2, ["temporary_channel_failure"])
+    dave.channels.apply(record, ev.Fail(charged.id, bytes(292)))
+    await line.until(lambda: record.channel.closing is not None, 10)
+    (order,) = await line["bob"].lsp_orders()
+    assert (order["state"], order["failure"]) == ("failed", "the client claimed only a part of the payment")

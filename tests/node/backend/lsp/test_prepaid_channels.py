@@ -4,6 +4,8 @@ from lsp_line import with_an_lsp
 from msgspec.structs import replace
 from world_line import elapse
 
+from node.backend.lsp import supply
+
 ORDER = {
     "lsp_balance_sat": "500000",
     "client_balance_sat": "0",
@@ -108,3 +110,22 @@ async def test_a_null_token_is_mirrored(line):
     order, _ = await ordered(line, token=None)
     assert order["token"] is None
     assert (await line.call("lsps1.get_order", order_id=order["order_id"]))["token"] is None
+
+
+@with_an_lsp()
+async def test_an_order_covers_the_funding_fee_and_is_refunded_once_that_has_doubled(line):
+    before, invoice = await ordered(line)
+    await line.feerate(25_000)
+    assert (await line.paying(invoice))["status"] == "failed"
+    assert (await states(line, before), line.mempool_fees()) == (("FAILED", "REFUNDED"), [])
+    order, invoice = await ordered(line)
+    assert (await line.paying(invoice))["status"] == "settled"
+    assert 0 < sum(line.mempool_fees()) <= int(order["payment"]["bolt11"]["fee_total_sat"])
+
+
+@with_an_lsp()
+async def test_orders_that_stall_together_are_refunded_and_not_tried_again(line):
+    stalled = line.stall()
+    paying = [line.paying((await ordered(line))[1]) for _ in range(2)]
+    await line.until(lambda: all(each.done() for each in paying), supply.SIGN_S + 10)
+    assert (await line.states(), len(stalled)) == (["failed"] * 2, 2)

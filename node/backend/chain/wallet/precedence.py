@@ -1,0 +1,46 @@
+"""The node's own spends go before the channels that it sells: a client can stall its open, and hold UTXOs, for free."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+
+
+class Precedence:
+    """Any number of either kind run together, and never one of each."""
+
+    def __init__(self) -> None:
+        self._own, self._sales = _Count(), _Count()
+
+    @asynccontextmanager
+    async def own(self) -> AsyncIterator[None]:
+        """Waits for the sales that have begun, each of which has a short timeout. No other begins meanwhile."""
+        with self._own.counted():
+            await self._sales.none()
+            yield
+
+    @asynccontextmanager
+    async def sale(self) -> AsyncIterator[None]:
+        await self._own.none()
+        with self._sales.counted():
+            yield
+
+
+class _Count:
+    def __init__(self) -> None:
+        self._count = 0
+        self._ended = asyncio.Event()
+
+    @contextmanager
+    def counted(self) -> Iterator[None]:
+        self._count += 1
+        self._ended.clear()
+        try:
+            yield
+        finally:
+            self._count -= 1
+            if not self._count:
+                self._ended.set()
+
+    async def none(self) -> None:
+        while self._count:
+            await self._ended.wait()

@@ -1,0 +1,38 @@
+"""What our unconfirmed funding should pay while HTLCs depend on it: no force close can confirm before it does."""
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, CLOSE_FOR_OFFERED_BLOCKS, CONFIRMATION_BLOCKS
+from node.channel.model import SAT, Channel, Fulfilled
+from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW, STEP_FACTOR
+
+FUNDING_BUDGET_PERCENT = 25  # of what is at stake; the force close may take another half
+DOUBLING_BLOCKS = 4
+
+
+class Stake(NamedTuple):
+    sat: int
+    late_blocks: int  # for how long the funding has been urgent, and unconfirmed
+
+
+def stakes(ch: Channel, height: int, is_forward: Callable[[int], bool]) -> Iterator[Stake]:
+    """Of the HTLCs for which the channel is closed within one confirmation window, or has been."""
+    closes = [
+        (htlc, htlc.cltv_expiry + CLOSE_FOR_OFFERED_BLOCKS)
+        for htlc in ch.offered.values()
+        if is_forward(htlc.id) and not isinstance(htlc.resolution, Fulfilled)
+    ] + [
+        (htlc, htlc.cltv_expiry - CLOSE_FOR_FULFILLED_BLOCKS)
+        for htlc in ch.received.values()
+        if isinstance(htlc.resolution, Fulfilled)
+    ]
+    for htlc, close_height in closes:
+        if (late_blocks := height + CONFIRMATION_BLOCKS - close_height) >= 0:
+            yield Stake(htlc.amount_msat // SAT, min(late_blocks, ch.unconfirmed_blocks))
+
+
+def wanted_per_kw(next_block_per_kw: int, paid_per_kw: int, late_blocks: int) -> int:
+    """The estimate, and more as blocks pass it over. After downtime it grows in steps, rather than jump."""
+    curve_per_kw = next_block_per_kw << max(0, late_blocks) // DOUBLING_BLOCKS
+    return min(curve_per_kw, max(next_block_per_kw, STEP_FACTOR * paid_per_kw), MAX_FEERATE_PER_KW)
