@@ -1,4 +1,4 @@
-"""Each requirement of the BOLTs has a name in `docs/develop/requirements/`: the line that obeys it and the test that shows it
+"""Each requirement of the BOLTs and bLIPs has a name in `docs/develop/requirements/`: the line that obeys it and the test that shows it
 carry that name in a comment, or the table says why there is none.
 """
 
@@ -10,8 +10,8 @@ from typing import NamedTuple
 import pytest
 
 ROOT = Path(__file__).parents[1]
-TABLES = sorted((ROOT / "docs" / "develop" / "requirements").glob("bolt*.md"))
-NAME = r"bolt\d+\.[a-z]\w*\.[a-z]\w*"
+TABLES = sorted((ROOT / "docs" / "develop" / "requirements").glob("b*.md"))
+NAME = r"(?:bolt|blip)\d+\.[a-z]\w*\.[a-z]\w*"
 ROW = re.compile(rf"^\| `({NAME})` \| (.+?) \|(.*?)\|$")
 COMMENT = re.compile(r"(?:^|\s)# (.*)$", re.MULTILINE)
 REASONS = ("not ours: ", "not testable: ", "type: ", "missing: ")
@@ -37,7 +37,7 @@ def named_in(*folders: str) -> dict[str, Path]:
     found = {}
     for path in (path for folder in folders for path in sorted((ROOT / folder).rglob("*.py"))):
         text = path.read_text()
-        if "bolt" in text:
+        if "bolt" in text or "blip" in text:
             names = re.findall(rf"\b{NAME}", "\n".join(COMMENT.findall(text)))
             found |= dict.fromkeys(names, path)
     return found

@@ -28,4 +28,5 @@ FEATURES = Features.of(
 
 
 def offered(*, is_lsp: bool) -> Features:
+    # blip50.feature.client
     return FEATURES | Features.of(optional=(Feature.OPTION_SUPPORTS_LSPS,)) if is_lsp else FEATURES

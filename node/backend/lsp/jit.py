@@ -94,7 +94,7 @@ class JitChannels:
 
     def _part(self, order: Order, held: Held) -> Part | Failure:
         terms, height, waiting = _terms(order), self._htlcs.late_height, self._parts.get(order.alias, {})
-        if self._runtime.now() >= order.expires_s or len(waiting) >= MAX_PARTS:
+        if self._runtime.now() >= order.expires_s or len(waiting) >= MAX_PARTS:  # blip52.parts.expired
             return UnknownNextPeer()
         decision = relay.decide(held.htlc, held.opened, height, lambda *_: (_as_promised(terms),))
         if isinstance(decision, relay.Fail):
@@ -104,7 +104,7 @@ class JitChannels:
             return ExpiryTooSoon(b"")
         others = [each for each in waiting.values() if each.held.htlc.payment_hash == held.htlc.payment_hash]
         if terms.payment_msat is None:
-            if lsps2.size_refusal(terms.quote, decision.amount_msat) is not None:
+            if lsps2.size_refusal(terms.quote, decision.amount_msat) is not None:  # blip52.parts.variable
                 return UnknownNextPeer()
         elif _total_msat(others) + decision.amount_msat > 2 * terms.payment_msat:  # as a payee would, BOLT 4
             return UnknownNextPeer()
@@ -155,6 +155,7 @@ class JitChannels:
         if order.state is State.FAILED or (self._runtime.now() >= order.expires_s and not has_begun):
             self._refuse(order.alias, parts, UnknownNextPeer())
         else:
+            # blip52.parts.timeout
             self._refuse(order.alias, [part for part in parts if not self._can_wait(part)], UNAVAILABLE)
 
     def _can_wait(self, part: Part) -> bool:
@@ -182,7 +183,7 @@ class JitChannels:
                 return [] if offered else parts[:1]
             sent_msat = sum(htlc.amount_msat + htlc.extra_fee_msat for htlc in offered)
             is_alone = all(h.payment_hash == payment_hash and h.resolution is None for h in offered)
-            if is_alone and sent_msat + _total_msat(parts) >= size_msat:
+            if is_alone and sent_msat + _total_msat(parts) >= size_msat:  # blip52.parts.wait
                 return parts
         return []
 
@@ -195,7 +196,7 @@ class JitChannels:
         for part, share_msat in zip(parts, shares, strict=True):
             less_msat = part.forward.amount_msat - share_msat
             forward = replace(part.forward, channel_id=channel.channel_id, amount_msat=less_msat)
-            self._htlcs.forwards.begin(part.held.htlc, forward, share_msat)
+            self._htlcs.forwards.begin(part.held.htlc, forward, share_msat)  # blip52.forward.extra_fee
 
     def _refuse(self, alias: int, parts: list[Part], failure: Failure) -> None:
         self._drop(alias, parts)
@@ -237,6 +238,7 @@ class JitChannels:
         terms, peer = _terms(order), self._switchboard.peer(order.node_id)
         capacity_sat, errors = self._capacity_sat(terms, parts), peer.errors
         delay = terms.quote.max_client_to_self_delay
+        # blip52.open.options
         choices = Choices(zero_conf=True, max_to_self_delay=delay, fees=Setting(disabled=True))
         objection, fee_msat = partial(self._objection, order), _fee_msat(terms, parts)
         try:
@@ -246,6 +248,7 @@ class JitChannels:
             is_rejected = peer.errors is not errors
             if is_rejected or not isinstance(error, Contended):  # else the next sweep tries again
                 waiting = list(self._parts.get(order.alias, {}).values())
+                # blip52.open.rejected
                 self._refuse(order.alias, waiting, UnknownNextPeer() if is_rejected else UNAVAILABLE)
         finally:
             del self._opening[order.alias]

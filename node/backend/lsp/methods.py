@@ -58,7 +58,7 @@ class Methods:
 
     async def _protocols(self, _: Session, request: Request) -> Json:
         params_of(request, NoParams)
-        return {"protocols": self._config.protocols}
+        return {"protocols": self._config.protocols}  # blip50.protocols.list
 
     def _check_token(self, token: str | None, code: Code) -> None:
         given = (token or "").encode()
@@ -81,6 +81,7 @@ class Methods:
     # LSPS2
 
     async def _get_menu(self, session: Session, request: Request) -> Json:
+        # blip52.info.token
         self._check_token(params_of(request, lsps2.GetInfo).token, Code.LSPS2_UNRECOGNIZED_TOKEN)
         config, fee_msat = self._config, self._least_fee_msat()
         least_msat = max(config.min_payment_msat, fee_msat + SAT)
@@ -101,8 +102,9 @@ class Methods:
     async def _buy(self, session: Session, request: Request) -> Json:
         asked = params_of(request, lsps2.Buy)
         quote, size = asked.opening_fee_params, asked.payment_size_msat
+        # blip52.buy.promise
         until_s = lsps2.check_quote(quote, self._key, session.node_id, self._runtime.now())
-        if size is not None and (refusal := lsps2.size_refusal(quote, int(size))):
+        if size is not None and (refusal := lsps2.size_refusal(quote, int(size))):  # blip52.buy.size
             raise refusal
         if not all(map(session.features.supports, (Feature.OPTION_ZEROCONF, Feature.OPTION_SCID_ALIAS))):
             raise LspsRefused(
@@ -128,7 +130,7 @@ class Methods:
 
     async def _create_order(self, session: Session, request: Request) -> Json:
         asked, config = params_of(request, lsps1.CreateOrder), self._config
-        self._check_token(asked.token, Code.LSPS1_UNRECOGNIZED_TOKEN)
+        self._check_token(asked.token, Code.LSPS1_UNRECOGNIZED_TOKEN)  # blip51.order.token
         lsps1.check_order(asked, self._options(session))
         fee_msat = lsps2.opening_fee_msat(
             int(asked.lsp_balance_sat) * SAT, self._least_fee_msat(), config.fee_ppm
@@ -142,7 +144,7 @@ class Methods:
         is_hex = len(order_id) == 16 and not order_id.strip("0123456789abcdef")
         order = self._orders.get(int(order_id, 16)) if is_hex else None
         if order is None or order.node_id != session.node_id or not isinstance(order.terms, Prepaid):
-            raise LspsRefused(Code.NOT_FOUND, "order_id: you have no such order")
+            raise LspsRefused(Code.NOT_FOUND, "order_id: you have no such order")  # blip51.order.unknown
         return self._shown(order)
 
     def _shown(self, order: Order) -> Json:
@@ -171,7 +173,7 @@ class Methods:
             "funding_outpoint": order.funding_outpoint,
             "expires_at": time_text(order.opened_s + order.lifetime_blocks * BLOCK_S),
         }
-        return asked | {
+        return asked | {  # blip51.order.mirror
             "order_id": order.order_id,
             "created_at": time_text(order.created_s),
             "order_state": states[0],

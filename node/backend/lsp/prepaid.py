@@ -56,7 +56,7 @@ class PrepaidChannels:
         self._by_hash[terms.payment_hash] = order.alias
         self._busy[order.alias] = None
         about = f"Channel of {terms.asked.lsp_balance_sat} sat, LSPS1 order {order.order_id}"
-        sale = Sale.of(terms.preimage, hold=True)
+        sale = Sale.of(terms.preimage, hold=True)  # blip51.payment.hold
         try:
             row = await self._receiving.invoice(order.fee_msat, about, self._config.valid_s, sale)
         finally:
@@ -96,7 +96,7 @@ class PrepaidChannels:
             if order.state is State.OPENED:
                 await self._settle(order)
             elif order.state is State.FAILED:
-                await self._receiving.cancel(_terms(order).payment_hash)
+                await self._receiving.cancel(_terms(order).payment_hash)  # blip51.payment.refund
         except Refused as error:  # the next sweep tries again
             log.debug("lsp_not_settled", order=order.order_id, error=str(error))
         finally:
@@ -107,7 +107,7 @@ class PrepaidChannels:
             self._orders.fail(order, "the client did not connect in time", self._htlcs.height)
             return
         session, asked = self._session_of(order.node_id), _terms(order).asked
-        if session is None:
+        if session is None:  # blip51.open.connected
             return
         choices = Choices(allows_zero_conf=True, max_to_self_delay=self._config.max_to_self_delay)
         objection, announce = partial(self._objection, order), asked.announce_channel

@@ -42,6 +42,7 @@ class Purchases:
             return False
         channels = (record.channel for record in self._channels.of_peer(bought.node_id))
         parts = [h for ch in channels for h in ch.received.values() if h.payment_hash == htlc.payment_hash]
+        # blip52.client.fee
         if sum(each.extra_fee_msat for each in parts if each.resolution is None) > bought.fee_msat:
             return False
         whole = replace(htlc, amount_msat=htlc.amount_msat + extra_msat)

@@ -59,7 +59,7 @@ class Transport:
             message = rpc.parse(payload)
         except MalformedMessage as error:
             if self._methods:
-                self._refuse(session, None, LspsRefused(Code.PARSE_ERROR, str(error)))
+                self._refuse(session, None, LspsRefused(Code.PARSE_ERROR, str(error)))  # blip50.message.parse
             return
         if isinstance(message, Response):
             if (answer := self._asked.get((node_id, message.id))) is not None and not answer.done():
@@ -126,4 +126,5 @@ class Transport:
 
 
 async def _unknown(*_: object) -> Json:
+    # blip50.error.codes
     raise LspsRefused(Code.METHOD_NOT_FOUND, "method: is not served; see lsps0.list_protocols")

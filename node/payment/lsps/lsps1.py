@@ -52,7 +52,7 @@ def check_order(asked: CreateOrder, offered: Json) -> None:
         ("channel_expiry_blocks", "max_channel_expiry_blocks"),
     ):
         value, limit = int(getattr(asked, field)), int(offered[option])
-        if value < limit if option.startswith("min") else value > limit:
+        if value < limit if option.startswith("min") else value > limit:  # blip51.order.options
             raise LspsRefused(
                 Code.OPTION_MISMATCH, f"{field}: is {value}, and {option} is {limit}", property=option
             )

@@ -49,7 +49,7 @@ class Bought(Struct, frozen=True):
 
 
 def opening_fee_msat(amount_msat: int, min_fee_msat: int, ppm: int) -> int:
-    return max(min_fee_msat, (amount_msat * ppm + 999_999) // 1_000_000)
+    return max(min_fee_msat, (amount_msat * ppm + 999_999) // 1_000_000)  # blip52.fee.formula
 
 
 def promised(quote: Quote, key: bytes, client: bytes) -> Quote:
@@ -87,7 +87,7 @@ def withhold(amounts_msat: Sequence[int], fee_msat: int, minimum_msat: int) -> l
 
     In proportion: a client that claims only some parts pays for as much as it takes.
     """
-    rooms = [amount_msat - minimum_msat for amount_msat in amounts_msat]
+    rooms = [amount_msat - minimum_msat for amount_msat in amounts_msat]  # blip52.forward.minimum
     room_msat = sum(rooms)
     if min(rooms) < 0 or room_msat < fee_msat:
         return None

@@ -91,12 +91,14 @@ def params_of(request: Request, kind: type[P]) -> P:
     if not isinstance(request.params, dict):
         raise LspsRefused(Code.INVALID_PARAMS, "params: must be an object", unrecognized=[])
     if unknown := [name for name in request.params if name not in kind.__struct_fields__]:
+        # blip50.error.unrecognized
         raise LspsRefused(Code.INVALID_PARAMS, "unrecognized parameters", unrecognized=unknown)
     try:
         return msgspec.convert(request.params, kind)
     except msgspec.ValidationError as error:
         named = re.search(r"`\$\.([\w.]+)`$", str(error)) or re.search(r"field `(\w+)`", str(error))
         field = named[1] if named else ""
+        # blip51.order.fields
         raise LspsRefused(Code.INVALID_PARAMS, str(error), unrecognized=[], property=field) from error
 
 

@@ -25,6 +25,7 @@ VALUES = st.recursive(
     ("amount_msat", "fee_msat"), [(42_000, 546_000), (10**9, 1_200_000), (10**9 + 1, 1_200_001)]
 )
 def test_the_fee_is_rounded_up_and_has_a_floor(amount_msat, fee_msat):
+    # blip52.fee.formula
     assert lsps2.opening_fee_msat(amount_msat, 546_000, 1_200) == fee_msat
 
 
@@ -32,6 +33,7 @@ def test_the_fee_is_rounded_up_and_has_a_floor(amount_msat, fee_msat):
     st.lists(st.integers(1, 10_000), min_size=1, max_size=5), st.integers(0, 20_000), st.integers(1, 1_000)
 )
 def test_the_whole_fee_is_withheld_and_every_part_keeps_the_minimum(amounts_msat, fee_msat, minimum_msat):
+    # blip52.forward.minimum
     shares = lsps2.withhold(amounts_msat, fee_msat, minimum_msat)
     if min(amounts_msat) < minimum_msat or sum(amounts_msat) - fee_msat < minimum_msat * len(amounts_msat):
         assert shares is None

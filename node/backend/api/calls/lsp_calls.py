@@ -60,7 +60,7 @@ class LspCalls(Calls):
         params = {"opening_fee_params": quote, "payment_size_msat": str(amount_msat)}
         bought = await ask(lsp, "lsps2.buy", params, lsps2.Bought)
         scid = given.short_channel_id(bought.jit_channel_scid, "the LSP's jit_channel_scid")
-        hints = ((HintHop(lsp, scid, 0, 0, bought.lsp_cltv_expiry_delta),),)
+        hints = ((HintHop(lsp, scid, 0, 0, bought.lsp_cltv_expiry_delta),),)  # blip52.client.invoice
         expiry_s, fee_msat = min(expiry_s, left_s), quote.fee_msat(amount_msat)
         row = await node.receiving.invoice(amount_msat, description, expiry_s, Sale(), route_hints=hints)
         node.lsp.purchases.add(LspPurchaseRow(row.payment_hash, lsp, fee_msat, int(row.created_s) + expiry_s))

@@ -70,6 +70,7 @@ async def never_claim(line, name):
 
 @with_an_lsp()
 async def test_the_first_payment_opens_the_channel_and_pays_for_it(line):
+    # blip52.open.options, blip52.client.invoice
     invoice = await line.jit_invoice()
     assert (invoice["fee_msat"], await line.states(), await line.sold()) == (FEE_MSAT, ["waiting"], [])
     assert await is_paid(line, invoice)
@@ -91,6 +92,7 @@ async def test_the_first_payment_opens_the_channel_and_pays_for_it(line):
 
 @with_an_lsp()
 async def test_the_parts_of_a_payment_open_one_channel_and_share_the_fee(line):
+    # blip52.parts.wait
     await line.start("dave")
     await line.connect("dave", "bob")
     for _ in range(2):
@@ -110,6 +112,7 @@ async def test_the_parts_of_a_payment_open_one_channel_and_share_the_fee(line):
 
 @with_an_lsp()
 async def test_an_order_without_an_amount_takes_its_fee_of_what_comes(line):
+    # blip52.parts.variable
     assert not await is_paid(line, await bought(line, 9_999_999, None))
     assert (await line.failures(), await line.sold()) == (["unknown_next_peer"], [])
     assert await is_paid(line, await bought(line, 20_000_000, None))
@@ -131,6 +134,7 @@ async def test_a_small_payment_does_not_buy_the_channel_of_a_large_one(line):
 
 @with_an_lsp()
 async def test_what_does_not_fit_its_order_opens_nothing(line):
+    # blip52.parts.timeout
     began_s = line.world.now()
     assert not await is_paid(line, await bought(line, AMOUNT_MSAT - 1, AMOUNT_MSAT))
     assert jit.PARTS_S <= line.world.now() - began_s < jit.PARTS_S + 5
@@ -146,6 +150,7 @@ async def test_what_does_not_fit_its_order_opens_nothing(line):
 
 @with_an_lsp()
 async def test_a_client_that_refuses_or_could_not_take_the_payment_costs_nothing(line):
+    # blip52.open.rejected
     await line.wallet("dave", max_htlc_value_in_flight_msat=AMOUNT_MSAT // 2)
     assert not await is_paid(line, await line.jit_invoice("dave"))
     invoice = await line.jit_invoice()
@@ -233,6 +238,7 @@ async def test_clients_that_never_claim_get_few_channels_and_cannot_use_them(lin
 
 @with_an_lsp()
 async def test_a_wallet_takes_no_payment_that_is_short_by_more_than_it_agreed_to(line):
+    # blip52.client.fee
     assert not await is_paid(line, await bought(line, AMOUNT_MSAT, AMOUNT_MSAT, agreed_msat=FEE_MSAT - 1))
     assert await line.states() == ["opened"]
     bob = line.id("bob").hex()
@@ -301,6 +307,7 @@ async def test_an_operator_can_sell_below_cost(line):
 
 @with_an_lsp()
 async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_channel(line):
+    # blip52.forward.extra_fee
     least_msat, preimage = AMOUNT_MSAT // 4, b"p" * 32
     await line.wallet("dave", htlc_minimum_msat=least_msat)
     hints, dave = await ordered(line, AMOUNT_MSAT, name="dave"), line.nodes["dave"].backend
@@ -331,3 +338,12 @@ async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_chann
     await line.until(lambda: record.channel.closing is not None, 10)
     (order,) = await line["bob"].lsp_orders()
     assert (order["state"], order["failure"]) == ("failed", "the client claimed only a part of the payment")
+
+
+@with_an_lsp(valid_s=3)
+async def test_a_payment_for_an_expired_order_opens_nothing(line):
+    # blip52.parts.expired
+    invoice = await bought(line, AMOUNT_MSAT, AMOUNT_MSAT)
+    await elapse(3)
+    assert not await is_paid(line, invoice)
+    assert (await line.failures(), await line.sold()) == (["unknown_next_peer"], [])

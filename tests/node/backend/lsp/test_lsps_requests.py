@@ -26,6 +26,8 @@ def is_lsp(line, name):
 
 @with_an_lsp(lsps1=False, tokens=("one", "two"))
 async def test_each_bad_request_gets_its_code(line):
+    # blip50.feature.client, blip52.info.token, blip52.buy.promise, blip52.buy.size
+    # blip50.message.parse, blip50.error.codes, blip50.error.unrecognized, blip50.protocols.list
     assert (is_lsp(line, "bob"), is_lsp(line, "carol")) == (True, False)
     assert await line.call("lsps0.list_protocols") == {"protocols": [2]}
     assert (await line.call("lsps1.get_info"))["code"] == -32_601

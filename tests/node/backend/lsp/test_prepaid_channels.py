@@ -28,6 +28,7 @@ async def states(line, order):
 
 @with_an_lsp()
 async def test_the_payment_is_held_until_the_client_is_back_and_its_channel_is_funded(line):
+    # blip51.order.mirror, blip51.order.unknown, blip51.payment.hold, blip51.open.connected
     order, invoice = await ordered(line)
     assert order.items() >= (ORDER | {"token": "", "channel": None}).items()
     assert order["payment"]["bolt11"]["order_total_sat"] == "5000"
@@ -51,6 +52,7 @@ async def test_the_payment_is_held_until_the_client_is_back_and_its_channel_is_f
 
 @with_an_lsp()
 async def test_a_channel_that_the_client_refuses_is_refunded(line):
+    # blip51.payment.refund
     channels = line.nodes["carol"].backend.channels
     channels.policy = replace(channels.policy, max_funding_sat=100_000)
     order, invoice = await ordered(line)
@@ -85,6 +87,7 @@ async def test_a_payment_that_was_held_through_a_long_outage_is_refunded(line):
 
 @with_an_lsp()
 async def test_an_order_outside_the_options_names_the_one_it_breaks(line):
+    # blip51.order.options, blip51.order.fields, blip51.order.token
     options = await line.call("lsps1.get_info")
     for changes, code, named in (
         ({"lsp_balance_sat": "99999"}, 100, "min_initial_lsp_balance_sat"),
