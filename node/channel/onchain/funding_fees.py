@@ -7,7 +7,7 @@ from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, CLOSE_FOR_OFFERED
 from node.channel.model import SAT, Channel, Fulfilled
 from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW, STEP_FACTOR
 
-FUNDING_BUDGET_PERCENT = 25  # of what is at stake; the force close may take another half
+FUNDING_BUDGET_PERCENT = 25  # of what is at stake; the force close has its own
 DOUBLING_BLOCKS = 4
 
 

@@ -121,9 +121,15 @@ class ManualSpends:
                     child, fee_sat = await self._child(outpoint, feerate_per_kw, max_fee_sat)
                 else:
                     child, fee_sat = await self._package_child(funding, outpoint, feerate_per_kw, max_fee_sat)
-            if funding is not None:
-                await self._client.submit_package([funding, child])
-            return await self._wallet.send(child, is_child=True), fee_sat
+            return await self._send_child(child, funding), fee_sat
+
+    async def _send_child(self, child: bytes, evicted: bytes | None) -> bytes:
+        """The built-in wallet stores it first; bitcoind's finds it in the mempool."""
+        if (builtin := self._wallets.builtin) is not None and builtin is self._wallet:
+            return await builtin.send(child, is_child=True, parent=evicted or b"")
+        if evicted is not None:
+            await self._client.submit_package([evicted, child])
+        return await self._wallet.send(child, is_child=True)
 
     async def _evicted_funding(self, outpoint: Outpoint) -> bytes | None:
         """Our funding, if the wallet does not list this output because the mempool has dropped it, or its child."""
