@@ -5,12 +5,13 @@ of 4 bytes: 20 hold times, then rows of 20, 19, ... 1 HMACs, the newest hop's fi
 """
 
 import hmac
-from array import array
-from collections.abc import Sequence
-from hashlib import sha256
+from collections.abc import Iterable, Sequence
 from itertools import accumulate
 from operator import itemgetter
 
+import numpy as np
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.hmac import HMAC
 from msgspec import Struct
 
 from node.crypto.failures import wrap_failure
@@ -21,17 +22,32 @@ ATTRIBUTION_SIZE = 920
 HOLD_UNIT_MS = 100
 
 _WORD = 4
+_WORDS = np.dtype(np.uint32)  # only moved about, so their byte order does not matter
 _MAX_HOLD = (1 << 32) - 1
-_FULL_ROW = _WORD * MAX_HOPS  # the size of the hold times too
-_STARTS = tuple(accumulate(range(_FULL_ROW, 0, -_WORD), initial=_FULL_ROW))  # of each row, and the end
-_ROWS = tuple(map(slice, _STARTS, _STARTS[1:]))
-# One hop further up, a row has lost its first HMAC, and the last row is gone.
-_shifted_rows = itemgetter(*(slice(row.start + _WORD, row.stop) for row in _ROWS[:-1]))
-_downstream_rows = itemgetter(*_ROWS[1:])
-_DISTANCES = range(MAX_HOPS - 1, -1, -1)  # in the order of a row
-_INNER_PAD, _OUTER_PAD = (bytes(byte ^ pad for byte in range(256)) for pad in (0x36, 0x5C))  # RFC 2104
-_BLOCK = 64
-_NO_ROWS = tuple(bytes(row.stop - row.start) for row in _ROWS[1:])
+_NO_DATA = bytes(ATTRIBUTION_SIZE)
+_SHA256 = SHA256()
+
+# Positions, in words. Every forward passes here, so the words are gathered by table, in one call each time.
+*_ROW_STARTS, _END = accumulate(range(MAX_HOPS, 0, -1), initial=MAX_HOPS)
+_OWN_ROW = slice(_ROW_STARTS[0], _ROW_STARTS[1])
+# What a hop passes on, and where to: each hold time and each row moves by one, and a row loses its first HMAC.
+_MOVES = {hop: hop + 1 for hop in range(MAX_HOPS - 1)} | {
+    _ROW_STARTS[row - 1] + 1 + column: _ROW_STARTS[row] + column
+    for row in range(1, MAX_HOPS)
+    for column in range(MAX_HOPS - row)
+}
+_MOVES_BACK = {after: before for before, after in _MOVES.items()}
+# A word that comes from nowhere is taken from behind the data.
+_UPSTREAM = np.array([_MOVES_BACK.get(word, _END) for word in range(_END)])
+_DOWNSTREAM = np.array([_MOVES.get(word, _END) for word in range(_END)])
+# What each HMAC of the own row covers: the hold times up to its distance, and the same column of the later rows.
+_COVERED = [
+    np.array([*range(MAX_HOPS - column), *(start + column for start in _ROW_STARTS[1 : MAX_HOPS - column])])
+    for column in range(MAX_HOPS)
+]
+_ALL_COVERED = np.concatenate(_COVERED)
+_CUTS = tuple(accumulate((_WORD * len(words) for words in _COVERED), initial=0))
+_by_column = itemgetter(*map(slice, _CUTS, _CUTS[1:]))
 
 
 class Attribution(Struct, frozen=True):
@@ -45,35 +61,21 @@ class Attribution(Struct, frozen=True):
 def attribute(shared_secret: bytes, hold_ms: int, downstream: bytes | None, packet: bytes = b"") -> bytes:
     """The data to send upstream. `packet`: a failure's return packet before this hop wrapped it."""
     hold = min(max(0, hold_ms) // HOLD_UNIT_MS, _MAX_HOLD).to_bytes(_WORD, "big")
-    rows = _NO_ROWS if downstream is None else _shifted_rows(downstream)
-    holds = (hold + (downstream or b"")[: _FULL_ROW - _WORD]).ljust(_FULL_ROW, b"\0")
-    own = _hmacs(shared_secret, packet, _covered(holds, rows, _DISTANCES))
-    return _obfuscated(shared_secret, b"".join((holds, own, *rows)))
+    words = np.frombuffer((downstream or _NO_DATA) + hold, _WORDS)[_UPSTREAM]
+    macs = _hmacs(shared_secret, packet, _by_column(words[_ALL_COVERED].tobytes()))
+    words[_OWN_ROW] = np.frombuffer(macs, _WORDS)[:: SHA256.digest_size // _WORD]
+    return _obfuscated(shared_secret, words.tobytes())
 
 
-def _covered(holds: bytes, rows: Sequence[bytes], distances: Sequence[int]) -> list[bytes]:
-    """For each distance, the hold times and downstream HMACs that count. Those HMACs are one column of the rows."""
-    table = array("I", b"".join([row.ljust(_FULL_ROW) for row in rows]))
-    return [
-        holds[: _WORD * (distance + 1)]
-        + table[MAX_HOPS - 1 - distance : MAX_HOPS * distance : MAX_HOPS].tobytes()
-        for distance in distances
-    ]
-
-
-def _hmacs(shared_secret: bytes, packet: bytes, covered: list[bytes]) -> bytes:
-    """Truncated, of the packet followed by each of `covered`. They share the hashing of key and packet."""
-    key = onion_key(b"um", shared_secret).ljust(_BLOCK, b"\0")
-    new_inner, new_outer = (
-        sha256(key.translate(_INNER_PAD) + packet).copy,
-        sha256(key.translate(_OUTER_PAD)).copy,
-    )
+def _hmacs(shared_secret: bytes, packet: bytes, covered: Iterable[bytes]) -> bytes:
+    """Of the packet followed by each of `covered`, not yet truncated. They share the hashing of key and packet."""
+    shared = HMAC(onion_key(b"um", shared_secret), _SHA256)
+    shared.update(packet)
     macs = []
     for words in covered:
-        inner, outer = new_inner(), new_outer()
-        inner.update(words)
-        outer.update(inner.digest())
-        macs.append(outer.digest()[:_WORD])
+        mac = shared.copy()
+        mac.update(words)
+        macs.append(mac.finalize())
     return b"".join(macs)
 
 
@@ -86,14 +88,12 @@ def verify(shared_secrets: Sequence[bytes], data: bytes, packet: bytes = b"") ->
     hold_times_ms: list[int] = []
     for hop, secret in enumerate(secrets):
         data, packet = _obfuscated(secret, data), wrap_failure(secret, packet)
-        holds, rows, distance = data[:_FULL_ROW], _downstream_rows(data), len(secrets) - 1 - hop
-        start = _FULL_ROW + _WORD * (MAX_HOPS - 1 - distance)
-        expected = _hmacs(secret, packet, _covered(holds, rows, (distance,)))
-        if not hmac.compare_digest(expected, data[start : start + _WORD]):
+        words, column = np.frombuffer(data + bytes(_WORD), _WORDS), MAX_HOPS - len(secrets) + hop
+        expected = _hmacs(secret, packet, (words[_COVERED[column]].tobytes(),))[:_WORD]
+        if not hmac.compare_digest(expected, words[_OWN_ROW][column].tobytes()):
             return Attribution(tuple(hold_times_ms), hop)
-        hold_times_ms.append(int.from_bytes(holds[:_WORD], "big") * HOLD_UNIT_MS)
-        # as it was one hop further down, with zeros for what has been dropped since
-        data = bytes(_WORD).join((holds[_WORD:] + bytes(_WORD), *rows, b""))
+        hold_times_ms.append(int.from_bytes(data[:_WORD], "big") * HOLD_UNIT_MS)
+        data = words[_DOWNSTREAM].tobytes()  # with zeros for what has been dropped since
     return Attribution(tuple(hold_times_ms))
 
 
