@@ -1,35 +1,41 @@
-"""What route blinding and attribution data add to a forward that is not blinded."""
+"""What route blinding, the accountable signal and attribution data add to a forward that is not blinded."""
 
+from collections.abc import Callable
 from statistics import median
 from time import process_time
 
 from msgspec.structs import replace
 
 from lnsim.commands.bench import forwards
+from lnsim.commands.bench.busy import DEPTH, FEW, IN_FLIGHT
+from lnsim.commands.bench.fixtures.busy_cluster import busy_cluster
 from lnsim.commands.bench.fixtures.channels import Pair, Us
 from lnsim.commands.bench.plan import Figures, Plan
 from node.backend.relay.answers import Answers
 from node.channel import events as ev
 from node.channel.model import Channel, Htlc, State
-from node.crypto.attribution import ATTRIBUTION_SIZE
 from node.crypto.hashes import sha256
+from node.crypto.sphinx import ONION_LENGTH
 from node.payment import relay
 from node.payment.htlc import HtlcKey, SettleHtlc
+from node.wire import bolt2
 from node.wire.bolt4 import HopPayload
+from node.wire.codec import decode, encode
 from node.wire.ids import ChannelId
 
 SECRET = sha256(b"attribution")
+TURNS = 8  # of each kind of peer
 ROUNDS, FORWARDS_A_ROUND = 9, 200
 
 
 class _Upstream:
     """A channel with one HTLC, which answers leave as it is. Implements `answers.Htlcs`."""
 
-    def __init__(self, *, has_feature: bool) -> None:
+    def __init__(self) -> None:
         channel = Pair(Us(SECRET, SECRET), 0, 0).live(0)
         self._channel = replace(
             channel,
-            features=replace(channel.features, attribution=has_feature),
+            features=replace(channel.features, attribution=False),
             received={0: Htlc(0, forwards.AMOUNT_MSAT, SECRET, 0, State.COMMITTED)},
         )
 
@@ -41,40 +47,59 @@ class _Upstream:
 
 
 async def run(plan: Plan) -> Figures:
-    """For each number of payments in flight: a forward's CPU time with these features, over the same without.
+    """One cluster, loaded in turns over four channels whose peers use attribution data and four whose peers do not.
 
-    `plain`: neither neighbour uses attribution. `attributed`: both do, as in the cluster of `forwards`, which gives the
-    cost of the whole forward. The difference is smaller than the noise between two clusters, so it is measured by itself.
-    It leaves out the copying and storing of the data's 920 bytes.
+    `attributed` is the relay's CPU for a forward of the first kind over one of the second, the median of the pairs of
+    turns. `plain` is the second kind over the same without what these features do for every forward. That is less than
+    the noise between turns, and cannot be switched off, so it is measured by itself.
     """
-    return beside(await forwards.run(plan))
+    in_flight = min(IN_FLIGHT, DEPTH * plan.active_channels)
+    cpu_ms: dict[bool, list[float]] = {False: [], True: []}
+    async with busy_cluster(plan.scratch("attribution"), 2 * FEW, attributing=FEW) as busy:
+        await busy.load(busy.peers, in_flight, min(forwards.WARM_UP_S, plan.seconds))
+        for turn in range(2 * TURNS):
+            is_attributed = turn % 4 in (1, 2)  # neither kind always comes first
+            peers = busy.peers[:FEW] if is_attributed else busy.peers[FEW:]
+            load = await busy.load(peers, in_flight, plan.seconds / 3)
+            cpu_ms[is_attributed].append(load["relay_cpu_ms"])
+    plain_ms, added_ms = median(cpu_ms[False]), _answer_ms() + _signal_ms()
+    return {
+        "plain_cpu_ms": plain_ms,
+        "plain_added_ms": added_ms,
+        "plain": plain_ms / (plain_ms - added_ms),
+        "attributed_cpu_ms": median(cpu_ms[True]),
+        "attributed": median(each / plain for plain, each in zip(*cpu_ms.values(), strict=True)),
+    }
 
 
-def beside(of_forwards: Figures) -> Figures:
-    plain_ms, attributed_ms = _added_ms(None), _added_ms(bytes(ATTRIBUTION_SIZE))
-    figures: Figures = {"plain_added_ms": plain_ms, "attributed_added_ms": attributed_ms}
-    for in_flight, whole in of_forwards.items():
-        bare_ms = whole["backend_cpu_ms"] - attributed_ms
-        figures[in_flight] = {
-            "forward_cpu_ms": whole["backend_cpu_ms"],
-            "plain": 1 + plain_ms / bare_ms,
-            "attributed": 1 + attributed_ms / bare_ms,
-        }
-    return figures
-
-
-def _added_ms(downstream: bytes | None) -> float:
-    """The median of the rounds."""
-    answers = Answers(_Upstream(has_feature=downstream is not None), process_time, SECRET)
+def _answer_ms() -> float:
+    """Noting when an HTLC came and whether it is blinded, and looking that up for its fulfill."""
+    answers = Answers(_Upstream(), process_time, SECRET)
     key = HtlcKey(ChannelId(SECRET), False, 0)
     htlc = relay.IncomingHtlc(key=key, amount_msat=1, payment_hash=SECRET, cltv_expiry=0, onion=b"")
-    opened, settle = relay.Opened(HopPayload(), b"", SECRET), SettleHtlc(key, SECRET, attribution=downstream)
+    opened, settle = relay.Opened(HopPayload(), b"", SECRET), SettleHtlc(key, SECRET)
+
+    def answer() -> None:
+        answers.arrived(key, SECRET, relay.blinded_onion_hash(htlc, opened))
+        answers.settle(settle)
+        answers.forget(key)
+
+    return _cpu_ms(answer)
+
+
+def _signal_ms() -> float:
+    """Reading and writing the accountable signal."""
+    bare = bolt2.UpdateAddHtlc(ChannelId(SECRET), 0, 1, SECRET, 0, bytes(ONION_LENGTH))
+    signalled = replace(bare, accountable=bolt2.UNACCOUNTABLE)
+    return max(0.0, _cpu_ms(lambda: decode(encode(signalled))) - _cpu_ms(lambda: decode(encode(bare))))
+
+
+def _cpu_ms(work: Callable[[], object]) -> float:
+    """The median of the rounds."""
     spent_s = []
     for _ in range(ROUNDS):
         began_s = process_time()
         for _ in range(FORWARDS_A_ROUND):
-            answers.arrived(key, SECRET, relay.blinded_onion_hash(htlc, opened))
-            answers.settle(settle)
-            answers.forget(key)
+            work()
         spent_s.append(process_time() - began_s)
     return median(spent_s) / FORWARDS_A_ROUND * 1_000

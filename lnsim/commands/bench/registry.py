@@ -124,9 +124,9 @@ BENCHMARKS = {
         ),
         Benchmark(
             "attribution",
-            "a forward with route blinding and attribution data supported, over one without",
+            "what route blinding and attribution data add to a forward that is not blinded",
             attribution.run,
-            (Goal(("1", "plain"), at_most=1.03), Goal(("100", "plain"), at_most=1.03)),
+            (Goal(("plain",), at_most=1.03),),
         ),
         Benchmark(
             "relay",

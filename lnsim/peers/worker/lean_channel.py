@@ -179,15 +179,17 @@ class LeanChannel:
                 )
             )
 
-    def remove(self, htlc: Htlc, preimage: bytes | None, reason: bytes = b"") -> None:
+    def remove(
+        self, htlc: Htlc, preimage: bytes | None, reason: bytes = b"", attribution: bytes | None = None
+    ) -> None:
         """Settle an HTLC that is ready, or fail it."""
         htlc.is_paid = preimage is not None
         self._theirs.leave(htlc)
         self._said.removed.append(htlc)
         if preimage is not None:
-            self._say(bolt2.UpdateFulfillHtlc(self._channel.channel_id, htlc.id, preimage))
+            self._say(bolt2.UpdateFulfillHtlc(self._channel.channel_id, htlc.id, preimage, attribution))
         else:
-            self._say(bolt2.UpdateFailHtlc(self._channel.channel_id, htlc.id, reason))
+            self._say(bolt2.UpdateFailHtlc(self._channel.channel_id, htlc.id, reason, attribution))
 
     def sign(self) -> None:
         """Commit to everything that has come together; only where it `wants_to_sign`."""

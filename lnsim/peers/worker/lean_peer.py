@@ -32,6 +32,9 @@ _OF_CHANNELS = range(128, 137)  # updates, signatures, revocations, and where a 
 class LeanPeer(Owner, Holder):
     """What becomes of HTLCs is left to a subclass."""
 
+    # A lean channel neither makes nor verifies attribution data.
+    unannounced_bits = 3 << Feature.OPTION_ATTRIBUTION_DATA
+
     def __init__(
         self, runtime: Runtime, channel: Channel, keys: ChannelKeys, policy: Policy, features: bytes
     ) -> None:
@@ -44,8 +47,7 @@ class LeanPeer(Owner, Holder):
         self._moved = asyncio.Event()
         self._lost = ""  # why the connection is over
         self._warned = ""  # what the node under test said last: some say why, and then close
-        # a lean channel neither writes nor reads attribution data
-        bits = Features.from_bytes(features).bits & ~(3 << Feature.OPTION_ATTRIBUTION_DATA)
+        bits = Features.from_bytes(features).bits & ~self.unannounced_bits
         init = encode(bolt1.Init(b"", Features(bits).to_bytes(), networks=channel.chain_hash))
         handshake = Initiator(keys.node_secret, runtime.entropy(32), channel.remote_node_id)
         settled = asyncio.get_running_loop().create_future()
