@@ -10,11 +10,12 @@ from scenes import CHANNEL_SAT, OPEN_S, PUSH_MSAT, attach, meet, pay_both_ways, 
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 
-FEE_MSAT = 5_000
 AMOUNT_MSAT = 50_000_000
+LSP = {"lsps1": True, "lsps2": True, "min_fee_msat": 1_000, "fee_ppm": 100}
+SHARE_MSAT = 5_000
 # For an invoice without an amount, ldk-node ignores the minimum fee and takes the share of what is left after the fee.
 # With these terms it arrives at the same fee, which is below the cost of the funding.
-LSP = {"lsps1": True, "lsps2": True, "min_fee_msat": 1_000, "fee_ppm": 100, "chain_fee_percent": 0}
+BELOW_COST = {"chain_fee_percent": 0}
 ZERO_CONF_TYPE = [12, 22, 46, 50]  # static_remotekey, anchors, scid_alias, zeroconf
 
 
@@ -77,9 +78,9 @@ async def test_a_listed_peer_opens_a_zero_conf_channel(chain, cluster, name):
 
 
 @asynccontextmanager
-async def customer(chain, cluster):
+async def customer(chain, cluster, **terms):
     """Our LSP, a payer with a channel to it, and an ldk-node that has none."""
-    lsp, payer = await cluster("lsp", 1, lsp=LSP), await cluster("payer", 1)
+    lsp, payer = await cluster("lsp", 1, lsp=LSP | terms), await cluster("payer", 1)
     await attach(chain, payer, lsp)
     await payer.graph_of(1)
     source = {"node_id": lsp.node_id, "address": f"{lsp.host}:{lsp.port}"}
@@ -90,7 +91,7 @@ async def customer(chain, cluster):
 @needs("ldk-node")
 @pytest.mark.parametrize("invoiced_msat", [AMOUNT_MSAT, None], ids=["fixed amount", "any amount"])
 async def test_ldk_node_buys_a_channel_by_lsps2(chain, cluster, invoiced_msat):
-    async with customer(chain, cluster) as (lsp, payer, ldk):
+    async with customer(chain, cluster, **({} if invoiced_msat else BELOW_COST)) as (lsp, payer, ldk):
         height = await chain.height()
         invoice = await ldk.call("invoice", amount_msat=invoiced_msat, jit=True)
         assert not await ldk.channels()
@@ -101,7 +102,10 @@ async def test_ldk_node_buys_a_channel_by_lsps2(chain, cluster, invoiced_msat):
             payments = [each for each in await ldk.call("payments") if each["status"] == "settled"]
             return next((each for each in payments if each["payment_hash"] == paid["payment_hash"]), None)
 
-        assert (await until(received, 30, "ldk-node is paid"))["amount_msat"] == AMOUNT_MSAT - FEE_MSAT
+        fee_msat = AMOUNT_MSAT - (await until(received, 30, "ldk-node is paid"))["amount_msat"]
+        (order,) = await lsp.lsp_orders()
+        assert fee_msat == order["fee_msat"]
+        assert fee_msat > SHARE_MSAT if invoiced_msat else fee_msat == SHARE_MSAT
         await pays(payer, await ldk.invoice(1_000_000))  # an ordinary one, before the channel confirms
         await confirm(chain, lsp, ldk)
         await pay_both_ways(lsp, ldk)
