@@ -29,7 +29,6 @@ from node.wire.features import ChannelType, Features
 from node.wire.ids import ChannelId
 
 OPEN_TIMEOUT_S = 60.0  # from open_channel to the published funding transaction
-NO_ANSWER = "the peer did not answer in time"
 # Aliases look like ids of blocks that the chain will not reach for a century, and fit into a signed 64-bit integer.
 FIRST_ALIAS = 0x700000 << 40
 ALIASES = 0x0FFFFF << 40
@@ -83,6 +82,10 @@ def _as_strict_as_lnd(params: LocalParams, funding_sat: int) -> LocalParams:
         to_self_delay=max(params.to_self_delay, delay),
         max_htlc_value_in_flight_msat=min(params.max_htlc_value_in_flight_msat, in_flight_msat),
     )
+
+
+class Unanswered(Refused):
+    """An open of ours has timed out."""
 
 
 class Openings:
@@ -215,7 +218,9 @@ class Openings:
         self._batches.pop(record, None)
         if not reply.done():
             # Nothing happens where the peer has signed: the funding is on its way, and who is refused funds twice.
-            self._channels.apply(record, ev.Abandon(NO_ANSWER))
+            self._channels.apply(record, ev.Abandon("the peer did not answer in time"))
+            if (error := (await reply).error) is not None:
+                raise Unanswered(error)
         _check(await reply)
         return record
 

@@ -8,7 +8,7 @@ from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.chain.wallet.fundings import NOT_FUNDED
 from node.backend.channels.batch import Batch, Purse, Wants
 from node.backend.channels.channels import Channels
-from node.backend.channels.openings import NO_ANSWER, Choices, Openings
+from node.backend.channels.openings import Choices, Openings, Unanswered
 from node.backend.link.session import Session
 from node.backend.lsp.orders import Orders
 from node.backend.relay.channel_htlcs import INTERNAL
@@ -67,9 +67,8 @@ class Supply:
                 is_contended = self._opened != opened or self._funding - {order.alias}
                 self._funding.discard(order.alias)
                 await self._chain().fundings.unlock_released()
-                if is_contended and NO_ANSWER not in str(
-                    error
-                ):  # or those that stall would keep each other going
+                # a timeout is final, or those that stall would keep each other going
+                if is_contended and not isinstance(error, Unanswered):
                     raise Contended(str(error)) from error
                 raise
             finally:

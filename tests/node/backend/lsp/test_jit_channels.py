@@ -263,6 +263,15 @@ async def test_clients_that_stall_in_turn_delay_the_operator_by_one_short_timeou
     assert [each["status"] for each in await asyncio.gather(*paying)] == ["failed"] * 2
 
 
+@with_an_lsp()
+async def test_clients_that_stall_together_get_no_second_try(line):
+    await line.wallet("dave")
+    stalled = line.stall("carol"), line.stall("dave")
+    paying = [line.paying(await line.jit_invoice(name), timeout_s=1) for name in ("carol", "dave")]
+    assert [each["status"] for each in await asyncio.gather(*paying)] == ["failed"] * 2
+    assert [len(each) for each in stalled] == [1, 1]
+
+
 @with_an_lsp(utxo_sat=1_000_000)
 async def test_a_withdrawal_waits_for_the_utxo_of_a_client_that_stalls(line):
     stalled, address = line.stall(), (await line["alice"].newaddress())["address"]
@@ -338,6 +347,29 @@ async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_chann
     await line.until(lambda: record.channel.closing is not None, 10)
     (order,) = await line["bob"].lsp_orders()
     assert (order["state"], order["failure"]) == ("failed", "the client claimed only a part of the payment")
+
+
+@with_an_lsp()
+async def test_a_client_may_claim_the_parts_one_by_one_across_a_restart(line):
+    least_msat, preimage = AMOUNT_MSAT // 4, b"p" * 32
+    await line.wallet("dave", htlc_minimum_msat=least_msat)
+    hints, dave = await ordered(line, AMOUNT_MSAT, name="dave"), line.nodes["dave"].backend
+    dave.htlcs.htlc_ready = lambda *_: None  # the test answers them
+    for amount_msat in (least_msat, AMOUNT_MSAT - least_msat):
+        await send_part(line, hints, sha256(preimage), amount_msat)
+    await line.until(
+        lambda: any(r.channel.received and r.channel.is_quiet for r in dave.channels.by_id.values())
+    )
+    (record,) = dave.channels.by_id.values()
+    for part in sorted(record.channel.received.values(), key=lambda each: each.extra_fee_msat):
+        assert await line.states() == ["opened"]
+        dave.channels.apply(record, ev.Fulfill(part.id, preimage))
+        await line.until(lambda part=part: part.id not in record.channel.received and record.channel.is_quiet)
+        await line.restart("bob", **line.settings)
+        await line.connect("dave", "bob")
+        await elapse(5)
+    (order,) = await line["bob"].lsp_orders()
+    assert (order["state"], order["paid_msat"], record.channel.is_usable) == ("paid", FEE_MSAT, True)
 
 
 @with_an_lsp(valid_s=3)
