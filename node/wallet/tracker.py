@@ -260,27 +260,6 @@ class Tracker:
             )
         ]
 
-    def spare_change(self, txid: bytes, reserved: Collection[Outpoint]) -> Coin | None:
-        """Its largest output that a new child may spend: no funding and no payment to others builds on that."""
-        needed = {parent for parent, _ in reserved}
-
-        def is_needed(name: bytes) -> bool:
-            known = self.known[name]
-            pays_others = len(self.our_outputs(known.tx)) < len(known.tx.outputs)
-            return name in needed or name in self._held or (known.is_sent and pays_others)
-
-        spare = (
-            coin
-            for coin in self._coins_of(self.known[txid])
-            if coin.outpoint not in reserved
-            and not any(
-                is_needed(each)
-                for child in self._spenders.get(coin.outpoint, ())
-                for each in self.descendants(child)
-            )
-        )
-        return max(spare, key=lambda coin: coin.sat, default=None)
-
     def lost_to_fee_bumps(self) -> dict[bytes, bytes]:
         """What we sent and a force close's fee bump has replaced, in the mempool or a block; with the bump's txid."""
         return {

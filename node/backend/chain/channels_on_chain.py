@@ -112,12 +112,9 @@ class ChannelsOnChain:
             watcher.tip.height,
         )
         self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
-        self.funding_cpfp = FundingCpfp(
-            channels, client, wallets, self.reserve, self.precedence, self.publisher, self.manual, tied_to
-        )
-        self.unused_addresses: dict[
-            AddressType, str
-        ] = {}  # the last of each type that was asked for as unused
+        spending = self.reserve, self.precedence, self.fundings, self.publisher, self.manual
+        self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, tied_to)
+        self.unused_addresses: dict[AddressType, str] = {}  # of each type, the last asked for as unused
         self.watches = ChannelWatches(journal, channels, watcher, self.sweeper.look)
         self._looking = False
         self._unrefreshed_blocks = 0  # since the feerates and the wallet were last asked for

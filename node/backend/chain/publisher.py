@@ -18,6 +18,7 @@ from node.backend.chain.bitcoind.chain_client import (
     disputes_as_rejections,
 )
 from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.unconfirmed import ancestors, unconfirmed
 from node.backend.channels.channels import Channels
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -26,6 +27,7 @@ from node.bitcoin.transaction import parse, txid
 from node.channel.model import Channel
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.channel.opening import channel_id_of
+from node.errors import Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 
@@ -113,6 +115,9 @@ class Publisher:
     def transaction(self, name: bytes) -> bytes:
         """One of `waiting`."""
         return self._waiting[name].tx
+
+    def is_funding(self, name: bytes) -> bool:
+        return name in self._waiting and self._waiting[name].why == FUNDING
 
     def claim(self, name: bytes) -> bytes | None:
         """A claim that is out, perhaps since an earlier life."""
@@ -251,13 +256,39 @@ class Publisher:
         finally:
             self._is_trying = False
 
+    async def _send(self, waiting: _Waiting) -> None:
+        try:
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(waiting.tx)
+        except RpcError as error:
+            if (
+                error.code != MISSING_INPUTS
+                or waiting.why != FUNDING
+                or not await self._send_ancestors(waiting)
+            ):
+                raise
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(waiting.tx)
+
+    async def _send_ancestors(self, waiting: _Waiting) -> bool:
+        """Whether all were accepted. Bitcoind's wallet may wait 36 hours to rebroadcast an evicted child or withdrawal."""
+        if self._wallets.kind == "builtin":
+            return False
+        try:
+            found = ancestors(await unconfirmed(self._wallets.current), waiting.spends)
+            for tx in found:
+                await self._client.send_raw_transaction(tx.raw, is_child=True)
+        except Refused as error:
+            log.debug("not_seen", error=str(error))
+            return False
+        return bool(found)
+
     async def _try(self, name: bytes) -> None:
         waiting = self._waiting.get(name)
         if waiting is None or (waiting.why == COMMITMENT and self._need(name) is Need.DROP):
             return
         try:
-            with disputes_as_rejections():
-                await self._client.send_raw_transaction(waiting.tx)
+            await self._send(waiting)
         except RpcError as error:
             self._wallets.rejected(name)
             if waiting.blocks == 0 and waiting.why != MUTUAL_CLOSE:  # of two that both sign, one is enough

@@ -6,6 +6,7 @@ in the mempool.
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from node.backend.chain.bitcoind.chain_client import (
 )
 from node.backend.chain.sweep.bids import Bid, Bids, is_replacement
 from node.backend.chain.sweep.fee_bumper import VERSION
+from node.backend.chain.wallet.evicted_fundings import EvictedFundings
 from node.backend.chain.wallet.fee_wallet import FeeWallet, Lent, added
 from node.backend.channels.channels import Record
 from node.backend.store.journal import Journal
@@ -83,11 +85,14 @@ class Stuck(Struct, frozen=True):
 
 
 class Pusher:
-    def __init__(self, journal: Journal, client: ChainClient, bids: Bids, wallet: FeeWallet) -> None:
+    def __init__(
+        self, journal: Journal, client: ChainClient, bids: Bids, wallet: FeeWallet, evicted: EvictedFundings
+    ) -> None:
         self._journal = journal
         self._client = client
         self._bids = bids
         self._wallet = wallet
+        self._evicted = evicted
         self._children: dict[Outpoint, frozenset[Outpoint]] = {}  # what each spends, by its anchor
 
     @property
@@ -160,9 +165,10 @@ class Pusher:
         if funding is None or funding.height:
             return None
         entry = await self._bids.entry(funding.txid)
-        if entry is None:
+        if entry is None and channel.is_opener:
+            script = partial(self._wallet.change_script, ours.outpoint)
             try:
-                await self._wallet.readmit(funding.txid, ours.outpoint, feerate_per_kw, budget_sat)
+                await self._evicted.readmit(funding.txid, script, feerate_per_kw, budget_sat)
             except RpcError as error:  # another bitcoind may have it, and take the commitment's child
                 log.warning("not_pushed", txid=funding.txid[::-1].hex(), error=str(error))
             entry = await self._bids.entry(funding.txid)

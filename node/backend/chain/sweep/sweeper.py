@@ -21,6 +21,7 @@ from node.backend.chain.sweep.bids import Bids, Due
 from node.backend.chain.sweep.fee_bumper import Bidder, batches
 from node.backend.chain.sweep.htlc_fee_bumper import Batch, HtlcBidder
 from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.evicted_fundings import EvictedFundings
 from node.backend.chain.wallet.fee_wallet import FeeWallet
 from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.health import WalletHealth
@@ -90,7 +91,8 @@ class Sweeper:
         self._fee_wallet = FeeWallet(client, wallets, fundings, publisher, wallet, self._coins_in_use)
         self._bidder = Bidder(self._bids, wallet)
         self._htlc_bidder = HtlcBidder(self._bids, self._fee_wallet)
-        self._pusher = Pusher(journal, client, self._bids, self._fee_wallet)
+        evicted = EvictedFundings(client, wallets, fundings, publisher)
+        self._pusher = Pusher(journal, client, self._bids, self._fee_wallet, evicted)
         self._estimates = dict[int, int]()  # by target: the last that bitcoind gave
         self._tidied_height = 0
         self._retries = 0  # since the last block

@@ -10,26 +10,18 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.chain.bitcoind.chain_client import (
-    ChainClient,
-    Outpoint,
-    RpcError,
-    UnspentOutput,
-    disputes_as_rejections,
-)
-from node.backend.chain.publisher import MISSING_INPUTS, Publisher
+from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint, RpcError, UnspentOutput
+from node.backend.chain.publisher import Publisher
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.health import WalletHealth
 from node.backend.chain.wallet.interface import Wallet
 from node.bitcoin.scripts import is_anchor_or_htlc, p2wsh
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output, Transaction, parse
-from node.channel.onchain.claim_fees import BARE_WEIGHT
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output, parse
 from node.channel.onchain.claims import Claim
-from node.channel.onchain.fee_inputs import MAX_INPUTS, Need, Selection, Utxo, is_usable, select
+from node.channel.onchain.fee_inputs import MAX_INPUTS, Selection, Utxo, is_usable
 from node.errors import Refused
 from node.runtime import logs
-from node.wallet.signing import VERSION
 
 MAX_ANCESTORS = 20  # of an unconfirmed UTXO; mempools take chains of 25
 MAX_TRIES = 3  # of one transaction in a round; the last with confirmed UTXOs only
@@ -206,41 +198,6 @@ class FeeWallet:
             return None
         return Utxo(outpoint, output.sat, output.script, entry.ancestor_weight, entry.ancestor_fee_sat)
 
-    async def readmit(self, txid: bytes, anchor: Outpoint, feerate_per_kw: int, max_fee_sat: int) -> None:
-        """Put a funding of the built-in wallet back into the mempool, by CPFP on its change if need be. Raises Refused.
-
-        The child of a commitment cannot: a package has no grandparents.
-        """
-        builtin = self._wallets.builtin
-        if builtin is None or builtin is not self._wallet or not builtin.tracker.is_held(txid):
-            return
-        funding = builtin.tracker.known[txid].tx
-        try:
-            with disputes_as_rejections():
-                await self._client.send_raw_transaction(funding.raw)
-        except RpcError as error:
-            if error.code == MISSING_INPUTS:
-                return
-        else:
-            return
-        async with self._fundings.exclusive() as reserved:
-            script = await self.change_script(anchor)
-            coin, paid_sat = builtin.tracker.spare_change(txid, reserved), builtin.tracker.fee_sat(funding)
-            if coin is None or paid_sat is None:
-                return
-            change = Utxo(coin.outpoint, coin.sat, coin.script, funding.weight, paid_sat)
-            most_sat = min(max_fee_sat, coin.sat // 2)  # the commitment's child may need the rest
-            need = Need(
-                weight=BARE_WEIGHT, feerate_per_kw=feerate_per_kw, max_fee_sat=most_sat, needs_change=True
-            )
-            if (chosen := select(need, [change], [])) is None:
-                return
-            inputs, outputs = added(chosen, script)
-            child = await builtin.sign(Transaction(VERSION, tuple(inputs), tuple(outputs), 0).serialize(), {})
-            with disputes_as_rejections():
-                await builtin.send(child, is_child=True, parent=funding.raw)
-        log.info("funding_readmitted", txid=txid[::-1].hex(), fee_sat=chosen.fee_sat)
-
     async def change_script(self, outpoint: Outpoint) -> bytes:
         return await self._health.script_for(outpoint, can_wait=True)
 
@@ -275,8 +232,7 @@ class FeeWallet:
     async def _abandon_if_dead(self, name: bytes) -> None:
         if await self._client.mempool_entry(name) is not None:
             return
-        inputs = parse(await self._wallet.wallet_transaction(name)).inputs
-        if not any(each.witness and is_anchor_or_htlc(each.witness[-1]) for each in inputs):
+        if not is_fee_bump(await self._wallet.wallet_transaction(name)):
             self._others.add(name)
             return
         try:
@@ -285,6 +241,11 @@ class FeeWallet:
             log.debug("not_abandoned", txid=name[::-1].hex(), error=str(error))
         else:
             log.info("fee_bump_abandoned", txid=name[::-1].hex())
+
+
+def is_fee_bump(tx: bytes) -> bool:
+    """Of a force close: a commitment's child, or an HTLC transaction."""
+    return any(each.witness and is_anchor_or_htlc(each.witness[-1]) for each in parse(tx).inputs)
 
 
 def added(chosen: Selection, script: bytes) -> tuple[list[Input], list[Output]]:

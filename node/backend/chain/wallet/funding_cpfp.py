@@ -1,7 +1,8 @@
 """CPFP for our zero-conf fundings, once an HTLC in their channels nears its expiry.
 
 Each bump adds a child and replaces none in the mempool, since another zero-conf funding may come to build on any of them.
-Nothing is stored: the mempool shows what was paid.
+Nothing is stored: the mempool shows what was paid. Locks are taken in this order: `Precedence`, `Reserve.spending`,
+`Fundings.exclusive`. The sweeper takes only the last, so it never waits for a sale.
 """
 
 from collections.abc import Callable
@@ -12,6 +13,7 @@ from msgspec import Struct, field
 from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
 from node.backend.chain.publisher import Publisher
 from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.manual_spends import ManualSpends, package_per_kw
 from node.backend.chain.wallet.precedence import Precedence
 from node.backend.chain.wallet.reserve import Reserve
@@ -46,6 +48,7 @@ class FundingCpfp:
         wallets: Wallets,
         reserve: Reserve,
         precedence: Precedence,
+        fundings: Fundings,
         publisher: Publisher,
         manual: ManualSpends,
         tied_to: Callable[[HtlcKey], HtlcKey | None],
@@ -55,10 +58,17 @@ class FundingCpfp:
         self._wallets = wallets
         self._reserve = reserve
         self._precedence = precedence
+        self._fundings = fundings
         self._publisher = publisher
         self._manual = manual
         self._tied_to = tied_to
-        self.obstacles: dict[bytes, str] = {}  # by txid: why an urgent funding pays too little
+        self._obstacles: dict[bytes, str] = {}
+
+    @property
+    def obstacles(self) -> dict[bytes, str]:
+        """By txid: why an urgent funding pays too little. A bump may run before its channel hears of its block."""
+        waiting = self._publisher.waiting if self._obstacles else {}
+        return {name: why for name, why in self._obstacles.items() if name in waiting}
 
     async def bump(self, height: int, market_per_kw: int) -> None:
         """At the start and with every block. `market_per_kw`: the least to aim for."""
@@ -67,11 +77,13 @@ class FundingCpfp:
             async with self._precedence.own(), self._reserve.spending:
                 for name, (tx, at_stake) in self._urgent(height).items():
                     try:
-                        await self._bump(tx, at_stake, market_per_kw)
+                        estimate = max(await self._client.fee_estimate(TARGETS[0]) or 0, market_per_kw)
+                        async with self._fundings.exclusive():  # a force close may add a child too
+                            await self._bump(tx, at_stake, estimate)
                     except Refused as error:
                         obstacles[name] = str(error)
                         log.warning("funding_not_bumped", txid=name[::-1].hex(), error=str(error))
-        self.obstacles = obstacles
+        self._obstacles = obstacles
 
     def _urgent(self, height: int) -> dict[bytes, tuple[bytes, list[Stake]]]:
         """By txid, since one transaction may fund several channels."""
@@ -86,10 +98,9 @@ class FundingCpfp:
     def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
         return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
-    async def _bump(self, tx: bytes, at_stake: list[Stake], market_per_kw: int) -> None:
+    async def _bump(self, tx: bytes, at_stake: list[Stake], estimate: int) -> None:
         """Raises Refused where it stays below the feerate that it needs."""
         family = await self._family(tx)
-        estimate = max(await self._client.fee_estimate(TARGETS[0]) or 0, market_per_kw)
         wanted = wanted_per_kw(estimate, family.paid_per_kw, max(each.late_blocks for each in at_stake))
         if not _improves(family, wanted):
             return
@@ -101,7 +112,7 @@ class FundingCpfp:
         weight = coin.ancestor_weight + BARE_WEIGHT + coin.weight + CHANGE_WEIGHT
         rate = min(wanted, (coin.ancestor_fee_sat + most_sat) * 1_000 // weight)
         if _improves(family, rate):
-            child, fee_sat = await self._manual.cpfp(coin.outpoint, rate, most_sat)
+            child, fee_sat = await self._manual.send_child(coin.outpoint, rate, most_sat)
             log.info("funding_bumped", child=child[::-1].hex(), fee_sat=fee_sat, feerate_per_kw=rate)
         if rate < wanted:
             raise Refused(f"{wanted} sat/kw cost more than its change, or its budget of {budget_sat} sat")

@@ -24,6 +24,7 @@ from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.leases import Leases
 from node.backend.chain.wallet.reserve import Reserve
+from node.backend.chain.wallet.unconfirmed import contested, outputs_of, unconfirmed
 from node.backend.channels.batch import Wants
 from node.backend.channels.channels import Channels
 from node.backend.store.journal import Journal
@@ -143,7 +144,7 @@ class Fundings:
         amount_sat = sum(effect.amount_sat for _, effect in wants)
         async with self._one:
             try:
-                relocked = await self._prepare(coins, min_confirmations)
+                relocked = await self._prepare(coins, min_confirmations, await self._unsafe_for(wants))
                 made = await self._wallet.fund(
                     first.script, first.amount_sat, feerate_per_kw, more, coins, min_confirmations
                 )
@@ -170,8 +171,14 @@ class Fundings:
                 self._needed -= spent
                 self._unpublished.pop(made.tx, None)
                 await self._try_to_unlock()
-            elif relocked - self._reserved:  # leased: fee bumps must see them again
+            elif relocked - self._reserved:  # leased or unsafe: fee bumps must see them again
                 await self._try_to_unlock()
+
+    async def _unsafe_for(self, wants: Wants) -> frozenset[Outpoint]:
+        """The rival of a CPFP child may still be mined, and void a zero-conf channel. The built-in wallet knows that."""
+        if self._wallets.kind == "builtin" or all(record.channel.minimum_depth for record, _ in wants):
+            return frozenset()
+        return frozenset(outputs_of(contested(await unconfirmed(self._wallet))))
 
     async def withdraw(
         self,
@@ -263,11 +270,17 @@ class Fundings:
             c.output.sat for c in coins if c.is_trusted and c.output.confirmations >= min_confirmations
         )
 
+    def is_needed(self, outpoint: Outpoint) -> bool:
+        """Whether a funding that is being signed spends it."""
+        return outpoint in self._needed
+
     def is_reserved(self, outpoint: Outpoint) -> bool:
         """Whether a funding or a claim needs it."""
         return outpoint in self._needed or outpoint in self._unaccepted or outpoint in self._claiming
 
-    async def _prepare(self, chosen: Sequence[Outpoint], min_confirmations: int) -> frozenset[Outpoint]:
+    async def _prepare(
+        self, chosen: Sequence[Outpoint], min_confirmations: int, unsafe: frozenset[Outpoint] = frozenset()
+    ) -> frozenset[Outpoint]:
         """Before the wallet selects coins: lock what is reserved, since bitcoind forgets its locks when it restarts.
 
         Returns what that locked. Raises Refused where `chosen` are not free: bitcoind would take them even if spent.
@@ -276,7 +289,7 @@ class Fundings:
             await self._unlock_ours()
         locked = await self._wallet.locked()
         await self._note(replace(self._notes, before=locked))
-        if not chosen and not self._reserved and not self.leases.held:
+        if not chosen and not unsafe and not self._reserved and not self.leases.held:
             return frozenset()
         listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         self._unaccepted &= frozenset(listed) | locked
@@ -284,7 +297,7 @@ class Fundings:
             if outpoint in self._reserved | locked:
                 raise Refused(f"coins: {named(outpoint)} is needed by another transaction")
             await self._check_chosen(outpoint, listed.get(outpoint), min_confirmations)
-        withheld = (self._reserved | frozenset(self.leases.held)) & frozenset(listed)
+        withheld = (self._reserved | frozenset(self.leases.held) | unsafe) & frozenset(listed)
         await self._wallet.lock_coins(sorted(withheld))
         return withheld
 

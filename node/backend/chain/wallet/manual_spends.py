@@ -4,7 +4,7 @@ The broadcast is the only effect, and the wallet remembers it. While one runs, n
 UTXOs.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 
 from node.backend.chain.bitcoind.chain_client import (
@@ -12,26 +12,25 @@ from node.backend.chain.bitcoind.chain_client import (
     ChainUnavailable,
     MempoolEntry,
     Outpoint,
-    UnspentOutput,
     WalletCoin,
 )
-from node.backend.chain.publisher import FUNDING, Publisher
+from node.backend.chain.publisher import Publisher
 from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.fee_wallet import added
+from node.backend.chain.wallet.evicted_fundings import EvictedFundings, signed_child
+from node.backend.chain.wallet.fee_wallet import is_fee_bump
 from node.backend.chain.wallet.fundings import Fundings, named
 from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.replacement import Replacement
 from node.backend.chain.wallet.reserve import Reserve
+from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
 from node.backend.channels.channels import Channels
 from node.bitcoin.block import parse_transaction
-from node.bitcoin.scripts import is_anchor_or_htlc
-from node.bitcoin.transaction import Output, Transaction, parse, txid
+from node.bitcoin.transaction import Output, parse, txid
 from node.channel.onchain.claim_fees import BARE_WEIGHT, BUDGET_PERCENT, INCREMENT_PER_KW
 from node.channel.onchain.fee_inputs import MIN_SPLIT_SAT, Need, Selection, Utxo, is_usable, select
 from node.channel.opening import channel_id_of
 from node.errors import Already, Missing, Refused
 from node.wallet.selection import MIN_RESERVE_UTXO_SAT
-from node.wallet.signing import VERSION
 
 
 class ManualSpends:
@@ -50,6 +49,7 @@ class ManualSpends:
         self._reserve = reserve
         self._fundings = fundings
         self._publisher = publisher
+        self._evicted = EvictedFundings(client, wallets, fundings, publisher)
 
     @property
     def _wallet(self) -> Wallet:
@@ -75,8 +75,18 @@ class ManualSpends:
     async def abandon(self, name: bytes) -> None:
         """With its other RBF versions, each of which would be rebroadcast and pay the payee. Raises Refused."""
         async with self._fundings.exclusive():
-            for each in (*await self._other_versions(name), name):
+            versions = (*await self._other_versions(name), name)
+            await self._check_no_funding_needs(versions)
+            for each in versions:
                 await self._wallet.abandon(each)
+
+    async def _check_no_funding_needs(self, names: Collection[bytes]) -> None:
+        """Bitcoind would abandon that too, and free the inputs for a double spend."""
+        txs = await unconfirmed(self._wallet)
+        for tx in (each for each in txs if each.txid in names):
+            outputs = outputs_of([tx, *descendants(txs, outputs_of([tx]))])
+            if any(map(self._evicted.is_funding_input, outputs)):
+                raise Refused(f"txid: a channel's funding transaction needs {tx.txid[::-1].hex()}")
 
     async def _other_versions(self, name: bytes) -> list[bytes]:
         shown, wanted = name[::-1].hex(), await self._wallet.unconfirmed_txids()
@@ -115,67 +125,24 @@ class ManualSpends:
         Raises Refused; ChainUnavailable alone means that it may have been sent.
         """
         async with self._fundings.exclusive():
-            with _nothing_sent():
-                funding = await self._evicted_funding(outpoint)
-                if funding is None:
-                    child, fee_sat = await self._child(outpoint, feerate_per_kw, max_fee_sat)
-                else:
-                    child, fee_sat = await self._package_child(funding, outpoint, feerate_per_kw, max_fee_sat)
-            return await self._send_child(child, funding), fee_sat
+            return await self.send_child(outpoint, feerate_per_kw, max_fee_sat)
 
-    async def _send_child(self, child: bytes, evicted: bytes | None) -> bytes:
-        """The built-in wallet stores it first; bitcoind's finds it in the mempool."""
-        if (builtin := self._wallets.builtin) is not None and builtin is self._wallet:
-            return await builtin.send(child, is_child=True, parent=evicted or b"")
-        if evicted is not None:
-            await self._client.submit_package([evicted, child])
-        return await self._wallet.send(child, is_child=True)
-
-    async def _evicted_funding(self, outpoint: Outpoint) -> bytes | None:
-        """Our funding, if the wallet does not list this output because the mempool has dropped it, or its child."""
-        if self._publisher.waiting.get(outpoint[0]) != FUNDING:
-            return None
-        if any(coin.outpoint == outpoint for coin in await self._wallet.wallet_coins()):
-            return None
-        (spender,) = await self._client.mempool_spenders([outpoint])
-        if spender or outpoint in await self._wallet.locked():
-            return None
-        is_mined = await self._client.txout(*outpoint, with_mempool=False) is not None
-        is_waiting = outpoint[0] in self._publisher.waiting  # still
-        return self._publisher.transaction(outpoint[0]) if is_waiting and not is_mined else None
-
-    async def _package_child(
-        self, funding: bytes, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
-    ) -> tuple[bytes, int]:
-        """The anchor reserve is not asked: the balance lacks this output until the package is accepted."""
-        (details,) = await self._wallet.wallet_details([funding], self._wallets.network)
-        if outpoint[1] not in details.our_outputs:
-            raise Missing(f"coin: {named(outpoint)} is not an output of the wallet; use the funding's change")
-        await self._check_only_children_follow(outpoint)
-        parent = parse_transaction(funding)
-        output = parent.outputs[outpoint[1]]
-        paid_sat = sum(details.our_inputs.values()) - sum(each.sat for each in parent.outputs)
-        utxo = Utxo(outpoint, output.sat, output.script, parent.weight, paid_sat)
-        chosen = _selected(utxo, feerate_per_kw, max_fee_sat, None)
-        return await self._signed(chosen), chosen.fee_sat
-
-    async def _check_only_children_follow(self, outpoint: Outpoint) -> None:
-        """A new child voids all that was evicted from this output on: that must be no funding and no payment."""
-        raws = await self._wallet.raw_wallet_transactions(await self._wallet.unconfirmed_txids())
-        txs, voided = [parse_transaction(raw) for raw in raws.values()], [outpoint]
-        for each in voided:
-            self._check_free(each)
-            for tx in (tx for tx in txs if any(spent.outpoint == each for spent in tx.inputs)):
-                (details,) = await self._wallet.wallet_details([tx.raw], self._wallets.network)
-                if not len(tx.inputs) == len(tx.outputs) == len(details.our_outputs) == 1:
-                    raise Refused(
-                        f"coin: a child of {named(outpoint)} would cancel {tx.txid[::-1].hex()}; `abandon` that first"
-                    )
-                voided.append((tx.txid, 0))
-
-    async def _child(
+    async def send_child(
         self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None
     ) -> tuple[bytes, int]:
+        """As `cpfp`, for a caller who holds `Fundings.exclusive`."""
+        with _nothing_sent():
+            change = await self._evicted.change(outpoint)
+            if change is None:
+                chosen = await self._child(outpoint, feerate_per_kw, max_fee_sat)
+            else:  # the anchor reserve is not asked: the balance lacks this output until the package is accepted
+                chosen = _selected(change.utxo, feerate_per_kw, max_fee_sat, None)
+            child = await signed_child(self._wallet, chosen, await self._wallet.new_script())
+        if change is None:
+            return await self._wallet.send(child, is_child=True), chosen.fee_sat
+        return await self._evicted.send(change, child), chosen.fee_sat
+
+    async def _child(self, outpoint: Outpoint, feerate_per_kw: int, max_fee_sat: int | None) -> Selection:
         listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         coin, replaced = listed.get(outpoint), None
         if coin is None:
@@ -198,14 +165,7 @@ class ManualSpends:
             parse(parent).inputs
         ):  # else the balance does not count it yet
             await self._fundings.check_reserve(0, chosen.fee_sat - (replaced.fee_sat if replaced else 0))
-        return await self._signed(chosen), chosen.fee_sat
-
-    async def _signed(self, chosen: Selection) -> bytes:
-        inputs, change = added(chosen, await self._wallet.new_script())
-        bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
-        return await self._wallet.sign(
-            bare, {u.outpoint: UnspentOutput(u.sat, u.script, 0) for u in chosen.inputs}
-        )
+        return chosen
 
     async def _earlier_child(
         self, outpoint: Outpoint, listed: dict[Outpoint, WalletCoin]
@@ -269,8 +229,7 @@ class ManualSpends:
 
     def _check_not_sweep(self, outpoint: Outpoint, parent: bytes) -> None:
         """A child raises the price of each replacement, and can pin a claim beyond its deadline."""
-        is_bump = any(each.witness and is_anchor_or_htlc(each.witness[-1]) for each in parse(parent).inputs)
-        if is_bump or self._publisher.claim(outpoint[0]) is not None:
+        if is_fee_bump(parent) or self._publisher.claim(outpoint[0]) is not None:
             raise Refused(
                 f"{named(outpoint)} is the output of a sweep that the node may replace by RBF; "
                 "use `bump` on its channel"

@@ -205,6 +205,58 @@ class TestOnOneChain:
         await passed_over(road, 2)
         assert (family(road, txid)[0] >= 3, await late_alarms(road)) == (True, [])
 
+    @pytest.mark.wallets("builtin", "bitcoind")
+    async def test_a_force_close_and_the_bumps_of_its_evicted_funding_pay_once(self, road):
+        road.ledger.give(100_000)  # for the commitment's package
+        txid = await stuck(road, blocks_left=11)
+        road.ledger.evict(txid)
+        road.ledger.fill_mempool(15)
+        road.ledger.sat_per_vbyte = 30
+        await road.ask("forceclose", channel_id=road.id_of(road.bob))
+        await passed_over(road, 2)
+        paid = family(road, txid)
+        commitment = road.channel(road.bob).local_commit.txid[::-1].hex()
+        assert commitment in road.ledger.rpc("getrawmempool")
+        assert (paid[0], await late_alarms(road)) == (4, [])  # each of the two has one child
+        await road.restart()
+        await fees_followed(road)
+        assert family(road, txid) == paid
+
+    async def test_a_bumped_funding_that_confirms_raises_no_alarm(self, road):
+        await stuck(road, blocks_left=11)
+        road.ledger.sat_per_vbyte = 10
+        await passed_over(road)
+        await road.blocks(1)
+        await fees_followed(road)
+        assert await late_alarms(road) == []
+
+    @pytest.mark.wallets("builtin", "bitcoind")
+    async def test_the_child_that_a_funding_builds_on_is_rebroadcast_and_cannot_be_abandoned(self, road):
+        txid = await stuck(road, blocks_left=11)
+        road.ledger.sat_per_vbyte = 10
+        await passed_over(road)
+        (child,) = road.ledger.rpc("getmempoolentry", txid)["spentby"]
+        second = await road.ask(
+            "open", node_id=road.alice.node_id.hex(), funding_sat=100_000, coins=[f"{child}:0"]
+        )
+        road.ledger.evict(txid)
+        with pytest.raises(Refused, match="funding transaction needs"):
+            await road.ask("abandon", txid=child)
+        await passed_over(road, 4)
+        await road.bench.until(lambda: second["funding_txid"] in road.ledger.rpc("getrawmempool"))
+
+    @pytest.mark.wallets("builtin", "bitcoind")
+    async def test_no_funding_builds_on_a_child_whose_evicted_rival_may_confirm(self, road):
+        txid = await stuck(road, blocks_left=11)
+        for sat_per_vbyte in (20, 40):
+            road.ledger.evict(txid)
+            road.ledger.fill_mempool(sat_per_vbyte)
+            await passed_over(road)
+        with pytest.raises(Refused, match="the wallet"):
+            await open_to_bob(road)
+        await road.blocks(1)
+        await open_to_bob(road)
+
     async def test_a_peer_that_is_not_listed_gets_an_error(self, road):
         road.bob.open(road.bench.backend.node_id, zero_conf=True)
         await road.bench.settle()

@@ -96,20 +96,23 @@ async def test_an_evicted_funding_is_brought_back_by_a_child_on_its_change(rig):
 
 
 @EMBEDDED
-async def test_a_funding_that_is_evicted_again_gets_a_better_child(rig):
+@ON_BOTH_WALLETS
+@pytest.mark.parametrize("restarts", [True, False])
+async def test_a_funding_that_is_evicted_again_gets_a_better_child(rig, restarts):
     funding = await forward_to_bob(rig, 3_000_000, 100_000, 100_000)
     await force_close(rig, rig.bob)
     for floor in (15, 60):
         rig.ledger.evict(funding)
         rig.ledger.fill_mempool(floor)
         rig.ledger.sat_per_vbyte = floor + 2
-        await rig.restart()
+        await (rig.restart() if restarts else rig.blocks(1, empty=True))
         assert commitment(rig, rig.bob) in rig.ledger.rpc("getrawmempool")
 
 
 @EMBEDDED
+@ON_BOTH_WALLETS
 @pytest.mark.parametrize("spender", ["funding", "withdrawal"])
-async def test_that_child_does_not_double_spend_what_builds_on_the_change(rig, spender):
+async def test_that_child_does_not_double_spend_what_builds_on_the_change(rig, spender, wallet_kind):
     funding = await forward_to_bob(rig, 3_000_000, 100_000, 100_000)
     if spender == "funding":
         name = await open_cheaply(rig, await rig.peer("carol"))
@@ -123,6 +126,8 @@ async def test_that_child_does_not_double_spend_what_builds_on_the_change(rig, s
     assert not rig.ledger.rpc("getrawmempool")
     rig.ledger.fill_mempool(0)
     await rig.blocks(4, empty=True)
+    if (wallet_kind, spender) == ("bitcoind", "withdrawal"):  # it would rebroadcast that within 36 hours
+        rig.ledger.rpc("sendrawtransaction", rig.ledger.rpc("gettransaction", name)["hex"])
     await rig.bench.until(lambda: name in rig.ledger.rpc("getrawmempool"))
 
 

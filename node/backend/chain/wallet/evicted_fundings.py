@@ -1,0 +1,157 @@
+"""Puts an evicted funding of ours back into the mempool, as a package with a child on its change.
+
+The force close, `funding_cpfp` and the operator each choose the fee. All their children of one output conflict, so one
+is paid for. Whoever calls `change` holds `Fundings.exclusive` until the child is sent.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from node.backend.chain.bitcoind.chain_client import (
+    ChainClient,
+    Outpoint,
+    RpcError,
+    UnspentOutput,
+    disputes_as_rejections,
+)
+from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, Publisher
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.fee_wallet import added, is_fee_bump
+from node.backend.chain.wallet.fundings import Fundings, named
+from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
+from node.bitcoin.block import parse_transaction
+from node.bitcoin.transaction import Transaction, parse, txid
+from node.channel.onchain.claim_fees import BARE_WEIGHT
+from node.channel.onchain.fee_inputs import Need, Selection, Utxo, is_usable, select
+from node.errors import Missing, Refused
+from node.runtime import logs
+from node.wallet.signing import VERSION
+
+log = logs.get("funding")
+
+
+class Needed(Refused):
+    """A funding or a payment builds on this output."""
+
+
+class Change(NamedTuple):
+    funding: bytes
+    utxo: Utxo
+
+
+class EvictedFundings:
+    def __init__(
+        self, client: ChainClient, wallets: Wallets, fundings: Fundings, publisher: Publisher
+    ) -> None:
+        self._client = client
+        self._wallets = wallets
+        self._fundings = fundings
+        self._publisher = publisher
+
+    @property
+    def _wallet(self) -> Wallet:
+        return self._wallets.current
+
+    async def readmit(
+        self, name: bytes, script: Callable[[], Awaitable[bytes]], feerate_per_kw: int, max_fee_sat: int
+    ) -> None:
+        """For a force close, whose own child cannot do it: a package has no grandparents. Raises Refused.
+
+        It never waits for an open or a withdrawal to end, and pays what it can.
+        """
+        funding = self._funding(name)
+        if funding is None or not await self._needs_child(funding) or not max_fee_sat:
+            return
+        async with self._fundings.exclusive():
+            if await self._client.mempool_entry(name) is not None:  # another caller came first
+                return
+            if (change := await self._largest_change(funding)) is None:
+                return
+            most_sat = min(max_fee_sat, change.utxo.sat // 2)  # the commitment's child may need the rest
+            need = Need(
+                weight=BARE_WEIGHT, feerate_per_kw=feerate_per_kw, max_fee_sat=most_sat, needs_change=True
+            )
+            if (chosen := select(need, [change.utxo], [])) is None:
+                return
+            child = await signed_child(self._wallet, chosen, await script())
+            with disputes_as_rejections():
+                await self.send(change, child)
+        log.info("funding_readmitted", txid=name[::-1].hex(), fee_sat=chosen.fee_sat)
+
+    def _funding(self, name: bytes) -> bytes | None:
+        return self._publisher.transaction(name) if self._publisher.waiting.get(name) == FUNDING else None
+
+    async def _needs_child(self, funding: bytes) -> bool:
+        try:
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(funding)
+        except RpcError as error:
+            return error.code != MISSING_INPUTS
+        return False
+
+    async def _largest_change(self, funding: bytes) -> Change | None:
+        (details,) = await self._wallet.wallet_details([funding], self._wallets.network)
+        outputs = parse(funding).outputs
+        for n in sorted(details.our_outputs, key=lambda n: (-outputs[n].sat, n)):
+            try:
+                if is_usable(outputs[n].script) and (change := await self.change((txid(funding), n))):
+                    return change
+            except Needed as error:
+                log.warning("not_pushed", txid=txid(funding)[::-1].hex(), error=str(error))
+        return None
+
+    async def change(self, outpoint: Outpoint) -> Change | None:
+        """If the wallet does not list this output of a funding because that was evicted, or its child. Raises Refused."""
+        funding = self._funding(outpoint[0])
+        if funding is None or not await self._is_evicted(outpoint):
+            return None
+        (details,) = await self._wallet.wallet_details([funding], self._wallets.network)
+        if outpoint[1] not in details.our_outputs:
+            raise Missing(f"coin: {named(outpoint)} is not an output of the wallet; use the funding's change")
+        await self._check_only_bumps_follow(outpoint)
+        tx = parse_transaction(funding)
+        output = tx.outputs[outpoint[1]]
+        # the inputs of an external wallet are unknown, and so is the fee
+        paid_sat = max(0, sum(details.our_inputs.values()) - sum(each.sat for each in tx.outputs))
+        return Change(funding, Utxo(outpoint, output.sat, output.script, tx.weight, paid_sat))
+
+    async def _is_evicted(self, outpoint: Outpoint) -> bool:
+        if any(coin.outpoint == outpoint for coin in await self._wallet.wallet_coins()):
+            return False
+        (spender,) = await self._client.mempool_spenders([outpoint])
+        if spender or outpoint in await self._wallet.locked():
+            return False
+        is_mined = await self._client.txout(*outpoint, with_mempool=False) is not None
+        return not is_mined and outpoint[0] in self._publisher.waiting  # still
+
+    async def _check_only_bumps_follow(self, outpoint: Outpoint) -> None:
+        """A new child voids all that was evicted from this output on. The sweeper rebuilds what was its own."""
+        voided = descendants(await unconfirmed(self._wallet), [outpoint])
+        for each in (outpoint, *outputs_of(voided)):
+            if self.is_funding_input(each):
+                raise Needed(f"{named(each)} is needed by a funding transaction")
+        for tx in voided:
+            (details,) = await self._wallet.wallet_details([tx.raw], self._wallets.network)
+            if len(details.our_outputs) < len(tx.outputs) and not is_fee_bump(tx.raw):
+                raise Needed(
+                    f"coin: a child of {named(outpoint)} would cancel {tx.txid[::-1].hex()}; `abandon` that first"
+                )
+
+    def is_funding_input(self, outpoint: Outpoint) -> bool:
+        """Of a funding that is being signed, or has been published."""
+        spenders = self._publisher.spenders_of(outpoint)
+        return self._fundings.is_needed(outpoint) or any(map(self._publisher.is_funding, spenders))
+
+    async def send(self, change: Change, child: bytes) -> bytes:
+        """The child's txid. The built-in wallet stores it first; bitcoind's finds it in the mempool."""
+        if (builtin := self._wallets.builtin) is not None and builtin is self._wallet:
+            return await builtin.send(child, is_child=True, parent=change.funding)
+        await self._client.submit_package([change.funding, child])
+        return await self._wallet.send(child, is_child=True)
+
+
+async def signed_child(wallet: Wallet, chosen: Selection, script: bytes) -> bytes:
+    inputs, change = added(chosen, script)
+    bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
+    return await wallet.sign(bare, {u.outpoint: UnspentOutput(u.sat, u.script, 0) for u in chosen.inputs})
