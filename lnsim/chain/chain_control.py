@@ -57,14 +57,18 @@ class ChainControl:
         await self._mine(blocks, FIRST_TIP)
         return await self.height()
 
-    async def reorg(self, depth: int) -> int:
-        """Transactions of the lost blocks return to the mempool, and are mined again as far as they are still valid."""
+    async def reorg(self, depth: int, *, empty: bool = False) -> int:
+        """Transactions of the lost blocks return to the mempool. Unless `empty`, the new blocks take them again."""
         height = await self.height()
         if not 0 < depth <= height:
             raise CallFailed(f"reorg: depth is 1 to {height} at this height")
         lost_tip = await self._call(None, "getbestblockhash")
         await self._call(None, "invalidateblock", await self._block_hash(height - depth + 1))
-        await self._mine(depth + 1, bytes.fromhex(lost_tip))
+        if empty:
+            for _ in range(depth + 1):
+                await self._call(None, "generateblock", nobody(bytes.fromhex(lost_tip)), [])
+        else:
+            await self._mine(depth + 1, bytes.fromhex(lost_tip))
         return await self.height()
 
     async def set_feerate(self, feerate_per_kw: int | None) -> None:

@@ -18,6 +18,7 @@ from lnsim.run.caveats import caveats
 from lnsim.run.checks import books
 from lnsim.run.checks.afterwards import leaks, pay_all, within_policies
 from lnsim.run.checks.burial import RELAYED_PER_KW, bury, wait_for_others
+from lnsim.run.checks.claim_reorgs import ClaimReorgs
 from lnsim.run.checks.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
 from lnsim.run.checks.ledger import Ledger
 from lnsim.run.checks.offers import OFFERS, reconcile_offers
@@ -249,7 +250,9 @@ class Run:
     async def _bury(self, context: Context) -> None:
         """Payments may hang on the chain, and end with its blocks."""
         ledger, chain = context.ledger, chain_of(self.stage)
-        await bury(ledger.nodes, chain, ledger.forced, self.stage.scenario.topology.chain.min_feerate_per_kw)
+        spec = self.stage.scenario.topology.chain
+        reorgs = ClaimReorgs(chain, spec.claim_reorgs, self.stage.recorder) if spec.claim_reorgs else None
+        await bury(ledger.nodes, chain, ledger.forced, spec.min_feerate_per_kw, reorgs)
         if self.stage.versions and ledger.first_block is not None:
             await wait_for_others(ledger.nodes, chain, ledger.first_block, ledger.forced)
 

@@ -151,6 +151,8 @@ class ChainSpec(Section, frozen=True, kw_only=True):
     min_feerate_per_kw: Annotated[int, Meta(ge=253)] | None = (
         None  # of what blocks take; estimates are twice that
     )
+    # while force closes settle at the end, so many times empty blocks replace those that confirmed a claim
+    claim_reorgs: Annotated[int, Meta(ge=0, le=20)] = 0
 
 
 class Topology(Section, frozen=True, kw_only=True):

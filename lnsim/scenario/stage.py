@@ -57,8 +57,8 @@ class Chain(Protocol):
         """Returns the new height."""
         ...
 
-    async def reorg(self, depth: int) -> int:
-        """Take `depth` blocks back and mine one more than that; returns the new height."""
+    async def reorg(self, depth: int, *, empty: bool = False) -> int:
+        """Take `depth` blocks back and mine one more than that, `empty` or not; returns the new height."""
         ...
 
     async def set_feerate(self, feerate_per_kw: int | None) -> None:

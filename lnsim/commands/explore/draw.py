@@ -42,6 +42,7 @@ DURATION_S = 12.0
 BY_FORCE_SHARE = 0.4
 MAX_BURST = 6  # blocks at once: what an HTLC has left for its claim is more
 MAX_BY_FORCE = 2  # or nobody would be left to pay
+CLAIM_REORGS = (0, 1, 3)  # of seeds with force closes: most claims confirm after the last fault
 HODL_SHARE = 0.4  # of networks with held payments
 CHURN_SHARE = 0.3  # of networks whose channels come and go
 GRAPH_SHARE = 0.2  # of networks with others around them
@@ -273,13 +274,16 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
         ]
     else:
         faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))
+    chain = scenario.topology.chain
     if any(isinstance(fault, wl.Contest) for fault in faults):  # which may leave things for no block to take
-        chain = msgspec.structs.replace(scenario.topology.chain, min_feerate_per_kw=MIN_FULL_PER_KW)
-        topology = msgspec.structs.replace(scenario.topology, chain=chain)
-        scenario = msgspec.structs.replace(scenario, topology=topology)
+        chain = msgspec.structs.replace(chain, min_feerate_per_kw=MIN_FULL_PER_KW)
+    if any(isinstance(fault, wl.ByForce) for fault in faults):
+        reorgs = random.Random(f"claim reorgs {seed}").choice(CLAIM_REORGS)
+        chain = msgspec.structs.replace(chain, claim_reorgs=max(chain.claim_reorgs, reorgs))
+    topology = msgspec.structs.replace(scenario.topology, chain=chain)
     faults.sort(key=lambda fault: fault.start_s)
     return msgspec.structs.replace(
-        scenario, workloads=(*scenario.workloads, *faults), seed=seed, modes=("world",)
+        scenario, topology=topology, workloads=(*scenario.workloads, *faults), seed=seed, modes=("world",)
     )
 
 

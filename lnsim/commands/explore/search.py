@@ -186,6 +186,8 @@ def _fewer(scenario: Scenario) -> Iterator[Scenario]:
             )
     if topology.chain.block_interval_s is not None:
         yield _with(scenario, replace(topology, chain=replace(topology.chain, block_interval_s=None)))
+    if reorgs := topology.chain.claim_reorgs:
+        yield _with(scenario, replace(topology, chain=replace(topology.chain, claim_reorgs=reorgs // 2)))
 
 
 def _milder(workload: wl.Workload) -> Iterator[wl.Workload]:

@@ -2,13 +2,15 @@
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
+from functools import partial
 from typing import Any
 
 from lnsim.peers.foreign.node import NeighbourNode
 from lnsim.process.api_client import CallFailed, Node
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.books import MAX_LEFT_SAT
+from lnsim.run.checks.claim_reorgs import ClaimReorgs, Views
 from lnsim.scenario.stage import Chain
 
 MAX_BLOCKS = 800  # held HTLCs expire after 170, those that forward them 80 later; 100 bury the last spend
@@ -25,11 +27,13 @@ RELAYED_PER_KW = 253  # what any mempool has asks for as much
 DECISION_TIMEOUT_S = 90.0  # more than a payee waits for the parts of a payment
 PAYEE = "our decision"  # what an HTLC waits for, in the words of `htlcs`
 
-Views = Sequence[Mapping[str, Any]]
-
 
 async def bury(
-    nodes: Mapping[str, Node], chain: Chain, forced: Collection[str], full_per_kw: int | None = None
+    nodes: Mapping[str, Node],
+    chain: Chain,
+    forced: Collection[str],
+    full_per_kw: int | None = None,
+    reorgs: ClaimReorgs | None = None,
 ) -> None:
     """A few at a time: nobody whose neighbours are there may run out of time. `forced` may grow meanwhile.
 
@@ -50,6 +54,8 @@ async def bury(
             blocks = max(AT_ONCE, _idle_blocks(left, htlcs, height))
         height = await _mine(nodes, chain, forced, blocks)
         mined += blocks
+        if reorgs is not None and left and blocks == AT_ONCE:
+            height = await reorgs.undo(left, partial(_left, ours, forced), blocks, height)
     told = "; ".join(dict.fromkeys(map(_unsettled, left or ()))) or "a node has not seen the close"
     raise CallFailed(f"channels that ended by force are not settled after {MAX_BLOCKS} blocks: {told}")
 

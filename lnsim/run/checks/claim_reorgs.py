@@ -1,0 +1,65 @@
+"""Reorgs aimed at the blocks that confirm a force close's claims: each node must want those outputs again."""
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from lnsim.metrics.recorder import Recorder
+from lnsim.process.waiting import wait_until
+from lnsim.scenario.stage import Chain
+
+ROOM_BLOCKS = 16  # before any deadline: nodes reckon with 12 to confirm, and a reorg takes 4 more
+NOTICE_TIMEOUT_S = 60.0
+POLL_S = 0.05
+
+Views = Sequence[Mapping[str, Any]]
+
+
+class ClaimReorgs:
+    """Mutable. Each claim is undone once at most."""
+
+    def __init__(self, chain: Chain, count: int, recorder: Recorder) -> None:
+        self._chain = chain
+        self._count = count
+        self._recorder = recorder
+        self._undone = set[str]()
+        recorder.count("closes.claim_reorgs", 0)
+
+    async def undo(
+        self, before: Views, closes: Callable[[], Awaitable[Views | None]], blocks: int, height: int
+    ) -> int:
+        """Take the last `blocks` back if they confirmed a claim that was open `before`; returns the height.
+
+        Raises CallFailed where a node goes on taking it for confirmed.
+        """
+        if not self._count or not all(close["depth"] for close in before):
+            return height
+        deadlines = (claim["deadline_height"] for claim in _claims(before))
+        if any(each is not None and each < height + ROOM_BLOCKS for each in deadlines):
+            return height
+        if (after := await closes()) is None:
+            return height
+        confirmed = {claim["outpoint"] for claim in _claims(before) if claim["txid"]} - _outpoints(after)
+        if confirmed <= self._undone:
+            return height
+        self._count -= 1
+        self._undone |= confirmed
+        self._recorder.count("closes.claim_reorgs")
+        self._recorder.mark("fault", f"reorg of {blocks} with {len(confirmed)} claims")
+        height = await self._chain.reorg(blocks, empty=True)
+        # an HTLC may stay decided: a preimage counts once it was seen
+        wanted = confirmed & {each["outpoint"] for each in _claims(before) if each["deadline_height"] is None}
+
+        async def are_open_again() -> bool:
+            return wanted <= _outpoints(await closes() or ())
+
+        told = f"claims that a reorg took back are open again ({', '.join(sorted(wanted))})"
+        await wait_until(are_open_again, NOTICE_TIMEOUT_S, told, POLL_S)
+        return height
+
+
+def _claims(closes: Views) -> Iterator[Mapping[str, Any]]:
+    return (claim for close in closes for claim in close["claims"])
+
+
+def _outpoints(closes: Views) -> set[str]:
+    return {claim["outpoint"] for claim in _claims(closes)}
