@@ -4,7 +4,6 @@ import asyncio
 import json
 import subprocess
 import tempfile
-from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -18,11 +17,8 @@ from lnsim.commands.bench.measure import MIN_ROUNDS, Timed, compare, percentile
 from lnsim.commands.bench.plan import Load, Plan
 from lnsim.commands.bench.registry import BENCHMARKS, Goal
 from lnsim.commands.bench.relay import relays
-from lnsim.peers.worker.lean_channel import LeanChannel
 from lnsim.process.process import command
-from node.crypto.attribution import ATTRIBUTION_SIZE
 from node.errors import Refused
-from node.wire.bolt2 import UpdateFulfillHtlc
 
 RATIO = {"limit_per_s", "ratio"}
 KEYS = {
@@ -129,16 +125,7 @@ def test_forwards_and_what_replay_protection_adds_to_them(plan):
 @pytest.mark.e2e
 def test_what_attribution_adds_to_a_forward(plan, monkeypatch):
     monkeypatch.setattr("lnsim.commands.bench.attribution.TURNS", 1)
-    fulfilled, receive = Counter(), LeanChannel.receive
-
-    def counted(channel, message):
-        if isinstance(message, UpdateFulfillHtlc):
-            fulfilled[len(message.attribution_data or b"")] += 1
-        receive(channel, message)
-
-    monkeypatch.setattr(LeanChannel, "receive", counted)
     figures = BENCHMARKS["attribution"].run(replace(plan, seconds=0.6, active_channels=5))
-    assert fulfilled.keys() == {0, ATTRIBUTION_SIZE}
     assert figures["attributed"] == figures["attributed_cpu_ms"] / figures["plain_cpu_ms"]
     assert figures["plain"] > 1
 

@@ -4,8 +4,10 @@ from itertools import pairwise
 
 import pytest
 
+from lnsim.metrics.recorder import Recorder
 from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.burial import AT_ONCE, LEAP, RELAYED_PER_KW, TOO_SMALL, bury
+from lnsim.run.checks.claim_reorgs import ClaimReorgs
 from lnsim.stages.world.loop import run
 
 FULL_PER_KW = 500
@@ -101,3 +103,47 @@ def test_blocks_come_in_leaps_only_while_nothing_is_due(expiry, careful):
     steps = {before: after - before for before, after in pairwise(sorted(node.heights))}
     assert max(steps.values()) == LEAP
     assert all(step == AT_ONCE for height, step in steps.items() if height + step - AT_ONCE in careful)
+
+
+class Reorganised(Chain):
+    reorgs = 0
+
+    async def reorg(self, depth, *, empty):
+        self.reorgs += 1
+        return await self.mine(1)
+
+
+class Unaware:
+    """Its claim confirms in the first blocks that it sees, and no reorg changes its mind."""
+
+    def __init__(self, chain, deadline_height):
+        self.chain, self.deadline_height = chain, deadline_height
+
+    async def call(self, name):
+        height = self.chain.blocks
+        claim = {"state": "waits for a block", "outpoint": "cc:0", "txid": "dd"}
+        claims = [] if height else [claim | {"deadline_height": self.deadline_height}]
+        close = {"channel_id": CHANNEL, "depth": 1 + height, "claims": claims}
+        return {
+            "getinfo": {"block_height": height},
+            "channels": [],
+            "closes": {"closes": [close] if height < 100 else []},
+            "htlcs": {"htlcs": []},
+        }[name]
+
+
+def bury_with_reorg(chain, node):
+    run(bury({"a": node}, chain, {CHANNEL}, reorgs=ClaimReorgs(chain, 1, Recorder(lambda: 0.0))))
+
+
+def test_a_node_that_overlooks_the_reorg_of_its_claim_is_noticed():
+    chain = Reorganised()
+    with pytest.raises(CallFailed, match=r"a reorg took back are open again \(cc:0\)"):
+        bury_with_reorg(chain, Unaware(chain, None))
+
+
+@pytest.mark.parametrize(("deadline_height", "reorgs"), [(18, 0), (19, 1)])
+def test_no_claim_is_taken_back_near_a_deadline(deadline_height, reorgs):
+    chain = Reorganised()
+    bury_with_reorg(chain, Unaware(chain, deadline_height))
+    assert chain.reorgs == reorgs

@@ -51,12 +51,6 @@ def test_claims_that_a_reorg_takes_back_are_made_again():
     assert result.metrics["closes.claim_reorgs"] == 1
 
 
-def test_a_node_that_overlooks_such_a_reorg_is_noticed(monkeypatch):
-    monkeypatch.setattr("node.channel.onchain.spends.output_unspent", lambda channel, _: (channel, ()))
-    closing = scenario(wl.ForceClose(group="peers", start_s=2), chain=ChainSpec(claim_reorgs=1))
-    assert any("a reorg took back" in complaint for complaint in what_breaks(closing, SEED))
-
-
 def test_a_cheater_is_punished():
     result = run(wl.Cheat(group="peers", start_s=3))
     assert result.complaints == []
