@@ -252,7 +252,10 @@ class Run:
         ledger, chain = context.ledger, chain_of(self.stage)
         spec = self.stage.scenario.topology.chain
         reorgs = ClaimReorgs(chain, spec.claim_reorgs, self.stage.recorder) if spec.claim_reorgs else None
+        # a block of the interval would confirm a claim again before its node is asked
+        context.block_stalls += reorgs is not None
         await bury(ledger.nodes, chain, ledger.forced, spec.min_feerate_per_kw, reorgs)
+        context.block_stalls -= reorgs is not None
         if self.stage.versions and ledger.first_block is not None:
             await wait_for_others(ledger.nodes, chain, ledger.first_block, ledger.forced)
 

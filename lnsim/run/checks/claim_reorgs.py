@@ -36,8 +36,9 @@ class ClaimReorgs:
         deadlines = (claim["deadline_height"] for claim in _claims(before))
         if any(each is not None and each < height + ROOM_BLOCKS for each in deadlines):
             return height
-        if (after := await closes()) is None:
-            return height
+        after = await closes()
+        if after is None or [each["depth"] - blocks for each in after] != [each["depth"] for each in before]:
+            return height  # a node lags, or other blocks came too
         confirmed = {claim["outpoint"] for claim in _claims(before) if claim["txid"]} - _outpoints(after)
         if confirmed <= self._undone:
             return height
@@ -50,7 +51,8 @@ class ClaimReorgs:
         wanted = confirmed & {each["outpoint"] for each in _claims(before) if each["deadline_height"] is None}
 
         async def are_open_again() -> bool:
-            return wanted <= _outpoints(await closes() or ())
+            # another workload's block confirms them again
+            return wanted <= _outpoints(await closes() or ()) or await self._chain.height() > height
 
         told = f"claims that a reorg took back are open again ({', '.join(sorted(wanted))})"
         await wait_until(are_open_again, NOTICE_TIMEOUT_S, told, POLL_S)

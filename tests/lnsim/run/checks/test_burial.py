@@ -108,6 +108,9 @@ def test_blocks_come_in_leaps_only_while_nothing_is_due(expiry, careful):
 class Reorganised(Chain):
     reorgs = 0
 
+    async def height(self):
+        return self.blocks
+
     async def reorg(self, depth, *, empty):
         self.reorgs += 1
         return await self.mine(1)
