@@ -57,11 +57,9 @@ def main() -> int:
     asked.add_argument("--table", type=Path, default=None, help=f"write it there, as {TABLE.name} has it")
     asked.add_argument("--reverts", action="store_true", help="only the reverted fixes of reverts.py")
     options = asked.parse_args()
-    bugs = [
-        bug
-        for bug in (REVERTS if options.reverts else ALL)
-        if not options.words or any(w in bug.what + bug.file for w in options.words)
-    ]
+    bugs = list(REVERTS if options.reverts else ALL if options.words else BUGS)
+    if options.words:
+        bugs = [bug for bug in bugs if any(word in bug.what + bug.file for word in options.words)]
     seeds = [str(seed) for seed in range(options.first, options.first + options.seeds)]
     with tempfile.TemporaryDirectory(prefix="mutants-") as place:
         outcomes = []
