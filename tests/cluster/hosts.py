@@ -288,11 +288,15 @@ def main(wanted: list[str]) -> None:
         sys.exit("usage: python hosts.py NAME=ADDRESS[,ADDRESS...] ...")
     try:
         with Lan() as lan:
+            made = {}
             for each in wanted:
                 name, _, addresses = each.partition("=")
-                made = lan.host(name, *addresses.split(","))
-                print(f"{name}: ip netns exec {made.namespace} bash", flush=True)
-            signal.pause()
+                made[name] = lan.host(name, *addresses.split(","))
+            # `signal.pause` would miss a Ctrl-C that comes just before it
+            signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+            for name, host in made.items():
+                print(f"{name}: ip netns exec {host.namespace} bash", flush=True)
+            signal.sigwait({signal.SIGINT})
     except Impossible as why:
         sys.exit(f"hosts.py: {why}")
     except KeyboardInterrupt:
