@@ -9,7 +9,8 @@ import pytest
 
 STOPPED = "lnsim: stopped before the first payment\n"
 RUN = "import sys; from lnsim.commands.entry import main; sys.argv[0] = 'lnsim'; main()"
-SLOW_IMPORT = "import signal\nprint('loading', flush=True)\nwhile True:\n    signal.pause()\n"
+# `signal.pause` would miss a Ctrl-C that comes just before it
+SLOW_IMPORT = "import signal\nprint('loading', flush=True)\nwhile True:\n    signal.sigtimedwait([], 0.1)\n"
 
 
 @pytest.mark.parametrize(
