@@ -119,7 +119,7 @@ REVERTS = (
         "funding.earliest_height if is_new else since or 0",
         "self._watcher.tip.height if record.channel.is_recovered else funding.earliest_height if is_new else since or 0",
         test="tests/node/backend/recovery/test_disk_loss.py::test_an_interrupted_rescan_begins_again",
-        needs="data_loss:static_backup,force_close",
+        needs="data_loss:static_backup,force_close,rpc_errors,kill",
     ),
     Bug(
         "a recovery overwrites the backup with one that lacks the channel",

@@ -65,6 +65,13 @@ def bounded_faults(draw: Draw, workloads: tuple[wl.Workload, ...]) -> Iterator[w
         yield rpc_errors(draw, from_s, lasts_s)
     if draw.random() < 0.3:
         yield wl.BitcoindRestart(start_s=sometime(), for_s=round(draw.uniform(0.2, 2.0), 2))
+    if (
+        any(isinstance(w, wl.DataLoss) and w.restore == "static_backup" for w in workloads)
+        and draw.random() < 0.5
+    ):
+        # a restart in the middle of the rescan, which otherwise is over at once
+        yield wl.RpcErrors(start_s=from_s, for_s=1.5, share=1.0, methods=("getblock",))
+        yield wl.Kill(what=wl.BACKEND, start_s=round(from_s + 1.2, 2))
 
 
 def rpc_errors(draw: Draw, start_s: float, for_s: float) -> wl.RpcErrors:
