@@ -314,10 +314,8 @@ async def test_an_operator_can_sell_below_cost(line):
     assert (invoice["fee_msat"], await is_paid(line, invoice)) == (FEE_MSAT, True)
 
 
-@with_an_lsp()
-async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_channel(line):
-    # blip52.forward.extra_fee
-    least_msat, preimage = AMOUNT_MSAT // 4, b"p" * 32
+async def two_parts_at_dave(line, least_msat, preimage):
+    """Of his JIT payment; the first is too small to carry any of the fee."""
     await line.wallet("dave", htlc_minimum_msat=least_msat)
     hints, dave = await ordered(line, AMOUNT_MSAT, name="dave"), line.nodes["dave"].backend
     dave.htlcs.htlc_ready = lambda *_: None  # the test answers them
@@ -327,6 +325,14 @@ async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_chann
         lambda: any(r.channel.received and r.channel.is_quiet for r in dave.channels.by_id.values())
     )
     (record,) = dave.channels.by_id.values()
+    return hints, dave, record
+
+
+@with_an_lsp()
+async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_channel(line):
+    # blip52.forward.extra_fee
+    least_msat, preimage = AMOUNT_MSAT // 4, b"p" * 32
+    hints, dave, record = await two_parts_at_dave(line, least_msat, preimage)
     free, charged = sorted(record.channel.received.values(), key=lambda each: each.extra_fee_msat)
     assert (free.extra_fee_msat, charged.extra_fee_msat) == (0, FEE_MSAT)
     dave.channels.apply(record, ev.Fulfill(free.id, preimage))
@@ -351,16 +357,8 @@ async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_chann
 
 @with_an_lsp()
 async def test_a_client_may_claim_the_parts_one_by_one_across_a_restart(line):
-    least_msat, preimage = AMOUNT_MSAT // 4, b"p" * 32
-    await line.wallet("dave", htlc_minimum_msat=least_msat)
-    hints, dave = await ordered(line, AMOUNT_MSAT, name="dave"), line.nodes["dave"].backend
-    dave.htlcs.htlc_ready = lambda *_: None  # the test answers them
-    for amount_msat in (least_msat, AMOUNT_MSAT - least_msat):
-        await send_part(line, hints, sha256(preimage), amount_msat)
-    await line.until(
-        lambda: any(r.channel.received and r.channel.is_quiet for r in dave.channels.by_id.values())
-    )
-    (record,) = dave.channels.by_id.values()
+    preimage = b"p" * 32
+    _, dave, record = await two_parts_at_dave(line, AMOUNT_MSAT // 4, preimage)
     for part in sorted(record.channel.received.values(), key=lambda each: each.extra_fee_msat):
         assert await line.states() == ["opened"]
         dave.channels.apply(record, ev.Fulfill(part.id, preimage))
