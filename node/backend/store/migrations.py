@@ -190,6 +190,8 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
             "height INTEGER NOT NULL, block_hash BLOB NOT NULL, is_sent INTEGER NOT NULL)"
         ),
     ),
+    5: (  # release 0.3.0
+    ),
 }
 
 
