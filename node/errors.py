@@ -58,6 +58,10 @@ class ErrorCode(StrEnum):
     PAYMENT_IN_FLIGHT = "payment_in_flight", "A payment with this hash is in flight. This is not a failure."
     ALLOWANCE_EXCEEDED = "allowance_exceeded", "The payment exceeds the spending limit of this password."
     OFFER_EXPIRED = "offer_expired", "The BOLT 12 offer or refund has expired."
+    REFUND_NOT_OPEN = (
+        "refund_not_open",
+        "The invoice is for a refund that is paid, being paid, disabled or expired. This invoice was not paid.",
+    )
     NO_INVOICE = "no_invoice", "The offer's issuer was unreachable or did not answer. Nothing was paid."
     INVOICE_REFUSED = "invoice_refused", "The other node answered with a BOLT 12 `invoice_error`."
     INVOICE_MISMATCH = "invoice_mismatch", "The invoice was invalid or not as requested. Nothing was paid."

@@ -1,6 +1,8 @@
-"""Our refunds: each pays the first valid invoice for it, and another only after that payment has failed for certain."""
+"""Our refunds: each pays one invoice, claimed or given to `pay`, and another only after that payment has failed for certain."""
 
 import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import NamedTuple
 
@@ -12,7 +14,7 @@ from node.backend.offers.shelf import Entry, Shelf, row_of
 from node.backend.store.store import Statements
 from node.backend.store.tables import REFUNDS
 from node.crypto.keys import public_key
-from node.errors import MalformedMessage, Missing, Refused
+from node.errors import Already, ErrorCode, MalformedMessage, Missing, Refused
 from node.payment import send
 from node.payment.bolt12 import invoice, paying, records, request
 from node.payment.bolt12.invoice import Invoice
@@ -44,6 +46,12 @@ class Claimed(NamedTuple):
 
     payment_hash: bytes
     decided: asyncio.Event  # its payment has begun, or will not
+
+
+class NotOpen(Refused):
+    """The refund pays no invoice now. The claimant may read the message."""
+
+    error_code = ErrorCode.REFUND_NOT_OPEN
 
 
 class Refunding:
@@ -141,50 +149,100 @@ class Refunding:
         except (Refused, MalformedMessage) as error:
             parts.door.refuse(message, error)
             return
-        if own.id not in self._busy:
-            self._busy[own.id] = Claimed(found.payment_hash, asyncio.Event())
-            parts.runtime.spawn(self._serve(own.id, found, message), "refund")
-        elif self._busy[own.id].payment_hash != found.payment_hash:
-            parts.door.refuse(message, Refused("the refund is being paid to another invoice"))
+        parts.runtime.spawn(self._serve(own.id, found, message), "refund")
 
     async def _serve(self, refund_id: bytes, found: Invoice, message: Delivered) -> None:
+        door = self._parts.door
         try:
-            refusal = await self._pay(refund_id, found)
+            await self._pay(refund_id, found)
+        except NotOpen as error:
+            door.refuse(message, error)
         except Refused as error:
-            log.warning("refund_not_paid", refund_id=refund_id.hex(), error=str(error))
-            refusal = CANNOT_PAY
-        finally:
-            self._busy.pop(refund_id).decided.set()
-        if refusal:
-            self._parts.door.refuse(message, Refused(refusal))
+            is_copy = error.error_code in {ErrorCode.ALREADY_PAID, ErrorCode.PAYMENT_IN_FLIGHT}
+            if not is_copy:
+                log.warning("refund_not_paid", refund_id=refund_id.hex(), error=str(error))
+                door.refuse(message, Refused(CANNOT_PAY))
 
-    async def _pay(self, refund_id: bytes, found: Invoice) -> str:
-        """What the sender is told, unless the invoice is paid or being paid. Raises Refused."""
-        parts, own = self._parts, self.shelf.kept[refund_id]
-        state = await self.state(own)
-        if own.payment_hash == found.payment_hash and state in ("paying", "paid"):
-            return ""
-        if state != "open":
-            return f"the refund is {'being paid' if state == 'paying' else state}"
-        if own.payment_hash == found.payment_hash:  # else the copies of one claim could use up all tries
-            return CANNOT_PAY
-        parts.check_chain()
-        now_s = parts.runtime.now()
-        payment = paying.payment(
-            found,
-            source=parts.keyring.node_id,
-            max_fee_msat=own.max_fee_msat,
-            max_parts=MAX_PARTS,
-            now_s=now_s,
-            deadline_s=now_s + PAYMENT_TIMEOUT_S,
-        )
-        _, result = await parts.sending.pay(payment, begun=partial(self._begun, refund_id))
+    async def _pay(self, refund_id: bytes, found: Invoice) -> None:
+        """Raises Refused."""
+        parts = self._parts
+        async with self._one_payment(refund_id, found.payment_hash) as own:
+            if own.payment_hash == found.payment_hash:  # else the copies of one claim could use up all tries
+                raise NotOpen(CANNOT_PAY)
+            parts.check_chain()
+            now_s = parts.runtime.now()
+            payment = paying.payment(
+                found,
+                source=parts.keyring.node_id,
+                max_fee_msat=own.max_fee_msat,
+                max_parts=MAX_PARTS,
+                now_s=now_s,
+                deadline_s=now_s + PAYMENT_TIMEOUT_S,
+            )
+            try:
+                _, result = await parts.sending.pay(payment, begun=partial(self._begun, refund_id))
+            except Already as error:  # of a payment that is not this refund's
+                raise Refused(str(error)) from error
         if result.preimage is None:
             raise Refused(result.reason)
-        return ""
+
+    @asynccontextmanager
+    async def paying(self, found: Invoice) -> AsyncIterator[Callable[[send.Payment], None] | None]:
+        """Around the payment of any invoice that came by another way. Yields `begun` for `Sending.pay`. Raises Refused."""
+        if found.offer_id is not None or not self._names_us(found):
+            yield None
+            return
+        refund_id = request.id_of(found.raw)
+        try:
+            async with self._one_payment(refund_id, found.payment_hash):
+                yield partial(self._begun, refund_id)
+        except NotOpen as error:
+            raise NotOpen(
+                f"the invoice is for refund {refund_id.hex()}, and was not paid: {error}; "
+                "`refunds` shows its payment, and `createrefund` makes a new one"
+            ) from error
+
+    def _names_us(self, found: Invoice) -> bool:
+        """As the payer. That also holds of a refund that was altered, or that a stale database lacks."""
+        keyring, fields = self._parts.keyring, found.fields
+        hidden = public_key(keyring.secret(fields.invreq_metadata or b"", is_hidden=True))
+        return fields.invreq_payer_id in (keyring.node_id, hidden)
+
+    @asynccontextmanager
+    async def _one_payment(self, refund_id: bytes, payment_hash: bytes) -> AsyncIterator[OwnRefund]:
+        """The only way to a refund's payment. Raises Already if this invoice is paid or being paid, else NotOpen."""
+        if (other := self._busy.get(refund_id)) is not None:
+            if other.payment_hash == payment_hash:
+                raise _already("paying", payment_hash)
+            raise NotOpen("the refund is being paid to another invoice")
+        self._busy[refund_id] = Claimed(payment_hash, asyncio.Event())
+        try:
+            own = await self.shelf.find(refund_id)
+            if own is None:
+                raise NotOpen("the refund is unknown")
+            state = await self.state(own)
+            if own.payment_hash == payment_hash and state in ("paying", "paid"):
+                raise _already(state, payment_hash)
+            if state != "open":
+                raise NotOpen(f"the refund is {'being paid' if state == 'paying' else state}")
+            yield own
+        finally:
+            self._busy.pop(refund_id).decided.set()
 
     def _begun(self, refund_id: bytes, payment: send.Payment) -> None:
         """In the turn, and so in the transaction, in which the payment begins."""
         own = self.shelf.kept[refund_id]
         self.shelf.write(replace(own, payment_hash=payment.payment_hash, tries=own.tries + 1))
         self._busy[refund_id].decided.set()
+
+
+def _already(state: str, payment_hash: bytes) -> Already:
+    if state == "paid":
+        return Already(
+            f"payment {payment_hash.hex()} is paid already; `payment` returns its preimage",
+            error_code=ErrorCode.ALREADY_PAID,
+        )
+    return Already(
+        f"payment {payment_hash.hex()} is in flight; follow it with `payment`",
+        error_code=ErrorCode.PAYMENT_IN_FLIGHT,
+    )

@@ -124,7 +124,8 @@ class PaymentCalls(Calls):
         requires `in_channel`, the last hop. `attempt_id` is returned by `payment` and in events, to tell this
         attempt from earlier ones for the same invoice. `custom_records` are as for `keysend`.
 
-        `bolt11` may also be a BOLT 12 invoice from `fetchinvoice`. An offer is paid with `payoffer`.
+        `bolt11` may also be a BOLT 12 invoice from `fetchinvoice`, or one for an open refund of this node's, which it
+        then counts for. An offer is paid with `payoffer`.
         """
         if pasted.prefix_of(bolt11, "bolt11") == text.INVOICE:
             if in_channel is not None or custom_records:
@@ -157,9 +158,11 @@ class PaymentCalls(Calls):
                 f"amount_msat: {amount_msat} is not the invoice's {invoice.amount_msat} msat; leave it out"
             )
         payment = self._bolt12_payment(invoice, max_fee_msat, max_parts, self._node.runtime.now() + timeout_s)
-        return await self._run(
-            replace(payment, attempt_id=given.attempt_id(attempt_id), first_channels=self._first(out_channel))
+        payment = replace(
+            payment, attempt_id=given.attempt_id(attempt_id), first_channels=self._first(out_channel)
         )
+        async with self._node.offers.refunding.paying(invoice) as begun:
+            return await self._run(payment, begun=begun)
 
     async def _pay(
         self,

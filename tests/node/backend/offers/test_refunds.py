@@ -4,7 +4,7 @@ import asyncio
 import shutil
 
 import pytest
-from bolt12_forms import an_invoice
+from bolt12_forms import an_invoice, changed
 from in_process_cli import lnnode
 from world_line import elapse, on_a_line
 
@@ -13,7 +13,7 @@ from node.backend.api.spending import SPENDS
 from node.backend.store.sqlite_store import DATABASE
 from node.errors import ErrorCode, Refused
 from node.operations import offers
-from node.payment.bolt12 import pasted
+from node.payment.bolt12 import pasted, request, text
 from node.wire.bolt12 import INVOICE
 
 COLD_TEA = {"amount_msat": 5_000_000, "description": "cold tea"}
@@ -153,3 +153,52 @@ def test_a_refund_ends_when_a_peer_shows_that_the_machine_was_rolled_back():
 
 def test_only_the_owner_makes_or_sees_a_refund():
     assert not {"createrefund", "refunds", "disablerefund"} & (READS | SPENDS)
+
+
+def invoice_for(line, name, made, **changes):
+    """As its claimant might mail it."""
+    refund = pasted.parse_refund(made["bolt12"])
+    if changes:
+        refund = request.read(changed(refund.raw, **changes))
+    raw = line.nodes[name].backend.offers.parts.invoice(refund, 5_000_000, b"S" * 32, is_hidden=False)[1]
+    return text.encode(text.INVOICE, raw)
+
+
+async def paid_by_hand(line, invoice):
+    try:
+        return (await line["carol"].pay(bolt11=invoice))["status"]
+    except Refused as error:
+        return error.error_code
+
+
+def test_an_invoice_that_is_paid_by_hand_counts_for_its_refund():
+    async def story(line):
+        made = await line["carol"].createrefund(**COLD_TEA, blinded=True)
+        first, second = (invoice_for(line, "alice", made) for _ in range(2))
+        assert await paid_by_hand(line, first) == "settled"
+        await line.restart("carol")
+        await line.connect("carol", "bob")
+        await line.until(line["carol"]._ways_in)
+        assert "the refund is paid" in await claimed(line, "alice", made)
+        assert await paid_by_hand(line, first) is ErrorCode.ALREADY_PAID
+        assert await paid_by_hand(line, second) is ErrorCode.REFUND_NOT_OPEN
+
+        made = await line["carol"].createrefund(**COLD_TEA)
+        assert await claimed(line, "alice", made) is True
+        for changes in ({}, {"invreq_payer_note": "altered"}):
+            late = invoice_for(line, "alice", made, **changes)
+            assert await paid_by_hand(line, late) is ErrorCode.REFUND_NOT_OPEN
+
+        made = await line["carol"].createrefund(**COLD_TEA)
+        await asyncio.gather(
+            claimed(line, "alice", made),
+            *(paid_by_hand(line, invoice_for(line, name, made)) for name in ("alice", "bob")),
+        )
+
+        made = await line["carol"].createrefund(**COLD_TEA)
+        await line["carol"].disablerefund(refund_id=made["refund_id"])
+        assert await paid_by_hand(line, invoice_for(line, "bob", made)) is ErrorCode.REFUND_NOT_OPEN
+        assert await states(line) == ["disabled", "paid", "paid", "paid"]
+        assert len(await line["carol"].payments()) == 3
+
+    on_a_line(story)
