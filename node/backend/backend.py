@@ -358,6 +358,7 @@ class Backend:
             self.announcer,
             self.htlcs,
             self.receiving,
+            self.client,
             chain=lambda: self.chain,
         )
 

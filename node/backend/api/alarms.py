@@ -13,6 +13,7 @@ from node.channel.model import ENDED, SAT, Phase
 from node.payment.lsps.order import State
 
 LATE_BLOCKS = 12  # two hours: enough to pay more, little enough to wake somebody
+LATE_FUNDING_S = 20.0  # of an LSP order: a broadcast takes a moment
 MAX_NAMED = 5  # channels in one alarm
 LATE_COMMITMENT_BLOCKS = 18  # its HTLC transactions have to confirm after it
 
@@ -69,6 +70,15 @@ def _zero_conf(node: Node) -> Iterator[View]:
 
 
 def _lsp(node: Node) -> Iterator[View]:
+    late_s = node.runtime.now() - LATE_FUNDING_S
+    if late := [o for o in node.lsp.orders.unpaid.values() if o.awaits_broadcast and o.opened_s < late_s]:
+        yield _alarm(
+            f"bitcoind has not accepted the fundings of {len(late)} LSP orders, which are not charged meanwhile: "
+            + _named([bytes.fromhex(order.order_id) for order in late]),
+            "`not_published` in the backend's log has the reason; the node retries with each block, and refunds "
+            "an LSPS1 order after lsp.valid_s",
+            urgent=False,
+        )
     failed = sum(order.state is State.FAILED for order in node.lsp.orders.unpaid.values())
     if failed >= node.config.lsp.max_unpaid_channels:
         yield _alarm(

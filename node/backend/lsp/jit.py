@@ -1,6 +1,6 @@
 """LSPS2: holds the parts of a client's first payment, opens its channel, and forwards them less the fee.
 
-Until the fee is paid, the channel's routing policy is disabled, so all forwards to it come here.
+Until the fee is paid, the channel is reserved: no other HTLC enters it, and the order's parts take no other channel.
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from node.backend.graph.announcer import Announcer
 from node.backend.link.session import Session
 from node.backend.lsp.held import MAX_HELD, amount_msat, is_near_expiry
 from node.backend.lsp.orders import Orders
-from node.backend.lsp.supply import Contended, Supply
+from node.backend.lsp.supply import NOT_PUBLISHED, Contended, Supply
 from node.backend.payments.intercepting import Held
 from node.backend.peers.switchboard import Switchboard
 from node.backend.relay.htlcs import Htlcs
@@ -75,8 +75,25 @@ class JitChannels:
 
     # parts
 
+    def is_reserved(self, channel: Channel) -> bool:
+        """Whether it was opened for an order whose fee is not paid."""
+        order = self._orders.get(channel.alias)
+        if order is None or not isinstance(order.terms, Jit) or order.state is State.PAID:
+            return False
+        return self._current(order).state is not State.PAID
+
+    def is_part(self, held: Held) -> bool:
+        """Of a forward that another channel of the client could carry: whether it pays for an order.
+
+        The client's ordinary invoices may name the same SCID. Their route hints have a fee, and an order's has none.
+        """
+        order = self._orders.unpaid.get(held.opened.payload.short_channel_id or 0)
+        if order is None or not isinstance(order.terms, Jit):
+            return False
+        return amount_msat(held) in (held.htlc.amount_msat, order.terms.payment_msat)
+
     def take(self, held: Held) -> bool:
-        """Of a forward that would fail: whether it is for an order, and taken care of."""
+        """Whether a forward is for an order, and taken care of."""
         order = self._orders.get(held.opened.payload.short_channel_id or 0)
         if order is None or not isinstance(order.terms, Jit) or order.state in {State.PAID, State.FAILED}:
             return False
@@ -141,7 +158,7 @@ class JitChannels:
         record = self._orders.channel(order)
         if not (parts := self._payment(order, None if record is None else record.channel)):
             return
-        if record is not None and record.channel.is_usable:
+        if record is not None and record.channel.is_usable and order.is_published:
             self._forward(order, record.channel, parts)
         elif order.state is State.WAITING and self._has_room(order):
             session = self._switchboard.session_of(order.node_id)
@@ -252,7 +269,8 @@ class JitChannels:
                 self._refuse(order.alias, waiting, UnknownNextPeer() if is_rejected else UNAVAILABLE)
         finally:
             del self._opening[order.alias]
-        self._current(order)
+        if self._current(order).is_published and not self._htlcs.resting:
+            self._advance(order)
 
     def _objection(self, order: Order, channel: Channel) -> str:
         """The last look before it costs anything."""
@@ -294,7 +312,8 @@ class JitChannels:
         elif self._runtime.now() >= order.expires_s and not (
             record.channel.offered or order.alias in self._parts
         ):
-            self._orders.fail(order, "the client did not claim the payment", height)
+            why = "the client did not claim the payment" if order.is_published else NOT_PUBLISHED
+            self._orders.fail(order, why, height)
 
 
 def _terms(order: Order) -> Jit:

@@ -1,8 +1,9 @@
-"""The LSP's parts, wired together. Only an HTLC that would otherwise fail comes here: plain forwards pay nothing for it."""
+"""The LSP's parts, wired together. Plain forwards are looked at only while an order is unpaid."""
 
 from collections.abc import Callable
 
 from node.backend.books.events import Events
+from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.channels.channels import Channels, Record
 from node.backend.channels.openings import Openings
@@ -27,6 +28,7 @@ from node.payment.lsps.rpc import MESSAGE_TYPE
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import Failure, FinalIncorrectHtlcAmount, TemporaryChannelFailure
+from node.wire.ids import ChannelId
 
 PRUNE_S = 30.0
 
@@ -47,17 +49,19 @@ class Lsp:
         announcer: Announcer,
         htlcs: Htlcs,
         receiving: Receiving,
+        client: ChainClient,
         chain: Callable[[], ChannelsOnChain],
     ) -> None:
         self._runtime = runtime
+        self._channels = channels
         self._htlcs = htlcs
         settings, session_of = config.lsp, switchboard.session_of
         orders = self.orders = Orders(runtime, journal, channels, events, settings)
-        supply = self._supply = Supply(channels, openings, orders, chain, settings)
+        supply = self._supply = Supply(runtime, client, channels, openings, orders, chain, settings)
         self.jit = JitChannels(runtime, switchboard, htlcs, announcer, orders, supply, chain, settings)
         self._prepaid = PrepaidChannels(runtime, session_of, htlcs, receiving, orders, supply, settings)
         self.holds = OfflineHolds(
-            runtime, channels, switchboard, htlcs, events, announcer.channel_of, settings.hold_s
+            runtime, channels, switchboard, htlcs, events, announcer.lookup, settings.hold_s
         )
         self.purchases = Purchases(journal, channels, htlcs)
         methods = Methods(runtime, config, node_secret, openings, orders, self._prepaid, chain)
@@ -87,7 +91,28 @@ class Lsp:
         held = Held(record, effect, htlc, opened)
         if opened.next_onion is None:
             return isinstance(failure, FinalIncorrectHtlcAmount) and self.purchases.take(held)
-        return self.jit.take(held) or (isinstance(failure, TemporaryChannelFailure) and self.holds.take(held))
+        return self.jit.take(held) or self.holds.take(held)
+
+    def diverts(
+        self,
+        record: Record,
+        effect: fx.HtlcReady,
+        htlc: relay.IncomingHtlc,
+        opened: relay.Opened,
+        decision: relay.Forward,
+    ) -> bool:
+        if not self.orders.unpaid:
+            return False
+        held = Held(record, effect, htlc, opened)
+        if self.is_reserved(decision.channel_id):  # the operator has enabled its routing policy
+            if not self.jit.take(held):
+                self._htlcs.refuse(htlc, opened, TemporaryChannelFailure(b""))
+            return True
+        return self.jit.is_part(held) and self.jit.take(held)
+
+    def is_reserved(self, channel_id: ChannelId) -> bool:
+        record = self._channels.by_id.get(channel_id)
+        return record is not None and self.jit.is_reserved(record.channel)
 
     def usable(self, record: Record) -> None:
         if not self._htlcs.resting:

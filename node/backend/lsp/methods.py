@@ -153,9 +153,9 @@ class Methods:
         del asked["refund_onchain_address"]
         if order.state is State.PAID:
             states = "COMPLETED", "PAID"
-        elif order.state is State.OPENED:
+        elif order.state is State.OPENED and order.is_published:
             states = "COMPLETED", "HOLD"
-        elif self._prepaid.is_held(order):
+        elif order.state is State.OPENED or self._prepaid.is_held(order):
             states = "CREATED", "HOLD"
         elif order.state is State.FAILED or self._runtime.now() > order.expires_s:
             states = "FAILED", "REFUNDED"
@@ -178,5 +178,5 @@ class Methods:
             "created_at": time_text(order.created_s),
             "order_state": states[0],
             "payment": {"bolt11": invoice},
-            "channel": None if order.channel_id is None else channel,
+            "channel": channel if states[0] == "COMPLETED" else None,  # blip51.order.channel
         }

@@ -1,7 +1,8 @@
 """Forwards that wait for a wallet to come online, instead of failing at once."""
 
 from collections import Counter
-from collections.abc import Callable
+
+from msgspec.structs import replace
 
 from node.backend.books.events import Events
 from node.backend.channels.channels import Channels, Record
@@ -11,6 +12,8 @@ from node.backend.peers.switchboard import Switchboard
 from node.backend.relay.htlcs import Htlcs
 from node.channel.limits import spendable_msat
 from node.channel.model import Link, Phase
+from node.payment import relay
+from node.payment.htlc import HtlcKey
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import TemporaryChannelFailure
 from node.wire.ids import ChannelId
@@ -26,7 +29,7 @@ class OfflineHolds:
         switchboard: Switchboard,
         htlcs: Htlcs,
         events: Events,
-        channel_of: Callable[[int], ChannelId | None],
+        lookup: relay.Lookup,
         hold_s: float,
     ) -> None:
         self._runtime = runtime
@@ -34,40 +37,54 @@ class OfflineHolds:
         self._switchboard = switchboard
         self._htlcs = htlcs
         self._events = events
-        self._channel_of = channel_of
+        self._lookup = lookup
         self._hold_s = hold_s
         self._held: dict[Record, list[tuple[Held, float]]] = {}  # by outgoing channel, each with its deadline
+        self._keys: set[HtlcKey] = set()
         self._by_incoming = Counter[ChannelId]()
         self.outcomes = Counter(resumed=0, expired=0)
 
     def __len__(self) -> int:
-        return self._by_incoming.total()
+        return len(self._keys)
 
     def take(self, held: Held) -> bool:
-        """Of a forward that pays its fee, and failed for the state of its channel: whether it waits now."""
-        channel_id = self._channel_of(held.opened.payload.short_channel_id or 0) if self._hold_s else None
-        record = None if channel_id is None else self._channels.by_id.get(channel_id)
-        if record is None or record.channel.announce or not _is_only_offline(record):
+        """Of a forward that would fail: whether it waits now. It does if it would pass with the wallet online."""
+        if not self._hold_s:
             return False
-        waiting = self._held.get(record, [])
-        if any(each.htlc.key == held.htlc.key for each, _ in waiting):
+        if held.htlc.key in self._keys:
             return True
-        wanted_msat = amount_msat(held) + sum(amount_msat(each) for each, _ in waiting)
+        height = self._htlcs.late_height
+        decision = relay.decide(held.htlc, held.opened, height, self._as_if_online)
+        if not isinstance(decision, relay.Forward):
+            return False
+        record = self._channels.by_id[decision.channel_id]
+        waiting = sum(len(self._held.get(each, ())) for each in self._channels.of_peer(record.node_id))
         if (
-            len(waiting) >= MAX_PER_CLIENT
+            waiting >= MAX_PER_CLIENT
             or len(self) >= MAX_HELD
             # the other half of the incoming channel's slots stays free for forwards that move
             or self._by_incoming[held.htlc.key.channel_id]
             >= held.record.channel.local.max_accepted_htlcs // 2
-            or wanted_msat > spendable_msat(record.channel, self._channels.policy)
-            or is_near_expiry(held, self._htlcs.late_height)
+            or is_near_expiry(held, height)
         ):
             return False
-        self._held[record] = [*waiting, (held, self._runtime.monotonic() + self._hold_s)]
+        self._held.setdefault(record, []).append((held, self._runtime.monotonic() + self._hold_s))
+        self._keys.add(held.htlc.key)
         self._by_incoming[held.htlc.key.channel_id] += 1
         if not waiting:
             self._events.tell("lsp_hold", self._switchboard.peer(record.node_id))
         return True
+
+    def _as_if_online(self, short_channel_id: int, came_by: ChannelId) -> list[relay.OutgoingChannel]:
+        """The wallet's offline channels, less what waits for each."""
+        found = []
+        for outgoing in self._lookup(short_channel_id, came_by):
+            record = self._channels.by_id[outgoing.channel_id]
+            if not record.channel.announce and _is_only_offline(record):
+                held_msat = sum(amount_msat(each) for each, _ in self._held.get(record, ()))
+                left_msat = spendable_msat(record.channel, self._channels.policy) - held_msat
+                found.append(replace(outgoing, usable=True, spendable_msat=left_msat))
+        return found
 
     def usable(self, record: Record) -> None:
         if record.channel.is_usable:
@@ -90,6 +107,7 @@ class OfflineHolds:
     def _release(self, held: Held, outcome: str) -> bool:
         """Whether an answer still counts."""
         incoming = held.htlc.key.channel_id
+        self._keys.remove(held.htlc.key)
         self._by_incoming[incoming] -= 1
         if not self._by_incoming[incoming]:
             del self._by_incoming[incoming]

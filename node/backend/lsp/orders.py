@@ -56,7 +56,7 @@ class Orders:
 
     def add(self, order: Order) -> None:
         """Raises LspsRefused."""
-        if any(o.node_id == order.node_id and o.state is State.FAILED for o in self.unpaid.values()):
+        if any(o.node_id == order.node_id and o.is_defaulted for o in self.unpaid.values()):
             raise LspsRefused(
                 Code.CLIENT_REJECTED, "a channel was opened for you and not paid for; try tomorrow"
             )

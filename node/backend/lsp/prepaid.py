@@ -1,4 +1,4 @@
-"""LSPS1: a hold invoice for each order, settled once the channel is funded, and cancelled if it cannot be."""
+"""LSPS1: a hold invoice for each order, settled once the funding is published, and cancelled if it cannot be."""
 
 from collections.abc import Callable
 from functools import partial
@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from node.backend.channels.openings import Choices
 from node.backend.link.session import Session
 from node.backend.lsp.orders import Orders
-from node.backend.lsp.supply import Contended, Supply
+from node.backend.lsp.supply import NOT_PUBLISHED, Contended, Supply
 from node.backend.payments.receiving import Receiving, Sale
 from node.backend.relay.htlcs import Htlcs
 from node.channel.deadlines import CONFIRMATION_BLOCKS
-from node.channel.model import Channel
+from node.channel.model import STEADY, Channel
 from node.errors import ErrorCode, Refused
 from node.payment.lsps.order import Order, Prepaid, State
 from node.runtime import logs
@@ -93,14 +93,26 @@ class PrepaidChannels:
             if self._orders.current(order).state is State.WAITING:
                 await self._open(order)
             order = self._orders.current(order)
-            if order.state is State.OPENED:
+            # one that is held no more was failed back, or settled just before we were killed
+            if order.state is State.OPENED and (order.is_published or not self.is_held(order)):
                 await self._settle(order)
-            elif order.state is State.FAILED:
+            elif order.state is State.FAILED or self._give_up(order):
                 await self._receiving.cancel(_terms(order).payment_hash)  # blip51.payment.refund
         except Refused as error:  # the next sweep tries again
             log.debug("lsp_not_settled", order=order.order_id, error=str(error))
         finally:
             del self._busy[order.alias]
+
+    def _give_up(self, order: Order) -> bool:
+        """Fails an order whose funding is overdue, or whose channel is gone before that was published."""
+        if not order.awaits_broadcast:
+            return False
+        record = self._orders.channel(order)
+        is_gone = record is None or record.channel.phase not in STEADY
+        if not is_gone and self._runtime.now() < order.opened_s + self._config.valid_s:
+            return False
+        self._orders.fail(order, NOT_PUBLISHED, self._htlcs.height)
+        return True
 
     async def _open(self, order: Order) -> None:
         if self._runtime.now() >= order.expires_s:
@@ -137,8 +149,10 @@ class PrepaidChannels:
         except Refused as error:
             if error.error_code not in GONE:
                 raise
-            self._orders.fail(order, "the payment was failed back before it was settled", self._htlcs.height)
+            why = "the payment was failed back before it was settled"
+            self._orders.fail(self._orders.current(order), why, self._htlcs.height)
         else:
+            order = self._orders.current(order)
             self._orders.put(replace(order, state=State.PAID, paid_msat=order.fee_msat or 0))
 
 

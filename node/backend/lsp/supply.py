@@ -1,9 +1,11 @@
-"""Opens the channel of an order, and closes it again where it was never paid for."""
+"""Opens the channel of an order, sees its funding published, and closes it again where it was never paid for."""
 
+import math
 from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.chain.wallet.fundings import NOT_FUNDED
 from node.backend.channels.batch import Batch, Purse, Wants
@@ -18,11 +20,17 @@ from node.channel.model import ENDED, Channel, Phase
 from node.errors import Refused
 from node.payment.lsps.order import Order, State
 from node.payment.lsps.prices import max_funding_fee_sat
+from node.runtime import logs
 from node.runtime.config.lsp import LspConfig
+from node.runtime.runtime import Runtime
 from node.wire.features import Feature
 
 SIGN_S = 20.0  # for a client to accept its channel and sign: two round trips, while UTXOs are locked for it
 FORCE_CLOSE_BLOCKS = 144  # for the client of an unpaid channel to agree to its close
+LOOK_S = 5.0  # between two looks into the mempool for a funding
+NOT_PUBLISHED = "bitcoind did not accept its funding transaction"
+
+log = logs.get("lsp")
 
 
 class Contended(Refused):
@@ -32,12 +40,16 @@ class Contended(Refused):
 class Supply:
     def __init__(
         self,
+        runtime: Runtime,
+        client: ChainClient,
         channels: Channels,
         openings: Openings,
         orders: Orders,
         chain: Callable[[], ChannelsOnChain],
         config: LspConfig,
     ) -> None:
+        self._runtime = runtime
+        self._client = client
         self._config = config
         self._channels = channels
         self._openings = openings
@@ -45,6 +57,7 @@ class Supply:
         self._chain = chain
         self._funding: set[int] = set()  # orders whose funding is being made, signed or broadcast
         self._opened = 0
+        self._look_s: dict[int, float] = {}  # by order: when to look for its funding again
 
     async def open(
         self,
@@ -74,6 +87,7 @@ class Supply:
             finally:
                 self._funding.discard(order.alias)
             self._opened += 1
+        await self._look(order)
 
     async def _open(
         self,
@@ -116,7 +130,32 @@ class Supply:
             )
         await chain.publisher.tried(record.channel.funded.funding.txid)
 
+    async def _look(self, order: Order) -> None:
+        """Whether the funding is published. A broadcast's answer would be lost with a restart or a timeout."""
+        if (record := self._orders.channel(order)) is None:
+            return
+        self._look_s[order.alias], funding = math.inf, record.channel.funded.funding
+        try:
+            is_published = funding.height or await self._client.mempool_entry(funding.txid) is not None
+        except Refused as error:
+            log.debug("not_seen", error=str(error))
+            return
+        finally:
+            self._look_s[order.alias] = self._runtime.monotonic() + LOOK_S
+        order = self._orders.current(order)
+        if is_published and order.awaits_broadcast:
+            self._orders.put(replace(order, is_published=True))
+
+    def _follow_fundings(self) -> None:
+        waiting = [each for each in self._orders.unpaid.values() if each.awaits_broadcast]
+        self._look_s = {each.alias: self._look_s.get(each.alias, 0.0) for each in waiting}
+        for order in waiting:
+            if self._runtime.monotonic() >= self._look_s[order.alias]:
+                self._look_s[order.alias] = math.inf
+                self._runtime.spawn(self._look(order), "funding of an order")
+
     def sweep(self) -> None:
+        self._follow_fundings()
         chain = self._chain()
         for order in list(self._orders.unpaid.values()):
             record = self._orders.channel(order) if order.state is State.FAILED else None

@@ -66,7 +66,7 @@ class Payer(Protocol):
 
 
 class Provider(Protocol):
-    """Has a use for some HTLCs that would fail: opens a channel for them, or waits for a wallet."""
+    """Takes some HTLCs out of the ordinary way: opens a channel for them, or waits for a wallet."""
 
     def takes(
         self,
@@ -75,7 +75,25 @@ class Provider(Protocol):
         htlc: relay.IncomingHtlc,
         opened: relay.Opened,
         failure: Failure,
-    ) -> bool: ...
+    ) -> bool:
+        """Of an HTLC that would fail."""
+        ...
+
+    def diverts(
+        self,
+        record: Record,
+        effect: fx.HtlcReady,
+        htlc: relay.IncomingHtlc,
+        opened: relay.Opened,
+        decision: relay.Forward,
+    ) -> bool:
+        """Of an HTLC that would be forwarded."""
+        ...
+
+    def is_reserved(self, channel_id: ChannelId) -> bool:
+        """Whether only the provider may add HTLCs to this channel."""
+        ...
+
     def usable(self, record: Record) -> None: ...
 
 
@@ -105,7 +123,7 @@ class Htlcs:
         self._lookup = lookup
         self._htlcs = htlcs = ChannelHtlcs(channels, chain)
         self._answers = answers = Answers(htlcs, books.now, node_secret)
-        self.offer, self.settle, self.fail = htlcs.offer, answers.settle, answers.fail
+        self.settle, self.fail = answers.settle, answers.fail
         self.channel_of, self.is_claimable = htlcs.channel_of, htlcs.is_claimable
         self._history = ForwardHistory(channels, books, lookup)
         self.forwards = Forwards(channels, journal, books, htlcs, answers, self._history)
@@ -209,7 +227,8 @@ class Htlcs:
         decision = relay.decide(htlc, opened, self.late_height, self._lookup)
         match decision:
             case relay.Forward():
-                self.forwards.begin(htlc, decision)
+                if not (self.provider and self.provider.diverts(record, effect, htlc, opened, decision)):
+                    self.forwards.begin(htlc, decision)
             case relay.Final():
                 self.payee.part_arrived(htlc, decision)
             case relay.Fail(_, why) if self.provider and self.provider.takes(
@@ -236,7 +255,8 @@ class Htlcs:
         if opened.blinded is not None and opened.blinded.next_node_id is not None:
             records = self._channels.of_peer(NodeId(opened.blinded.next_node_id))
             # any will do, since the others with that peer are tried too; 0 names none
-            alias = next((r.channel.alias for r in records if r.channel.phase is Phase.NORMAL), 0)
+            channels = (r.channel for r in records if r.channel.phase is Phase.NORMAL)
+            alias = next((each.alias for each in channels if not self._is_reserved(each.channel_id)), 0)
             opened = replace(opened, payload=replace(opened.payload, short_channel_id=alias))
         return self.replay_log.screen(htlc, opened, self.height)
 
@@ -307,6 +327,15 @@ class Htlcs:
         self.payee.part_removed(record, key)
 
     # of offered HTLCs
+
+    def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
+        """Add a part of a payment of ours; its key, or why the channel does not take it."""
+        if self._is_reserved(channel_id):
+            return "the channel is reserved for the payment of its opening fee"
+        return self._htlcs.offer(channel_id, event)
+
+    def _is_reserved(self, channel_id: ChannelId) -> bool:
+        return self.provider is not None and self.provider.is_reserved(channel_id)
 
     def htlc_fulfilled(self, record: Record, effect: fx.HtlcFulfilled) -> None:
         key = HtlcKey(record.channel.channel_id, True, effect.htlc_id)

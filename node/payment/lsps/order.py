@@ -48,6 +48,7 @@ class Order(Struct, frozen=True, kw_only=True):
     paid_msat: int = 0
     failure: str = ""
     failed_height: int = 0
+    is_published: bool = False  # its funding was seen in the mempool or in a block: nothing is charged before
 
     @property
     def order_id(self) -> str:
@@ -73,6 +74,15 @@ class Order(Struct, frozen=True, kw_only=True):
             if terms.payment_msat is None
             else terms.quote.fee_msat(terms.payment_msat)
         )
+
+    @property
+    def awaits_broadcast(self) -> bool:
+        return self.state is State.OPENED and not self.is_published
+
+    @property
+    def is_defaulted(self) -> bool:
+        """Whether the client got its channel, and never paid."""
+        return self.state is State.FAILED and self.is_published
 
     @property
     def is_unpaid(self) -> bool:

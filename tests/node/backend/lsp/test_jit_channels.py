@@ -377,3 +377,55 @@ async def test_a_payment_for_an_expired_order_opens_nothing(line):
     await elapse(3)
     assert not await is_paid(line, invoice)
     assert (await line.failures(), await line.sold()) == (["unknown_next_peer"], [])
+
+
+@with_an_lsp()
+async def test_no_fee_is_taken_for_a_channel_whose_funding_is_not_published(line):
+    invoice = await line.jit_invoice()
+    rpc(line.chain, "setmempoolminfee", "0.0003")
+    assert not await is_paid(line, invoice)
+    assert (await line.failures(), await line.states()) == (["temporary_channel_failure"], ["opened"])
+    rpc(line.chain, "setmempoolminfee", "0")
+    line.chain.mine(1)
+    await line["alice"].resetpairs()
+    assert await is_paid(line, invoice)
+
+
+async def probed(line):
+    """The route hints of an order whose channel is open and unpaid."""
+    hints = await ordered(line, AMOUNT_MSAT)
+    probe = await invoice_of(line, AMOUNT_MSAT, hints)
+    await line["carol"].cancel(payment_hash=probe["payment_hash"])
+    assert not await is_paid(line, probe)
+    return hints
+
+
+@with_an_lsp()
+async def test_only_the_orders_payment_enters_an_unpaid_channel(line):
+    hints = await probed(line)
+    sent = await line["bob"].keysend(node_id=line.id("carol").hex(), amount_msat=10_000, timeout_s=1)
+    assert sent["status"] == "failed"
+    (channel,) = await line.sold()
+    await line["bob"].setfees(channel_id=channel["channel_id"], disabled=False)
+    assert not await is_paid(line, await line["carol"].invoice(amount_msat=5_000_000))
+    assert await line.states() == ["opened"]
+    await line["alice"].resetpairs()
+    assert await is_paid(line, await invoice_of(line, AMOUNT_MSAT, hints))
+    sent = await line["bob"].keysend(node_id=line.id("carol").hex(), amount_msat=10_000)
+    assert (sent["status"], await line.states()) == ("settled", ["paid"])
+
+
+@with_an_lsp()
+async def test_an_older_channel_carries_ordinary_payments_and_not_the_one_that_owes_the_fee(line):
+    assert await is_paid(line, await line.jit_invoice(amount_msat=900_000_000))
+    await elapse(1)
+    ((hop,),) = await probed(line)
+    with_fee = ((replace(hop, fee_base_msat=2_000, fee_proportional_millionths=1_000),),)
+    assert await is_paid(line, await invoice_of(line, 5_000_000, with_fee, agreed_msat=0))
+    assert await line.states() == ["opened", "paid"]
+    assert await is_paid(line, await invoice_of(line, AMOUNT_MSAT, with_fee))
+    await elapse(1)
+
+    await line["bob"].setfees(base_msat=0, ppm=0)
+    assert await is_paid(line, await invoice_of(line, AMOUNT_MSAT, await probed(line)))
+    assert [each["paid_msat"] for each in await line["bob"].lsp_orders()][:2] == [FEE_MSAT] * 2

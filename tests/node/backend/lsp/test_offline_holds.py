@@ -83,3 +83,18 @@ async def test_held_payments_take_at_most_half_of_the_incoming_slots(line):
     assert (len(line.lsp.holds), sum(each.done() for each in paying)) == (15, 5)
     await line.wallet("carol")
     assert sum(each["status"] == "settled" for each in await asyncio.gather(*paying)) == 15
+
+
+@with_an_lsp(hold_s=30)
+async def test_it_waits_for_whichever_of_her_channels_has_room(line):
+    await line.paying(await line.jit_invoice(amount_msat=20_000_000))
+    await elapse(1)
+    invoices = [await line["carol"].invoice(amount_msat=each * 1_000_000) for each in (200, 60, 150)]
+    await away(line, 0)  # a second channel, with about 300,000 sat of room; the invoices name the first
+    paying = []
+    for invoice in invoices:
+        paying.append(line.paying(invoice, timeout_s=1))
+        await elapse(2)
+    assert [each.done() for each in paying] == [False, False, True]
+    await line.wallet("carol")
+    assert [each["status"] for each in await asyncio.gather(*paying)] == ["settled", "settled", "failed"]

@@ -2,6 +2,7 @@
 
 from lsp_line import with_an_lsp
 from msgspec.structs import replace
+from wallets import rpc
 from world_line import elapse
 
 from node.backend.lsp import supply
@@ -132,3 +133,34 @@ async def test_orders_that_stall_together_are_refunded_and_not_tried_again(line)
     paying = [line.paying((await ordered(line))[1]) for _ in range(2)]
     await line.until(lambda: all(each.done() for each in paying), supply.SIGN_S + 10)
     assert (await line.states(), len(stalled)) == (["failed"] * 2, 2)
+
+
+@with_an_lsp()
+async def test_an_order_is_charged_only_once_its_funding_is_published(line):
+    # blip51.order.channel
+    order, invoice = await ordered(line)
+    rpc(line.chain, "setmempoolminfee", "0.0003")
+    paying = line.paying(invoice)
+    await line.until(lambda: line.lsp.orders.unpaid)
+    await line.restart("bob", **line.settings)
+    for name in ("alice", "carol"):
+        await line.connect(name, "bob")
+    await elapse(25)
+    shown = await line.call("lsps1.get_order", order_id=order["order_id"])
+    assert (await states(line, order), shown["channel"], paying.done()) == (("CREATED", "HOLD"), None, False)
+    assert any(order["order_id"] in each["text"] for each in await line["bob"].alarms())
+
+    rpc(line.chain, "setmempoolminfee", "0")
+    line.chain.mine(1)
+    assert (await paying)["status"] == "settled"
+    assert (await states(line, order), len(line.mempool_fees())) == (("COMPLETED", "PAID"), 1)
+
+
+@with_an_lsp(valid_s=10)
+async def test_an_order_whose_funding_is_never_published_is_refunded_and_not_held_against_the_client(line):
+    order, invoice = await ordered(line)
+    rpc(line.chain, "setmempoolminfee", "0.0003")
+    assert (await line.paying(invoice, timeout_s=1))["status"] == "failed"
+    assert await states(line, order) == ("FAILED", "REFUNDED")
+    assert (await line["bob"].lsp_orders())[0]["failure"] == supply.NOT_PUBLISHED
+    assert (await ordered(line))[0]["order_state"] == "CREATED"
