@@ -3,6 +3,7 @@
 from contextlib import suppress
 from hashlib import sha256
 
+import lsp_scene
 from scene import ALICE, CLOSE_STOPS_S, HALF_WAY_S, secret
 from town import elapse
 
@@ -97,7 +98,7 @@ class Return:
                     )
                     assert ours["local_msat"] + ours["remote_msat"] == 1_000 * ours["capacity_sat"]
         for payer in self.town.citizens.values():
-            for payment in await payer.ask("payments"):
+            for payment in [] if payer.name in lsp_scene.NAMES else await payer.ask("payments"):
                 await self.check_payment(payment)
 
     async def check_payment(self, payment):

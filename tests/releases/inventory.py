@@ -3,6 +3,9 @@
 import msgspec
 
 from node.backend.api.views import short_channel_id
+from node.backend.chain.wallet.stored import stored_state, stored_transactions
+from node.backend.offers.issuing import OwnOffer
+from node.backend.offers.refunding import OwnRefund
 from node.backend.payments.receiving import Received
 from node.backend.store.identity import channel_seed
 from node.backend.store.store import Store
@@ -14,6 +17,7 @@ from node.channel.parameters import Policy
 from node.channel.step import step
 from node.crypto.derivation import channel_keys, node_secret
 from node.payment.forward import Forward
+from node.payment.lsps.order import Order
 from node.payment.send import Payment
 from node.wire.bolt2 import ChannelReestablish
 from node.wire.codec import encode
@@ -38,6 +42,10 @@ def inventory(store: Store, names: dict[bytes, str]) -> dict[str, list]:
         "sessions": sorted(names[node_id] for (node_id,) in store.rows("SELECT node_id FROM sessions")),
         "gossip": [f"{kind}: {n}" for kind, n in store.rows(GOSSIP)],
         "revoked": [f"{n} commitments" for (n,) in store.rows("SELECT count(*) FROM revoked")],
+        "offers": sorted(_offer(each) for each in blobs("offers", OwnOffer)),
+        "refunds": sorted(_refund(each) for each in blobs("refunds", OwnRefund)),
+        "orders": sorted(_order(each, names) for each in blobs("lsp_orders", Order)),
+        "wallet": _wallet(store),
     }
 
 
@@ -94,8 +102,32 @@ def _invoice(row: Received) -> str:
 
 def _payment(payment: Payment, names: dict[bytes, str]) -> str:
     parts = f"{len(payment.parts)} of {payment.sent_parts} parts pending"
-    to = names[payment.destination]
+    to = names.get(payment.destination, "a blinded path")
     return f"{payment.payment_hash.hex()}: {payment.phase.value}, {payment.amount_msat} msat to {to}, {parts}"
+
+
+def _offer(offer: OwnOffer) -> str:
+    return f"{offer.id.hex()}: paid {offer.payments} times, disabled: {offer.disabled_s is not None}"
+
+
+def _refund(refund: OwnRefund) -> str:
+    return f"{refund.id.hex()}: claimed by {refund.payment_hash.hex() if refund.payment_hash else 'nobody'}"
+
+
+def _order(order: Order, names: dict[bytes, str]) -> str:
+    what = f"{order.protocol} of {names[order.node_id]}"
+    return (
+        f"{order.order_id}: {what}, {order.state.value}, {order.capacity_sat} sat for {order.paid_msat} msat"
+    )
+
+
+def _wallet(store: Store) -> list[str]:
+    """The built-in one's."""
+    if (state := stored_state(store)) is None:
+        return []
+    known = [f"{each.tx.txid[::-1].hex()} at {each.height}" for each in stored_transactions(store)]
+    labels = sorted(str(label) for (label,) in store.rows("SELECT label FROM labels"))
+    return [f"born at {state.birthday_height}, addresses {list(state.issued)}", *known, *labels]
 
 
 def greetings(store: Store, seed: str) -> dict[str, str]:

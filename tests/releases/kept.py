@@ -43,10 +43,10 @@ class Kept:
             if owner == name and file != POSTGRES:
                 (directory / file).write_bytes(data)
 
-    def on_postgres(self, server) -> str:
-        """The URL of a database with what Alice's held there."""
+    def on_postgres(self, server, name: str = ALICE) -> str:
+        """The URL of a database with what this node's held there."""
         url = server.database()
-        server.execute(self.files[f"{ALICE}/{POSTGRES}"].decode(), url)
+        server.execute(self.files[f"{name}/{POSTGRES}"].decode(), url)
         return url
 
     def _raws(self, what: str) -> list[bytes]:
@@ -69,6 +69,7 @@ class Kept:
             node.chain.submit(raw)
         for name, citizen in town.citizens.items():
             self.put_files(name, citizen.directory)
+            citizen.settings = self.manifest.get("settings", {}).get(name, {})
         return town
 
 

@@ -11,14 +11,14 @@ from pathlib import Path
 HERE = Path(__file__).parent
 sys.path[:0] = [str(HERE.parents[1]), str(HERE.parent / "support")]  # the project, and what its tests share
 
-from databases import PostgresPlace  # noqa: E402 - from there
+import lsp_scene  # noqa: E402 - from there
+import scene  # noqa: E402 - likewise
+from databases import PostgresPlace  # noqa: E402 - likewise
 from forms import forms  # noqa: E402 - likewise
 from inventory import greetings, inventory  # noqa: E402 - likewise
 from kept import ARCHIVE, FORMS, MANIFEST, POSTGRES  # noqa: E402 - likewise
 from postgres_server import Server  # noqa: E402 - likewise
 from program import PARTS  # noqa: E402 - likewise
-from scene import ALICE, play  # noqa: E402 - likewise
-from scene import NAMES as PEOPLE  # noqa: E402 - likewise
 from town import DATABASE, Town, files  # noqa: E402 - likewise
 
 from lnsim.stages.world.loop import run  # noqa: E402 - likewise
@@ -30,6 +30,8 @@ from node.runtime.config.model import LogConfig  # noqa: E402 - likewise
 from node.runtime.release import release  # noqa: E402 - likewise
 
 SEED = 1
+PEOPLE = (*scene.NAMES, *lsp_scene.NAMES)
+ON_POSTGRES = (scene.ALICE, "ruth")
 NOISE = ("SET ", "SELECT pg_catalog.set_config", "--", "\\", "COMMENT ")  # of pg_dump: for its own version
 
 
@@ -37,7 +39,7 @@ async def lived() -> tuple[dict[str, bytes], dict]:
     """All files of all nodes and the chain, as the power cut left them; and what is known of that instant."""
     town = Town(PEOPLE, SEED)
     try:
-        await play(town)
+        await scene.play(town)
         now_s = town.world.loop.time()
         town.kill()
         assert town.world.complaints == []
@@ -54,7 +56,8 @@ async def lived() -> tuple[dict[str, bytes], dict]:
         )
         ids = {name: citizen.node_id for name, citizen in town.citizens.items()}
         known = {"release": release(), "commit": _commit(), "program": PARTS, "schema": SCHEMA_VERSION}
-        return found, known | {"seconds": now_s, "ids": ids}
+        settings = {name: citizen.settings for name, citizen in town.citizens.items() if citizen.settings}
+        return found, known | {"seconds": now_s, "ids": ids, "settings": settings}
     finally:
         town.close()
 
@@ -98,7 +101,8 @@ def described(found: dict[str, bytes], known: dict) -> dict:
             nodes[name] = inventory(store, names)
             nodes[name]["greetings"] = greetings(store, found[f"{name}/seed"].decode())
             store.close()
-        found[f"{ALICE}/{POSTGRES}"] = on_postgres(Path(scratch) / ALICE)
+        for name in ON_POSTGRES:
+            found[f"{name}/{POSTGRES}"] = on_postgres(Path(scratch) / name)
     return known | {"nodes": nodes}
 
 

@@ -3,18 +3,18 @@
 import pytest
 from databases import PostgresPlace
 from inventory import greetings, inventory
-from kept import RELEASES, kept
-from scene import ALICE
+from kept import POSTGRES, RELEASES, kept
 from town import DATABASE
 
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import SCHEMA_VERSION
 
 NODES = [(release, name) for release in RELEASES for name in kept(release).manifest["ids"]]
+ON_POSTGRES = [(release, name) for release, name in NODES if f"{name}/{POSTGRES}" in kept(release).files]
 
 
 def test_there_are_some():
-    assert {"0.1.0", "0.2.0"} <= set(RELEASES)
+    assert {"0.1.0", "0.2.0", "0.3.0"} <= set(RELEASES)
 
 
 def check(store, found, name):
@@ -34,12 +34,12 @@ def test_on_sqlite(release, name, tmp_path):
         check(SqliteStore(tmp_path / DATABASE), found, name)
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_on_postgresql(release, postgres):
+@pytest.mark.parametrize(("release", "name"), ON_POSTGRES)
+def test_on_postgresql(release, name, postgres):
     found = kept(release)
-    url = found.on_postgres(postgres)
+    url = found.on_postgres(postgres, name)
     for _ in range(2):
-        check(PostgresPlace(url).open(), found, ALICE)
+        check(PostgresPlace(url).open(), found, name)
 
 
 @pytest.mark.parametrize("release", [r for r in RELEASES if kept(r).manifest["schema"] < SCHEMA_VERSION])

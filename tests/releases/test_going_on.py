@@ -2,6 +2,7 @@
 
 import os
 
+import lsp_scene
 import pytest
 from comeback import Return
 from databases import PostgresPlace
@@ -33,6 +34,8 @@ async def go_on(found, opened=None, peers=TODAY, moved_to=""):
         await back.bury()
         await back.pay()
         await back.check()
+        if "ruth" in town.citizens:  # from release 0.3.0 on
+            await lsp_scene.go_on(town)
         assert town.world.complaints == []
     finally:
         town.close()

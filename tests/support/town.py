@@ -4,6 +4,7 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from program import program
 
 from lnsim.chain.embedded import EmbeddedNode
@@ -34,6 +35,7 @@ class Citizen:
         self.runtime: WorldRuntime | None = None
         self.program = TODAY
         self.database = ""  # the URL, after a move to PostgreSQL
+        self.settings: dict[str, Any] = {}  # sections of its configuration, as in a file
         self.backend: Any
 
     async def start(self, store: Store | None = None, *, accept_older: bool = False) -> None:
@@ -54,6 +56,8 @@ class Citizen:
             bitcoind=use.BitcoindConfig(wallet=self.name),
             channels=use.ChannelConfig(minimum_depth=3),
         )
+        given = msgspec.convert(self.settings, use.BackendConfig)
+        config = msgspec.structs.replace(config, **{name: getattr(given, name) for name in self.settings})
         client, hints = self.town.chain.client(self.name, runtime)
         if use is not TODAY:
             line = _Line(self.town.chain.node, self.name)
