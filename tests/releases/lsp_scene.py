@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from town import Town, elapse
 
 from lnsim.chain.rpc.protocol import call
@@ -83,9 +84,10 @@ async def go_on(town: Town) -> None:
         if offer["state"] == "active":
             assert (await tom.ask("payoffer", offer=offer["bolt12"]))["status"] == "settled"
     assert sorted(offer["payments"] for offer in await ruth.ask("offers")) == [0, 1, 2]
-    for refund in await ruth.ask("refunds"):
-        claim = await tom.ask("claimrefund", refund=refund["bolt12"], timeout_s=5.0)
-        assert claim["paid"] == (refund["description"] == "open")
+    refunds = {each["description"]: each["bolt12"] for each in await ruth.ask("refunds")}
+    assert (await tom.ask("claimrefund", refund=refunds["open"]))["paid"]
+    with pytest.raises(tom.program.Refused, match="is paid"):
+        await tom.ask("claimrefund", refund=refunds["paid"])
     (waiting,) = [each for each in await sam.ask("invoices") if each["description"] == "waiting"]
     assert (await tom.ask("pay", bolt11=waiting["bolt11"]))["status"] == "settled"
     await elapse(1.0)

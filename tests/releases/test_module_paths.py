@@ -1,4 +1,4 @@
-"""Every module path of release 0.2.0 still imports."""
+"""Every module path of a release still imports."""
 
 import subprocess
 import sys
@@ -6,8 +6,13 @@ from pathlib import Path
 
 from node.moved import MOVED
 
-RELEASED = (Path(__file__).parent / "0.2.0" / "modules.txt").read_text().split()
-NEED_RAY = {"lnsim.worker.ray_actor", "lnsim.worker.ray_host"}  # an extra that the tests do not install
+LISTS = Path(__file__).parent.glob("*/modules.txt")
+RELEASED = sorted({name for path in LISTS for name in path.read_text().split()})
+NEED_RAY = {
+    "lnsim.worker.ray_actor",
+    "lnsim.worker.ray_host",
+    "lnsim.peers.worker.ray_host",
+}  # an extra that the tests do not install
 
 
 def python(*arguments):
