@@ -3,9 +3,11 @@
 VENV := .venv
 BIN := $(VENV)/bin
 IN_RANGE := import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))
-# The first Python that will do; say PYTHON=… to choose another.
-PYTHON ?= $(shell for python in python3 python3.13 python3.12 python3.11; do \
-	$$python -c '$(IN_RANGE)' 2>/dev/null && echo $$python && break; done)
+# The first Python that will do, or else one from uv: two dependencies have no wheel for 3.14. PYTHON=… chooses another.
+# It is looked for once, and only if a recipe needs it.
+PYTHON ?= $(eval PYTHON := $(shell for python in python3 python3.13 python3.12 python3.11; do \
+	$$python -c '$(IN_RANGE)' 2>/dev/null && echo $$python && exit; done; \
+	command -v uv >/dev/null && uv python install 3.13 >&2 && uv python find --no-project 3.13))$(PYTHON)
 # `make demo ARGS='--for 20s'`
 ARGS ?=
 SIDE_BY_SIDE := $(BIN)/tox run-parallel --parallel 3 --parallel-no-spinner -e
@@ -27,9 +29,9 @@ $(VENV)/.demo: pyproject.toml constraints.txt | $(VENV)/pyvenv.cfg
 	@touch $@
 
 $(VENV)/pyvenv.cfg:
-	@$(PYTHON) -c '$(IN_RANGE)' 2>/dev/null || { \
-		echo "make: needs Python 3.11, 3.12 or 3.13; install one (Debian: apt-get install python3 python3-venv)" \
-			"or name it: make $(MAKECMDGOALS) PYTHON=/path/to/python3.12" >&2; exit 1; }
+	@$(or $(PYTHON),false) -c '$(IN_RANGE)' 2>/dev/null || { \
+		echo "make: needs Python 3.11, 3.12 or 3.13; install uv (pipx install uv, or brew install uv) and run this again," \
+			"or name one: make $(MAKECMDGOALS) PYTHON=/path/to/python3.13" >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || $(MAKE) --no-print-directory python3-venv
 	@echo "making $(VENV)"
 	@$(PYTHON) -m venv $(VENV)

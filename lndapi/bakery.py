@@ -15,6 +15,7 @@ from lndapi.errors import Code, Failed, wrong
 from lndapi.permissions import ROLES
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import Refused
+from node.runtime import portable
 from node.runtime.private_files import write_private
 
 ID_VERSION = b"\3"
@@ -101,7 +102,7 @@ def _sync(directory: Path) -> None:
     """So that a power cut does not bring a deleted key back."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        portable.sync(descriptor)
     finally:
         os.close(descriptor)
 

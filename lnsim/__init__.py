@@ -1,27 +1,33 @@
 """The simulator: loads a clustered Lightning node, breaks it and checks that nothing was lost.
 
-docs/reference/python-api.md describes the public names. Importing this package loads none of the simulator.
+docs/reference/python-api.md describes the public names. Importing this package loads neither the simulator nor the node.
 """
 
+import sys
 from collections.abc import Mapping
 from importlib import import_module
 from os import PathLike
 from types import ModuleType
 from typing import TYPE_CHECKING, cast
 
-from node.errors import Refused  # importing `node` also makes the module paths of earlier releases importable
+from lnsim.imports import Finder, our_name
 
 if TYPE_CHECKING:
     from lnsim.report.result import Check, RunResult
+    from node.errors import Refused
 else:
 
     def __getattr__(name: str) -> type:
+        if name == "Refused":
+            return import_module(our_name("node.errors")).Refused
         if name not in ("Check", "RunResult"):
             raise AttributeError(f"module 'lnsim' has no attribute {name!r}")
         return getattr(import_module("lnsim.report.result"), name)
 
 
 __all__ = ["Check", "Refused", "RunResult", "run"]
+
+sys.meta_path.insert(0, Finder)
 
 
 class _Run(ModuleType):
@@ -43,9 +49,7 @@ class _Run(ModuleType):
         report.html and result.json. An invalid scenario raises `Refused`; a failed run is a result whose `holds`
         is false.
         """
-        from node.runtime.extras import needing_extras  # noqa: PLC0415 - import time
-
-        with needing_extras():
+        with import_module(our_name("node.runtime.extras")).needing_extras():
             from lnsim.commands.run.from_python import run  # noqa: PLC0415 - needs the extra
 
             return run(scenario, seed, world, overrides or {}, report)

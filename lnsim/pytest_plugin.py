@@ -1,12 +1,13 @@
-"""The `lnsim_cluster` fixture. Every pytest run of the environment loads this module, so it imports little."""
+"""The `lnsim_cluster` fixture. Every pytest run of the environment loads this module, so it imports nothing more of ours."""
 
 from collections.abc import Iterator
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 import pytest
 
-from node.errors import Refused
-from node.runtime.extras import needing_extras
+import lnsim
+from lnsim.imports import our_name
 
 if TYPE_CHECKING:
     from lnsim.testing import Cluster
@@ -28,9 +29,9 @@ def lnsim_cluster(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     """A new funded regtest cluster with peers. The marker of the same name takes the arguments of `Cluster`."""
     marker = request.node.get_closest_marker("lnsim_cluster")
     try:
-        with needing_extras():
+        with import_module(our_name("node.runtime.extras")).needing_extras():
             from lnsim.testing import Cluster  # noqa: PLC0415 - needs the extra
-    except Refused as error:
+    except lnsim.Refused as error:
         raise pytest.fail.Exception(f"lnsim_cluster: {error}", pytrace=False) from None
     with Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster:
         yield cluster

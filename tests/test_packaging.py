@@ -45,7 +45,7 @@ def test_the_image_installs_the_extras_of_its_commands():
     [
         (["lntor", "--help"], "stem", "tor"),
         (["lnnode", "backend"], "psycopg", "postgres"),
-        (["lnsim", "--help"], "pbk", "sim"),
+        (["lnsim", "chain"], "pbk", "sim"),
         (["lnd-api"], "grpc", "lnd"),
     ],
 )

@@ -1,40 +1,76 @@
-"""`lnsim`: the simulator's command line."""
+"""`lnsim`: the simulator's command line. It imports only the command that runs, so `--help` needs no extra."""
 
+import sys
+from collections.abc import Collection
+from importlib import import_module
 from importlib.metadata import version
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import typer
 
-from lnsim.chain.command import chain
-from lnsim.commands.capacity.command import capacity
-from lnsim.commands.demo.command import demo_app
-from lnsim.commands.explore.command import explore
-from lnsim.commands.importer.command import import_network
-from lnsim.commands.record.command import record
-from lnsim.commands.report import compare
-from lnsim.commands.run.command import run as run_scenario
-from lnsim.commands.sweep.command import sweep
-from lnsim.scenario.library import new, scenarios, schema
 from node.inputs.console import reporting
 
-app = typer.Typer(
-    help="Load-test a Lightning node, inject faults, and check that no funds were lost.",
-    no_args_is_help=True,
-    add_completion=False,
-    pretty_exceptions_enable=False,
-)
-app.add_typer(demo_app, name="demo")
-app.command()(chain)
-app.command("run")(run_scenario)
-app.command()(capacity)
-app.command()(explore)
-app.command()(sweep)
-app.command()(compare)
-app.command()(scenarios)
-app.command()(new)
-app.command()(schema)
-app.command()(record)
-app.command("import")(import_network)
+
+class Command(NamedTuple):
+    module: str
+    attribute: str  # a function, or a Typer with subcommands
+    summary: str  # the first paragraph of its own help; a test compares them
+
+
+COMMANDS = {
+    "demo": Command(
+        "lnsim.commands.demo.command",
+        "demo_app",
+        "Run a cluster, peers and payments on this machine, with a live view.",
+    ),
+    "chain": Command(
+        "lnsim.chain.command", "chain", "Run an in-memory regtest chain with bitcoind's JSON-RPC and ZMQ."
+    ),
+    "run": Command(
+        "lnsim.commands.run.command",
+        "run",
+        "Run a scenario. Exits with 0 if it passes, 1 if it fails, 2 if the file is invalid.",
+    ),
+    "capacity": Command(
+        "lnsim.commands.capacity.command",
+        "capacity",
+        "Find the highest payment rate at which the expectations hold and nothing is dropped.",
+    ),
+    "explore": Command(
+        "lnsim.commands.explore.command",
+        "explore",
+        "Run deterministic simulations with random faults over many seeds, and shrink the first failure.",
+    ),
+    "sweep": Command(
+        "lnsim.commands.sweep.command",
+        "sweep",
+        "Run a scenario with several values of one field. The same command resumes an interrupted sweep.",
+    ),
+    "compare": Command(
+        "lnsim.commands.report",
+        "compare",
+        "Test two sets of runs for significant changes. Make five runs a side.",
+    ),
+    "scenarios": Command(
+        "lnsim.scenario.library", "scenarios", "List the built-in scenarios, which `lnsim run NAME` runs."
+    ),
+    "new": Command(
+        "lnsim.scenario.library",
+        "new",
+        "Write a starter scenario, and beside it the JSON Schema for editors.",
+    ),
+    "schema": Command("lnsim.scenario.library", "schema", "Print the JSON Schema of scenario files."),
+    "record": Command(
+        "lnsim.commands.record.command",
+        "record",
+        "Turn a node's forwarding history into an anonymized scenario.",
+    ),
+    "import": Command(
+        "lnsim.commands.importer.command",
+        "import_network",
+        "Turn one node's neighbourhood into a scenario, with each channel's capacity and fees.",
+    ),
+}
 
 
 def _show_version(wanted: bool) -> None:
@@ -43,7 +79,6 @@ def _show_version(wanted: bool) -> None:
         raise typer.Exit
 
 
-@app.callback()
 def _root(
     *,
     _version: Annotated[
@@ -53,9 +88,6 @@ def _root(
     pass
 
 
-@app.command(
-    context_settings={"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
-)
 def bench(context: typer.Context) -> None:
     """Run benchmarks."""
     from lnsim.commands.bench.command import main as bench_main  # noqa: PLC0415 - numpy and the graph only where wanted
@@ -63,9 +95,46 @@ def bench(context: typer.Context) -> None:
     bench_main(context.args)
 
 
-def main() -> None:
+def _not_loaded() -> None:
+    raise AssertionError("the command that runs is among the arguments, so it was loaded")
+
+
+def build(loaded: Collection[str] = COMMANDS) -> typer.Typer:
+    """The command line. Of the commands that are not `loaded`, it has only the summaries."""
+    built = typer.Typer(
+        help="Load-test a Lightning node, inject faults, and check that no funds were lost.",
+        callback=_root,
+        no_args_is_help=True,
+        add_completion=False,
+        pretty_exceptions_enable=False,
+    )
+    for name, command in COMMANDS.items():
+        if name not in loaded:
+            built.command(name, help=command.summary)(_not_loaded)
+        elif isinstance(found := getattr(import_module(command.module), command.attribute), typer.Typer):
+            built.add_typer(found, name=name)
+        else:
+            built.command(name)(found)
+    passed_on = {"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []}
+    built.command(context_settings=passed_on)(bench)
+    return built
+
+
+def __getattr__(name: str) -> typer.Typer:
+    """`app` has every command."""
+    if name != "app":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return build()
+
+
+def load() -> typer.Typer:
+    """The command line with the command that `sys.argv` names."""
+    return build([word for word in sys.argv[1:] if not word.startswith("-")][:1])
+
+
+def main(loaded: typer.Typer | None = None) -> None:
     with reporting("lnsim"):
-        app()
+        (loaded or load())()
 
 
 if __name__ == "__main__":

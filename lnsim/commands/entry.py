@@ -25,11 +25,13 @@ def _main() -> None:
     heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler  # not where it is to be ignored
     if heard:
         signal.signal(signal.SIGINT, _leave_at_once)
-    from lnsim.commands.cli import main as run  # noqa: PLC0415 - the import may fail, and takes its time
+    from lnsim.commands.cli import load  # noqa: PLC0415 - the import may fail, and takes its time
+    from lnsim.commands.cli import main as run  # noqa: PLC0415 - likewise
 
+    app = load()
     if heard:  # a demo listens itself once it has something to clean up
         signal.signal(signal.SIGINT, _leave if _runs_demo() else signal.default_int_handler)
-    run()
+    run(app)
 
 
 def _leave(_number: int, _frame: Any) -> None:

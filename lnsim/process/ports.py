@@ -3,6 +3,7 @@
 import socket
 
 from node.errors import Refused
+from node.runtime import portable
 
 LOOPBACK = "127.0.0.1"
 
@@ -24,6 +25,8 @@ class ReservedPort:
             self._socket.close()
             raise Refused(f"{host}: {error.strerror or error}; name an address of this machine") from error
         self.number: int = self._socket.getsockname()[1]
+        if not portable.can_reserve_ports():
+            self._socket.close()
 
     def close(self) -> None:
         self._socket.close()

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import ctypes
 import os
 import signal
 import sys
@@ -16,6 +15,9 @@ import msgspec
 import psutil
 from msgspec import Struct
 
+from lnsim import imports
+from node.runtime.portable import die_with, watch_child
+
 READY_TIMEOUT_S = 60.0  # a cold start of everything on a loaded machine
 STOP_GRACE_S = 5.0  # from SIGTERM to SIGKILL
 POLL_S = 0.05
@@ -23,7 +25,6 @@ ASK_EVERY_S = 0.1  # whether a program is ready
 RESTART_PAUSE_S = 1.5  # what a service manager waits, long enough to see the gap
 MAX_QUICK_EXITS = 5  # a process that ends this often without getting ready is given up
 MAX_LINE_BYTES = 64 << 20  # the whole graph of a node travels as one line
-PR_SET_PDEATHSIG = 1  # <linux/prctl.h>
 LOG_TAIL_CHARACTERS = 2_000
 
 Ready = dict[str, Any]
@@ -103,9 +104,11 @@ class Child:
         parent = os.getpid()
         # These are for the user's own node, and would override the files that we write.
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("LNNODE_")}
+        if imports.renamed() and "PYTHONPATH" in inherited:  # it may be how the application finds its `node`
+            inherited["PYTHONPATH"] = f"{imports.ROOT}{os.pathsep}{inherited['PYTHONPATH']}"
         user: dict[str, Any] = {} if self.user is None else {"user": self.user}  # uvloop has no such option
         with self._log.open("ab") as log:
-            return await asyncio.create_subprocess_exec(
+            process = await asyncio.create_subprocess_exec(
                 *self._argv,
                 stdin=asyncio.subprocess.PIPE if self.speaks else asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE if self.speaks else log,
@@ -116,6 +119,8 @@ class Child:
                 preexec_fn=lambda: die_with(parent),
                 **user,
             )
+        watch_child(process.pid)
+        return process
 
     def write(self, line: bytes) -> None:
         """Send a line to its stdin; a process that is gone reads nothing."""
@@ -252,14 +257,6 @@ class Program(Child):
     def _heard(self, line: bytes, came_up: asyncio.Future[Ready]) -> None:
         if self.on_line is not None:
             self.on_line(line)
-
-
-def die_with(parent: int) -> None:
-    """In the child, before exec: the kernel ends it when we end, however we end."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-        if os.getppid() != parent:  # we ended in between
-            os._exit(1)
 
 
 class Supervisor:

@@ -14,7 +14,8 @@ from msgspec import Struct
 from multiprocess import context, popen_spawn_posix, reduction, spawn, util
 from multiprocess.connection import Connection, Pipe, wait
 
-from lnsim.process.process import STOP_GRACE_S, die_with
+from lnsim.process.process import STOP_GRACE_S
+from node.runtime.portable import die_with, watch_child
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -68,6 +69,7 @@ class Process(context.SpawnProcess):  # type: ignore[misc]  # multiprocess has n
         ours, self._connection = Pipe()
         with self._connection:
             self.start()
+        watch_child(self.pid)
         return ours
 
     def run(self) -> None:

@@ -7,15 +7,16 @@ from pathlib import Path
 from node.runtime.addresses import split_address
 
 SPARE_FILES = 100  # for what a process has open besides: links, logs, libraries
+MACOS_OPEN_MAX = 10_240
 
 
 def raise_file_limit() -> int:
     """Ask for all that this process may have; returns how many that is."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(
-        ValueError, OSError
-    ):  # systems that allow less than they say: what there is, stays
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    for soft in (hard, MACOS_OPEN_MAX):  # macOS says "unlimited", refuses that, and starts with 256
+        with contextlib.suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+            break
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 

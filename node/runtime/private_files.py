@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 
 from node.errors import Refused
+from node.runtime import portable
 
 Stamp = tuple[int, int, int]
 
@@ -16,11 +17,11 @@ def write_private(path: Path, data: bytes) -> None:
         with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            portable.sync(file.fileno())
         draft.rename(path)
         folder = os.open(path.parent, os.O_RDONLY)
         try:
-            os.fsync(folder)
+            portable.sync(folder)
         finally:
             os.close(folder)
     except OSError as error:

@@ -3,10 +3,10 @@
 import asyncio
 import os
 import socket
-import struct
 from collections.abc import Callable
 
-CREDENTIALS = struct.Struct("3i")  # pid, uid, gid: unix(7), SO_PEERCRED
+from node.runtime import portable
+
 LINGER_S = 5.0  # a process that ends closes its sockets first, thousands of them before it is gone
 
 
@@ -42,12 +42,7 @@ def when_ended(transport: asyncio.BaseTransport, ended: Callable[[], None]) -> C
 def _handle_of(transport: asyncio.BaseTransport) -> int | None:
     """A handle that becomes readable with the end of the process."""
     pid = process_of(transport)
-    if not pid or not hasattr(os, "pidfd_open"):
-        return None
-    try:
-        return os.pidfd_open(pid)
-    except OSError:  # it is gone already, and the connection with it; or the kernel is older than 5.3
-        return None
+    return portable.open_pidfd(pid) if pid else None
 
 
 def process_of(transport: asyncio.BaseTransport) -> int:
@@ -57,11 +52,9 @@ def process_of(transport: asyncio.BaseTransport) -> int:
         return 0
     try:
         with socket.socket(fileno=os.dup(connection.fileno())) as own:  # uvloop's stand-in has no getsockopt
-            credentials = own.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
+            return portable.peer_pid(own)
     except OSError:
         return 0
-    pid: int = CREDENTIALS.unpack(credentials)[0]
-    return pid
 
 
 def _nothing() -> None:

@@ -63,8 +63,7 @@ except lnsim.Refused as error:
 def test_the_pytest_plugin_loads_next_to_nothing():
     code = "import sys, pytest; before = set(sys.modules); import lnsim.pytest_plugin; print(*set(sys.modules) - before)"
     loaded = [name for name in python(code).split() if name.partition(".")[0] not in sys.stdlib_module_names]
-    assert {name.partition(".")[0] for name in loaded} == {"lnsim", "node"}
-    assert len(loaded) < 10
+    assert set(loaded) == {"lnsim", "lnsim.imports", "lnsim.pytest_plugin", "lnsim.run"}
 
 
 def test_without_the_extra_only_tests_that_use_the_fixture_fail(tmp_path, monkeypatch):

@@ -14,6 +14,7 @@ from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import Store
 from node.backend.store.tables import CHANNELS as TABLE
 from node.errors import Refused
+from node.runtime import portable
 
 UPDATE_BYTES = 2_500  # a channel with a few HTLCs
 CHANNELS = 200
@@ -82,7 +83,7 @@ def _sync(path: Path) -> Callable[[], object]:
         with path.open("r+b", buffering=0) as file:
             file.seek(next(turn) % SYNC_BLOCKS * SYNC_BYTES)
             file.write(block)
-            os.fdatasync(file.fileno())
+            portable.sync_data(file.fileno())
 
     return work
 

@@ -49,7 +49,7 @@ class Page:
         if await self._api.opened(request) is None:  # the browser asks its user, and tells the calls too
             return Response("a password is needed", 401, {"WWW-Authenticate": 'Basic realm="lnnode"'})
         name = request.url.path.lstrip("/")
-        text = resources.files("node.backend.api").joinpath("web", name or "index.html").read_text()
+        text = resources.files(__package__).joinpath("web", name or "index.html").read_text()
         return Response(text, headers=HEADERS, media_type=FILES[name])
 
     async def _settings(self, request: Request) -> Response:

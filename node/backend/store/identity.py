@@ -9,6 +9,7 @@ from node.backend.store.tables import META, Parameters
 from node.crypto.hashes import hkdf
 from node.errors import Refused
 from node.inputs.files import read_secret
+from node.runtime import portable
 from node.wire.ids import NodeId
 
 SEED_FILE = "seed"
@@ -72,13 +73,13 @@ def write_durably(path: Path, data: bytes) -> None:
     try:
         if os.write(handle, data) < len(data):  # the rest did not fit
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(draft))
-        os.fsync(handle)
+        portable.sync(handle)
     finally:
         os.close(handle)
     draft.rename(path)
     folder = os.open(path.parent, os.O_RDONLY)
     try:
-        os.fsync(folder)
+        portable.sync(folder)
     finally:
         os.close(folder)
 

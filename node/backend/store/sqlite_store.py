@@ -19,9 +19,9 @@ from node.backend.store.store import (
 )
 from node.backend.store.tables import META, Parameters
 from node.errors import Ended, Refused
+from node.runtime import portable
 
 DATABASE = "lnnode.sqlite"  # in the data_dir
-LOCKS = Path("/proc/locks")
 LOCK_TIMEOUT_S = 1.0  # a backend that is just ending lets go sooner; another one never does
 WHERE_TO_WRITE = "The backend writes the copy: under its systemd unit, use /var/backups/lnnode or /tmp"
 BACKUP_PAGES = 256  # a megabyte at a time: a commit waits for one such step, about a millisecond
@@ -82,6 +82,7 @@ class SqliteStore(Store):
         run = self._db.execute
         run("PRAGMA journal_mode=WAL")
         run("PRAGMA synchronous=FULL")  # WAL with FULL syncs at every commit; never traded for speed
+        run("PRAGMA fullfsync=ON")  # F_FULLFSYNC on macOS, whose fsync stops at the drive's cache
         run("PRAGMA wal_autocheckpoint=4000")  # 16 MB: checkpoints cost two more syncs each
 
     def commit(self, statements: Statements) -> None:
@@ -176,7 +177,7 @@ def sync(path: Path) -> None:
     """Have a file, or the names in a directory, on the disk."""
     handle = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(handle)
+        portable.sync(handle)
     finally:
         os.close(handle)
 
@@ -202,16 +203,8 @@ def _refusal(path: Path, error: sqlite3.DatabaseError) -> Refused:
 
 
 def _holder(path: Path) -> str:
-    """Who locked the file, where the kernel says so (Linux: proc(5), locks). A look at it through a handle of our own
-    would, in the process that holds the lock, release it.
-    """
-    try:
-        number = str(path.stat().st_ino)
-        lines = [line.split() for line in LOCKS.read_text().splitlines()]
-    except OSError:
-        return ""
-    pids = [line[4] for line in lines if len(line) > 5 and line[5].rpartition(":")[2] == number]
-    return f" (process {pids[0]})" if pids else ""
+    pid = portable.lock_holder(path)
+    return f" (process {pid})" if pid else ""
 
 
 def _full(path: Path) -> str:

@@ -6,6 +6,9 @@ import sys
 from pathlib import Path
 
 import pytest
+import typer.main
+
+from lnsim.commands import cli
 
 STOPPED = "lnsim: stopped before the first payment\n"
 RUN = "import sys; from lnsim.commands.entry import main; sys.argv[0] = 'lnsim'; main()"
@@ -33,9 +36,23 @@ def test_ctrl_c_while_it_loads(arguments: list[str], told: str, tmp_path: Path) 
 def test_no_command_waits_for_the_modules_of_a_whole_node() -> None:
     """They are half of all the work that a command is: `lnsim demo kill` should kill now."""
     lnsim = subprocess.run(
-        [sys.executable, "-c", "import sys, lnsim.commands.cli; print(*sys.modules)"],
+        [sys.executable, "-c", "import sys; from lnsim.commands.cli import app; print(*sys.modules)"],
         capture_output=True,
         text=True,
         check=True,
     )
     assert not {"node.backend.backend", "lnsim.commands.world_run", "scipy"} & set(lnsim.stdout.split())
+
+
+def test_help_needs_no_extra_and_loads_no_command() -> None:
+    absent = ["pbk", "plotly", "psutil", "multiprocess", "numpy", "aiohttp", "lnsim.scenario"]
+    code = f"import sys; sys.modules.update(dict.fromkeys({absent})); {RUN}"
+    done = subprocess.run([sys.executable, "-c", code, "--help"], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert all(f" {name} " in done.stdout for name in cli.COMMANDS)
+
+
+def test_each_summary_is_the_commands_own() -> None:
+    commands = typer.main.get_command(cli.app).commands
+    own = {name: " ".join(commands[name].help.split("\n\n")[0].split()) for name in cli.COMMANDS}
+    assert {name: command.summary for name, command in cli.COMMANDS.items()} == own

@@ -1,0 +1,131 @@
+"""Installing lnsim harms no project, and the simulator runs without Linux's own system calls."""
+
+import os
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import psutil
+import pytest
+
+ROOT = Path(__file__).parents[2]
+BIN = Path(sys.executable).parent
+PYTEST = ("-m", "pytest", "-q", "-p", "lnsim.pytest_plugin", "-p", "no:cacheprovider")
+APPLICATION = """
+import node
+from lnsim.client import Client
+
+def test_paying(lnsim_cluster):
+    shop = Client.from_config(lnsim_cluster.config)
+    assert lnsim_cluster.peers[0].pay(shop.invoice(5_000, node.NAME).bolt11).settled
+    assert [each.description for each in shop.invoices()] == ["mine"]
+"""
+WITHOUT_LINUX = """
+import ctypes, os, pathlib, socket, time
+del os.pidfd_open, os.fdatasync, socket.SO_PEERCRED, time.CLOCK_BOOTTIME
+symbol, opened = ctypes.CDLL.__getitem__, pathlib.Path.open
+def without_prctl(library, name):
+    return symbol(library, "absent" if name in ("prctl", "unshare", "setns") else name)
+def without_proc(path, *arguments, **options):
+    return opened(pathlib.Path("/absent") if path.parts[:2] == ("/", "proc") else path, *arguments, **options)
+ctypes.CDLL.__getitem__, pathlib.Path.open = without_prctl, without_proc
+"""
+
+
+def environment(*path):
+    own = {"PYTEST_ADDOPTS": "", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    return os.environ | own | {"PYTHONPATH": os.pathsep.join(map(str, (*path, ROOT)))}
+
+
+def python(directory, *arguments):
+    done = subprocess.run(
+        [sys.executable, *map(str, arguments)],
+        cwd=directory,
+        env=environment(directory),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_pytest_passes_in_a_project_with_its_own_node_module(tmp_path):
+    (tmp_path / "node.py").write_text("NAME = 'mine'\n")
+    (tmp_path / "test_mine.py").write_text("import node\ndef test_it():\n    assert node.NAME == 'mine'\n")
+    assert "1 passed" in python(tmp_path, *PYTEST)
+
+
+@pytest.mark.parametrize("imports", ["node.errors, lnsim.client", "lnsim.client, node.errors"])
+def test_the_client_works_beside_another_node_package(imports, tmp_path):
+    (tmp_path / "node").mkdir()
+    (tmp_path / "node" / "__init__.py").touch()
+    (tmp_path / "node" / "errors.py").write_text("NAME = 'mine'\n")
+    (tmp_path / "backend.yaml").write_text(f"data_dir: {tmp_path}\nbitcoind: {{cookie_file: cookie}}\n")
+    code = f"""import {imports}
+try:
+    lnsim.client.Client.from_config("backend.yaml").getinfo()
+except lnsim.client.Unreachable as error:
+    print(node.errors.NAME, isinstance(error, lnsim.Refused))
+"""
+    assert python(tmp_path, "-c", code) == "mine True\n"
+
+
+@pytest.mark.e2e
+def test_the_fixture_works_beside_another_node_module_and_without_linux(tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(WITHOUT_LINUX)
+    (tmp_path / "node.py").write_text("NAME = 'mine'\n")
+    (tmp_path / "test_mine.py").write_text(APPLICATION)
+    assert "1 passed" in python(tmp_path, *PYTEST)
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize(
+    "arguments", [("demo", "--for", "4s", "--kill", "frontend@1s"), ("run", "smoke", "--set", "duration_s=3")]
+)
+def test_a_command_works_without_linux(arguments, tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(WITHOUT_LINUX)
+    assert "settled" in python(tmp_path, BIN / "lnsim", *arguments)
+
+
+@pytest.mark.e2e
+def test_without_prctl_the_processes_still_end_with_a_killed_parent(tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(WITHOUT_LINUX)
+    code = "from lnsim.testing import Cluster\nwith Cluster(peers=1, frontends=0): print(flush=True); input()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", code], env=environment(tmp_path), **pipes) as parent:
+        assert parent.stdout.readline() == b"\n"
+        children = psutil.Process(parent.pid).children()
+        parent.kill()
+    assert len(children) == 3
+
+    def is_gone(process):
+        try:
+            return process.status() == psutil.STATUS_ZOMBIE
+        except psutil.NoSuchProcess:
+            return True
+
+    deadline_s = time.monotonic() + 30
+    while left := [each for each in children if not is_gone(each)]:
+        assert time.monotonic() < deadline_s, left
+        psutil.wait_procs(left, timeout=0.2)
+
+
+@pytest.mark.parametrize("has_uv", [True, False])
+def test_make_gets_a_supported_python_from_uv_or_says_how(has_uv, tmp_path):
+    """Stand-ins for a machine with Python 3.14 alone: the real uv would download."""
+    programs = {"python3": "exit 1"}
+    if has_uv:
+        programs["uv"] = f'echo "$*" >>calls; [ "$2" = install ] || echo {sys.executable}'
+    for name, script in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    make = [shutil.which("make"), "-f", ROOT / "Makefile", *["-n"] * has_uv, ".venv/pyvenv.cfg"]
+    done = subprocess.run(make, cwd=tmp_path, env={"PATH": str(tmp_path)}, capture_output=True, check=False)
+    if has_uv:
+        assert f"{sys.executable} -m venv .venv" in done.stdout.decode()
+        assert (tmp_path / "calls").read_text().splitlines()[0] == "python install 3.13"
+    else:
+        assert b"install uv" in done.stderr.splitlines()[0]
