@@ -1,4 +1,4 @@
-"""Coin selection for withdrawals and funding transactions. Fee bumps of closes have their own: `channel.onchain.fee_inputs`."""
+"""Coin selection for withdrawals and funding transactions. Fee bumps of closes have their own: `wallet.planner`."""
 
 from collections.abc import Iterator, Sequence
 
@@ -9,7 +9,14 @@ from node.bitcoin.fees import DUST_P2WPKH_SAT
 from node.bitcoin.scripts import is_witness_program
 from node.bitcoin.transaction import Output
 from node.channel.onchain.claim_fees import INCREMENT_PER_KW, fee_sat
-from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, MIN_SPLIT_SAT, P2WPKH_INPUT_WEIGHT, Utxo
+from node.channel.onchain.fee_inputs import (
+    CHANGE_WEIGHT,
+    MIN_SPLIT_SAT,
+    P2WPKH_INPUT_WEIGHT,
+    Utxo,
+    ancestors_lack_sat,
+    net_sat,
+)
 from node.errors import Refused
 
 BARE_WEIGHT = 34  # version, locktime and the segwit marker
@@ -43,7 +50,7 @@ def reserve_utxos(reserve_sat: int) -> int:
 
 def is_economical(utxo: Utxo, feerate_per_kw: int) -> bool:
     """Whether it is worth more than spending it costs."""
-    return _value_sat(utxo, feerate_per_kw) > 0
+    return net_sat(utxo, feerate_per_kw) > 0
 
 
 def dust_limit_sat(script: bytes) -> int:
@@ -95,10 +102,10 @@ def _gather(order: Order, pool: Sequence[Utxo]) -> tuple[Utxo, ...] | None:
         if not left:
             return None
         while lacking_sat > 0 and left:  # by an estimate, which the loop around it corrects
-            is_last = _value_sat(left[-1], rate) >= lacking_sat
-            at = next(n for n, u in enumerate(left) if _value_sat(u, rate) >= lacking_sat) if is_last else -1
+            is_last = net_sat(left[-1], rate) >= lacking_sat
+            at = next(n for n, u in enumerate(left) if net_sat(u, rate) >= lacking_sat) if is_last else -1
             inputs.append(left.pop(at))
-            lacking_sat -= _value_sat(inputs[-1], rate)
+            lacking_sat -= net_sat(inputs[-1], rate)
         if not inputs:
             inputs.append(left.pop(0))
     return tuple(inputs)
@@ -120,7 +127,9 @@ def _split(order: Order, inputs: tuple[Utxo, ...], left: Sequence[Utxo]) -> Plan
         paid_sat = _fee_sat(order, inputs, count)
         change_sat = over_sat if order.less_fee else over_sat - paid_sat
         is_ample = change_sat >= count * MIN_SPLIT_SAT and left_sat + change_sat >= order.reserve_sat
-        if is_ample or (count == 1 and change_sat >= _least_change_sat(order)):
+        # change that the anchor reserve needs is kept, whatever spending it would cost at this feerate
+        least_sat = DUST_P2WPKH_SAT if left_sat < order.reserve_sat else _least_change_sat(order)
+        if is_ample or (count == 1 and change_sat >= least_sat):
             parts = (*[MIN_SPLIT_SAT] * (count - 1), change_sat - MIN_SPLIT_SAT * (count - 1))
             return Plan(inputs, _less(order, paid_sat), parts, paid_sat)
     paid_sat = max(over_sat, _fee_sat(order, inputs, 0))
@@ -160,21 +169,10 @@ def _least_change_sat(order: Order) -> int:
     return max(DUST_P2WPKH_SAT, fee_sat(order.feerate_per_kw, P2WPKH_INPUT_WEIGHT))
 
 
-def _value_sat(utxo: Utxo, feerate_per_kw: int) -> int:
-    """Less the fee for its input, and for ancestors that pay too little."""
-    return utxo.sat - fee_sat(feerate_per_kw, utxo.weight) - _ancestors_lack_sat(utxo, feerate_per_kw)
-
-
-def _ancestors_lack_sat(utxo: Utxo, feerate_per_kw: int) -> int:
-    return utxo.ancestor_weight and max(
-        0, fee_sat(feerate_per_kw, utxo.ancestor_weight) - utxo.ancestor_fee_sat
-    )
-
-
 def _fee_sat(order: Order, inputs: Sequence[Utxo], change_outputs: int) -> int:
     rate, weight = order.feerate_per_kw, _weight(inputs, order.outputs, change_outputs)
     parents = {each.outpoint[0]: each for each in inputs if each.ancestor_weight}.values()
-    wanted_sat = fee_sat(rate, weight) + sum(_ancestors_lack_sat(each, rate) for each in parents)
+    wanted_sat = fee_sat(rate, weight) + sum(ancestors_lack_sat(each, rate) for each in parents)
     return max(
         wanted_sat, order.replaced_fee_sat and order.replaced_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
     )

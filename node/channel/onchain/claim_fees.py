@@ -4,6 +4,7 @@ The curve is a function of the deadline alone, so that a restart or another lead
 a late first bid from jumping to its end.
 """
 
+from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 
 from node.channel.deadlines import CONFIRMATION_BLOCKS
@@ -24,6 +25,8 @@ FIRST_BID_FACTOR = (
     5  # times the estimate for the next block: the most that is bid before a block has passed us over
 )
 STEP_FACTOR = 4  # ... and the most that a bid grows with each block that does
+LAST_BLOCKS = 6  # before a deadline: from here on `LAST_BUDGET_PERCENT` holds
+MAX_TOGETHER = 50  # outputs of one transaction: more save nothing, and signing them all holds up others
 BARE_WEIGHT = 42  # a transaction without inputs and outputs
 SIGNATURE_BYTES = 72  # at most, with a low S and its sighash flag
 
@@ -40,17 +43,27 @@ def feerate_per_kw(claim: Claim, weight: int, height: int, estimates: Mapping[in
     end = most_per_kw(claim, weight, height)
     if end < start:  # the estimate may be wrong, and a bid that no block takes costs nothing
         return end if end >= MIN_FEERATE_PER_KW else None
-    # each block raises it by the same factor: halfway it asks for the geometric mean, not for half of everything
-    return int(start * (end / start) ** ((URGENT_BLOCKS - left) / URGENT_BLOCKS))
+    return curve_per_kw(start, end, left)
+
+
+def curve_per_kw(start: int, end: int, left_blocks: int) -> int:
+    """Each block raises it by the same factor: halfway it asks for the geometric mean, not for half of everything."""
+    if left_blocks >= URGENT_BLOCKS or not 0 < start < end:
+        return start
+    return int(start * (end / start) ** ((URGENT_BLOCKS - max(0, left_blocks)) / URGENT_BLOCKS))
 
 
 def market_per_kw(claim: Claim, height: int, estimates: Mapping[int, int]) -> int:
     """The estimate for half of the time that is left."""
-    if claim.deadline_height is not None:
-        return min(estimates[_target(max(0, claim.deadline_height - height) // 2)], MAX_FEERATE_PER_KW)
-    if claim.htlc_id is not None:
-        return min(estimates[PATIENT_TARGET_BLOCKS], MAX_FEERATE_PER_KW)
-    return calm_feerate_per_kw(estimates)
+    if claim.deadline_height is None and claim.htlc_id is None:
+        return calm_feerate_per_kw(estimates)
+    return htlc_market_per_kw(claim.deadline_height, height, estimates)
+
+
+def htlc_market_per_kw(deadline: int | None, height: int, estimates: Mapping[int, int]) -> int:
+    """For an output that the peer can spend too."""
+    target = PATIENT_TARGET_BLOCKS if deadline is None else _target((deadline - height) // 2)
+    return min(estimates[target], MAX_FEERATE_PER_KW)
 
 
 def paced(wanted: int, next_block_per_kw: int, last_per_kw: int, *, is_next_block: bool) -> int:
@@ -74,7 +87,7 @@ def calm_feerate_per_kw(estimates: Mapping[int, int]) -> int:
 
 def most_per_kw(claim: Claim, weight: int, height: int) -> int:
     """What is bid at most at this height, whoever bids against us: who has us pay all to miners may be one."""
-    is_last = claim.deadline_height is not None and claim.deadline_height - height <= TARGETS[1]
+    is_last = claim.deadline_height is not None and claim.deadline_height - height <= LAST_BLOCKS
     percent = LAST_BUDGET_PERCENT if is_last else BUDGET_PERCENT
     return min(claim.sat * percent * 10 // weight, MAX_FEERATE_PER_KW)
 
@@ -109,7 +122,7 @@ def push_feerate_per_kw(
 
 def _target(blocks: int) -> int:
     """The longest that is not longer."""
-    return max((each for each in TARGETS if each <= blocks), default=TARGETS[0])
+    return TARGETS[max(0, bisect_right(TARGETS, blocks) - 1)]
 
 
 def affords(claim: Claim, weight: int, feerate: int) -> bool:

@@ -4,6 +4,7 @@ Where the wallet cannot reach the target feerate, the result is the highest feer
 """
 
 from collections.abc import Sequence
+from operator import attrgetter
 
 from msgspec import Struct
 
@@ -47,6 +48,9 @@ class Need(Struct, frozen=True, kw_only=True):
     max_fee_sat: int  # from the wallet
     paid_sat: int = 0  # by others towards the fee: the commitment's own fee, and the anchor
     replaced_fee_sat: int = 0  # of the transactions that it replaces: RBF asks for more, whatever the feerate
+    replaced_per_kw: int = 0  # ... and for more than the feerate of each, without its ancestors
+    parent_weight: int = 0  # of `weight`: the commitment's, which is not replaced
+    own_sat: int = 0  # of `paid_sat`: the anchor, which counts as the child's fee
     needs_change: bool = False  # it has no other output
     change_outputs: int = 1  # more split a large UTXO, so that the next transactions have one each
     unconfirmed: tuple[Utxo, ...] = ()  # that it spends already: the funding output of a zero-conf channel
@@ -57,6 +61,7 @@ class Selection(Struct, frozen=True):
     change_sat: tuple[int, ...]
     weight: int  # with inputs and change
     feerate_per_kw: int  # that is reached, unconfirmed ancestors included
+    ancestor_weight: int = 0  # of those that it pays for
 
     @property
     def fee_sat(self) -> int:
@@ -69,48 +74,98 @@ def is_usable(script: bytes) -> bool:
     return (len(script), script[:2]) in _INPUT_WEIGHTS
 
 
+def ancestors_lack_sat(utxo: Utxo, feerate_per_kw: int) -> int:
+    """What a spend has to pay for its unconfirmed ancestors."""
+    return utxo.ancestor_weight and max(
+        0, fee_sat(feerate_per_kw, utxo.ancestor_weight) - utxo.ancestor_fee_sat
+    )
+
+
+def net_sat(utxo: Utxo, feerate_per_kw: int) -> int:
+    """Its amount, less the fee for its input and for ancestors that pay too little."""
+    return utxo.sat - fee_sat(feerate_per_kw, utxo.weight) - ancestors_lack_sat(utxo, feerate_per_kw)
+
+
 def select(need: Need, kept: Sequence[Utxo], free: Sequence[Utxo]) -> Selection | None:
     """`kept` are spent in any case: the transaction that is replaced has them. None where the wallet adds nothing.
 
-    Confirmed UTXOs come first. Of those the smallest that suffices, which leaves the large ones to others.
+    Confirmed UTXOs come first. Of those the smallest that suffices, which leaves the large ones to others. Of
+    unconfirmed ones, that whose ancestors cost least.
     """
-    best = _with(need, tuple(kept))
-    confirmed = sorted((each for each in free if not each.ancestor_weight), key=lambda each: each.sat)
-    if _suffices(need, best):
-        return best
+    start = _with(need, tuple(kept)) if kept else None
+    if not free or _suffices(need, start):
+        return start
+    confirmed = sorted((each for each in free if not each.ancestor_weight), key=attrgetter("sat"))
     for utxo in confirmed:
         if _suffices(need, found := _with(need, (*kept, utxo))):
             return found
-    unconfirmed = sorted((each for each in free if each.ancestor_weight), key=lambda each: -each.sat)
-    inputs = tuple(kept)
-    for utxo in (*confirmed[::-1][:MAX_INPUTS], *unconfirmed):
+    best, rate = _gather(need, start, tuple(kept), confirmed[::-1][:MAX_INPUTS]), need.feerate_per_kw
+    if len(confirmed) == len(free) or (best and best.feerate_per_kw >= rate and _suffices(need, best)):
+        return best
+    unconfirmed = [each for each in free if each.ancestor_weight]
+    for utxo in sorted(unconfirmed, key=lambda each: (ancestors_lack_sat(each, rate), -each.sat)):
+        if _suffices(need, found := _with(need, (*kept, utxo))):
+            return better(need, best, found)
+    unconfirmed.sort(key=lambda each: -net_sat(each, rate))
+    return _gather(need, best, best.inputs if best else tuple(kept), unconfirmed)
+
+
+def _gather(
+    need: Need, best: Selection | None, inputs: tuple[Utxo, ...], more: Sequence[Utxo]
+) -> Selection | None:
+    for utxo in more:
         if len(inputs) >= MAX_INPUTS or _suffices(need, best):
             break
         found = _with(need, (*inputs, utxo))
-        if found is not None and (best is None or found.feerate_per_kw > best.feerate_per_kw):
+        if found is not None and better(need, best, found) is found:
             best, inputs = found, found.inputs
     return best
+
+
+def better(need: Need, first: Selection | None, second: Selection | None) -> Selection | None:
+    """The one that is nearer to what RBF asks for, then to the target feerate; of two that reach both, the cheaper."""
+    if first is None or second is None:
+        return first or second
+
+    def rank(each: Selection) -> tuple[int, int, int]:
+        lacking_sat = max(0, replacement_sat(need, each.weight) - each.fee_sat)
+        return -lacking_sat, min(each.feerate_per_kw, need.feerate_per_kw), -each.fee_sat
+
+    return max(first, second, key=rank)
 
 
 def _suffices(need: Need, found: Selection | None) -> bool:
     """Whether more inputs would gain nothing."""
     if found is None:
         return False
-    is_fast = found.feerate_per_kw >= need.feerate_per_kw
-    return found.fee_sat >= need.max_fee_sat or (is_fast and found.fee_sat >= _to_replace(need, found.weight))
+    paid_sat, is_fast = found.fee_sat, found.feerate_per_kw >= need.feerate_per_kw
+    return paid_sat >= need.max_fee_sat or (is_fast and paid_sat >= replacement_sat(need, found.weight))
 
 
-def _to_replace(need: Need, weight: int) -> int:
-    return need.replaced_fee_sat and need.replaced_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
+def replacement_sat(need: Need, weight: int) -> int:
+    """The least from the wallet that RBF accepts."""
+    if not need.replaced_fee_sat:
+        return 0
+    weight -= need.parent_weight
+    by_fee_sat = need.replaced_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
+    # mempools round to virtual bytes, and the old signatures may have been shorter
+    return max(by_fee_sat, fee_sat(need.replaced_per_kw + 1, weight + 4)) - need.own_sat
 
 
 def _with(need: Need, inputs: tuple[Utxo, ...]) -> Selection | None:
     """The best that these inputs can do."""
-    total_sat = sum(each.sat for each in inputs)
-    bare_weight = need.weight + sum(each.weight for each in inputs)
-    for outputs in range(min(need.change_outputs, MAX_CHANGE_OUTPUTS), 0, -1):
+    total_sat, bare_weight = 0, need.weight
+    for each in inputs:
+        total_sat += each.sat
+        bare_weight += each.weight
+    ancestor_weight, ancestor_fee_sat = _slow_ancestors(need, inputs)
+    most = max(1, min(need.change_outputs, MAX_CHANGE_OUTPUTS, total_sat // MIN_SPLIT_SAT))
+    for outputs in range(most, 0, -1):
         weight = bare_weight + outputs * CHANGE_WEIGHT
-        wanted_sat = _fee_for(need, inputs, weight)
+        lacking_sat = (
+            fee_sat(need.feerate_per_kw, weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
+        )
+        wanted_sat = max(lacking_sat, replacement_sat(need, weight))
         left_sat = total_sat - min(wanted_sat, need.max_fee_sat)
         # the change is split only where that does not cost feerate
         if outputs == 1 or (wanted_sat <= need.max_fee_sat and left_sat >= outputs * MIN_SPLIT_SAT):
@@ -118,32 +173,23 @@ def _with(need: Need, inputs: tuple[Utxo, ...]) -> Selection | None:
     if left_sat >= DUST_P2WPKH_SAT:
         part_sat = left_sat // outputs
         change: tuple[int, ...] = (*[part_sat] * (outputs - 1), left_sat - part_sat * (outputs - 1))
-    elif need.needs_change:
+    elif need.needs_change or total_sat > need.max_fee_sat:
         change = (DUST_P2WPKH_SAT,)
     else:
         change, weight = (), bare_weight
     paid_sat = total_sat - sum(change)
-    if not inputs or paid_sat < 0:
+    if paid_sat < 0:
         return None
-    return Selection(inputs, change, weight, _feerate(need, inputs, weight, paid_sat))
+    paid_sat += need.paid_sat
+    package_per_kw = (paid_sat + ancestor_fee_sat) * 1_000 // (weight + ancestor_weight)
+    return Selection(inputs, change, weight, min(paid_sat * 1_000 // weight, package_per_kw), ancestor_weight)
 
 
 def _slow_ancestors(need: Need, inputs: Sequence[Utxo]) -> tuple[int, int]:
     """Weight and fee of the unconfirmed ancestors that a miner has to take too, and that pay less than the target."""
-    parents = {each.outpoint[0]: each for each in (*need.unconfirmed, *inputs)}.values()
-    slow = [u for u in parents if u.ancestor_fee_sat < fee_sat(need.feerate_per_kw, u.ancestor_weight)]
-    return sum(each.ancestor_weight for each in slow), sum(each.ancestor_fee_sat for each in slow)
-
-
-def _fee_for(need: Need, inputs: Sequence[Utxo], weight: int) -> int:
-    ancestor_weight, ancestor_fee_sat = _slow_ancestors(need, inputs)
-    lacking_sat = fee_sat(need.feerate_per_kw, weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
-    return max(lacking_sat, _to_replace(need, weight))
-
-
-def _feerate(need: Need, inputs: Sequence[Utxo], weight: int, wallet_sat: int) -> int:
-    ancestor_weight, ancestor_fee_sat = _slow_ancestors(need, inputs)
-    paid_sat = wallet_sat + need.paid_sat
-    return min(
-        paid_sat * 1_000 // weight, (paid_sat + ancestor_fee_sat) * 1_000 // (weight + ancestor_weight)
-    )
+    weight = paid_sat = 0
+    for each in {u.outpoint[0]: u for u in (*need.unconfirmed, *inputs) if u.ancestor_weight}.values():
+        if ancestors_lack_sat(each, need.feerate_per_kw):
+            weight += each.ancestor_weight
+            paid_sat += each.ancestor_fee_sat
+    return weight, paid_sat

@@ -12,6 +12,7 @@ from node.backend.chain.wallet.health import WalletHealth
 from node.bitcoin.fees import script_dust_sat
 from node.bitcoin.transaction import Input, Output, Transaction, weight
 from node.channel.onchain.claim_fees import (
+    MAX_TOGETHER,
     affords,
     calm_feerate_per_kw,
     fee_sat,
@@ -25,7 +26,6 @@ from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.runtime import logs
 
 VERSION = 2  # BIP 68: relative locks count
-MAX_TOGETHER = 50  # outputs of one transaction: more save nothing, and signing them all holds up others
 TOO_EXPENSIVE = "not worth its fee now"
 
 log = logs.get("claim")

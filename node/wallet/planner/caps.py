@@ -1,0 +1,71 @@
+"""The most that a fee bump may cost (docs/operate/force-closes.md). The planner keeps to it, and the broadcast checks."""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from node.bitcoin.fees import DUST_P2WPKH_SAT
+from node.channel.onchain.claim_fees import (
+    BUDGET_PERCENT,
+    INCREMENT_PER_KW,
+    LAST_BLOCKS,
+    LAST_BUDGET_PERCENT,
+    MAX_FEERATE_PER_KW,
+    TARGETS,
+    fee_sat,
+    paced,
+)
+from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, Utxo
+from node.errors import Refused
+from node.wallet.planner.model import Bump, Commitment, Htlc, Request
+
+# Where only our balance waits, CPFP saves time and nothing else:
+CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT = 5, 10_000
+
+
+def commitment_cap_sat(commitment: Commitment) -> int:
+    """Zero after a loss of data: only the peer knows what is at stake."""
+    calm_sat = min(commitment.balance_sat * CALM_BUDGET_PERCENT // 100, MAX_CALM_FEE_SAT)
+    return max(calm_sat, sum(each.sat for each in commitment.stakes) * BUDGET_PERCENT // 100)
+
+
+def htlcs_cap_sat(htlcs: Iterable[Htlc], height: int) -> int:
+    total = 0
+    for each in htlcs:
+        is_last = each.deadline_height is not None and each.deadline_height - height <= LAST_BLOCKS
+        total += each.sat * (LAST_BUDGET_PERCENT if is_last or each.wished_per_kw else BUDGET_PERCENT)
+    return total // 100
+
+
+def ceiling_per_kw(requests: Iterable[Request], estimates: Mapping[int, int]) -> int:
+    """Of the package: a bid starts near the estimate, and grows only as blocks leave it out."""
+    last = max(requests, key=lambda each: each.last_per_kw)
+    return paced(
+        MAX_FEERATE_PER_KW, estimates[TARGETS[0]], last.last_per_kw, is_next_block=last.is_passed_over
+    )
+
+
+def check(
+    bump: Bump, inputs: Sequence[Utxo], change_sat: int, height: int, estimates: Mapping[int, int]
+) -> None:
+    """Raises Refused where a transaction with these wallet inputs and this much change costs more than a cap.
+
+    What it pays for its commitment and for unconfirmed ancestors counts towards its own caps.
+    """
+    paid_sat, weight = sum(each.sat for each in inputs) - change_sat, bump.selection.weight
+    weight += 0 if change_sat else CHANGE_WEIGHT  # a rest below its fee and the dust limit goes to the miner
+    commitment, wished = bump.commitment, max(each.wished_per_kw for each in bump.requests)
+    unconfirmed = [*inputs, commitment.funding] if commitment and commitment.funding else inputs
+    package_weight = weight + sum({each.outpoint[0]: each.ancestor_weight for each in unconfirmed}.values())
+    rbf_sat = 0
+    if bump.replaces:
+        rates = (each.fee_sat * 1_000 // each.weight for each in bump.replaces if each.weight)
+        evicted_sat = sum(each.descendant_fee_sat for each in bump.replaces)
+        rbf_sat = max(evicted_sat, fee_sat(max(rates, default=0), weight)) + fee_sat(INCREMENT_PER_KW, weight)
+    rate = max(wished, ceiling_per_kw(bump.requests, estimates))
+    cap_sat = max(fee_sat(rate, package_weight), rbf_sat) + DUST_P2WPKH_SAT
+    if commitment is None:
+        cap_sat = min(cap_sat, htlcs_cap_sat(bump.htlcs, height))
+    else:
+        wished_sat = wished and max(fee_sat(wished, package_weight), rbf_sat) + DUST_P2WPKH_SAT
+        cap_sat = min(cap_sat, max(commitment_cap_sat(commitment), wished_sat))
+    if paid_sat > cap_sat:
+        raise Refused(f"a fee bump of {paid_sat} sat is above its cap of {cap_sat} sat, and is not broadcast")

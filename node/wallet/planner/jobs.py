@@ -1,0 +1,218 @@
+"""Requests grouped into transactions, each with its cost and its rank."""
+
+from collections.abc import Hashable, Iterator, Sequence
+from operator import attrgetter
+
+from msgspec import Struct
+
+from node.channel.onchain.claim_fees import (
+    BARE_WEIGHT,
+    BUDGET_PERCENT,
+    LAST_BUDGET_PERCENT,
+    MAX_FEERATE_PER_KW,
+    MAX_TOGETHER,
+    URGENT_BLOCKS,
+    curve_per_kw,
+    fee_sat,
+    htlc_market_per_kw,
+    push_feerate_per_kw,
+    push_market_per_kw,
+)
+from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.wallet.planner import caps
+from node.wallet.planner.model import (
+    ANCHOR_SAT,
+    CHILD_WEIGHT,
+    HTLC_TX_WEIGHT,
+    HTLC_WEIGHT,
+    WALLET_WEIGHT,
+    Commitment,
+    Htlc,
+    Obstacle,
+    Plan,
+    Request,
+    Situation,
+)
+
+MAX_VALUE_RATIO = 8  # within a batch: small HTLCs neither pay a large one's feerate nor hold it down
+NEAR_BLOCKS = 144  # a later deadline leaves time for a deposit, and ranks below all nearer ones
+
+
+class Job(Struct, kw_only=True):
+    """One transaction. Without a `request` it cannot be broadcast yet, and the wallet saves for it."""
+
+    request: Request | None = None  # the commitment, or the largest HTLC
+    htlcs: tuple[Htlc, ...] = ()  # the largest first
+    value_sat: int
+    deadline_height: int | None
+    weight: int  # with one UTXO and change, and a child's with its commitment
+    paid_sat: int = 0  # by the commitment and its anchor
+    cap_sat: int
+    wished_per_kw: int = 0
+    goal_per_kw: int  # the estimate, or the operator's feerate, as far as the cap allows
+    need_sat: int  # from the wallet to reach that
+    least_sat: int = 0  # ... for its largest HTLC alone
+    later_weight: int = 0  # of the HTLC transaction that has to follow a child; its fee is in `need_sat`
+    value_per_fee: float
+    after: "Job | None" = None  # useless unless that is paid for
+    granted_sat: int = 0
+
+    @property
+    def later_sat(self) -> int:
+        return fee_sat(self.goal_per_kw, self.later_weight)
+
+
+def jobs_of(situation: Situation, plan: Plan) -> tuple[list[Job], list[Job]]:
+    """Those with a deadline and those without, each in the order in which they get the wallet."""
+    found = [job for each in situation.commitments for job in _of_commitment(each, situation)]
+    found += [of_htlcs(each, situation) for each in _batches(situation, plan)]
+    found.sort(key=attrgetter("value_per_fee"), reverse=True)
+    near, far, calm = list[Job](), list[Job](), list[Job]()
+    for job in found:
+        if job.deadline_height is None:
+            calm.append(job)
+        else:
+            (near if job.deadline_height - situation.height <= NEAR_BLOCKS else far).append(job)
+    return near + far, calm
+
+
+def wanted_per_kw(job: Job, situation: Situation, ancestor_weight: int = 0) -> int:
+    """The goal, and more as the deadline nears. The rise spends the cap, so slow ancestors flatten it."""
+    request, height, estimates = job.request, situation.height, situation.estimates
+    assert request is not None, "only what can be broadcast has a feerate"
+    deadline, weight = job.deadline_height, job.weight + ancestor_weight
+    if isinstance(request, Commitment):
+        rate = push_feerate_per_kw(job.value_sat, deadline, weight, height, estimates)
+    else:
+        most = min(job.cap_sat * 1_000 // weight, MAX_FEERATE_PER_KW)
+        rate = job.goal_per_kw if deadline is None else curve_per_kw(job.goal_per_kw, most, deadline - height)
+        if request.pending is None:  # whoever evicts a bid must not reset its feerate
+            rate = max(rate, min(most, request.last_per_kw))
+    if rate > job.goal_per_kw:
+        rate = min(rate, caps.ceiling_per_kw(job.htlcs or (request,), estimates))
+    return max(rate, job.goal_per_kw)
+
+
+def _of_commitment(commitment: Commitment, situation: Situation) -> Iterator[Job]:
+    """Its child with the claim of its largest HTLC, and then what is saved for the other HTLCs."""
+    deadline = min((each.deadline_height for each in commitment.stakes), default=None)
+    market = push_market_per_kw(deadline, situation.height, situation.estimates)
+    weight, paid_sat = commitment.weight + CHILD_WEIGHT, commitment.fee_sat + ANCHOR_SAT
+    wished, cap_sat = commitment.wished_per_kw, caps.commitment_cap_sat(commitment)
+    goal = max(wished, min(market, (cap_sat + paid_sat) * 1_000 // weight))
+    child_sat = 0 if commitment.feerate_per_kw >= goal else max(0, fee_sat(goal, weight) - paid_sat)
+    child_sat = max(child_sat, commitment.pending.fee_sat - ANCHOR_SAT if commitment.pending else 0)
+    value_sat, each_sat = sum(each.sat for each in commitment.stakes), fee_sat(market, HTLC_WEIGHT)
+    least_value_sat = each_sat * 100 // LAST_BUDGET_PERCENT
+    worth = sorted(
+        each.sat for each in commitment.stakes if each.sat > least_value_sat and commitment.is_ours
+    )
+    later_weight = HTLC_TX_WEIGHT if worth else 0
+    need_sat = child_sat + fee_sat(goal, later_weight)
+    others = worth[:-1]
+    value_per_fee = max(
+        (value_sat or commitment.balance_sat) / (1 + need_sat + len(others) * each_sat),
+        max(worth, default=0) / (1 + need_sat),
+    )
+    child = Job(
+        request=commitment,
+        value_sat=value_sat,
+        deadline_height=deadline,
+        weight=weight,
+        paid_sat=paid_sat,
+        cap_sat=cap_sat,
+        wished_per_kw=wished,
+        goal_per_kw=goal,
+        need_sat=need_sat,
+        least_sat=need_sat,
+        later_weight=later_weight,
+        value_per_fee=value_per_fee,
+    )
+    yield child
+    if others:
+        yield Job(
+            value_sat=sum(others),
+            deadline_height=deadline,
+            weight=len(others) * HTLC_WEIGHT,
+            cap_sat=sum(others) * BUDGET_PERCENT // 100,
+            goal_per_kw=market,
+            need_sat=len(others) * each_sat,
+            value_per_fee=min(value_per_fee, sum(others) / (len(others) * each_sat)),
+            after=child,
+        )
+
+
+def of_htlcs(htlcs: Sequence[Htlc], situation: Situation) -> Job:
+    first, height = htlcs[0], situation.height
+    value_sat, weight, wished, deadline = 0, BARE_WEIGHT + WALLET_WEIGHT, 0, None
+    for each in htlcs:
+        value_sat += each.sat
+        weight += each.weight
+        wished = max(wished, each.wished_per_kw)
+        if each.deadline_height is not None and (deadline is None or each.deadline_height < deadline):
+            deadline = each.deadline_height
+    cap_sat = caps.htlcs_cap_sat(htlcs, height)
+    goal = min(
+        max(wished, htlc_market_per_kw(deadline, height, situation.estimates)), cap_sat * 1_000 // weight
+    )
+    need_sat = fee_sat(goal, weight)
+    if first.pending is not None and not first.pending.is_rival:
+        need_sat = max(need_sat, min(cap_sat, first.pending.fee_sat))
+    return Job(
+        request=first if first.locktime <= height else None,
+        htlcs=tuple(htlcs),
+        value_sat=value_sat,
+        deadline_height=deadline,
+        weight=weight,
+        cap_sat=cap_sat,
+        wished_per_kw=wished,
+        goal_per_kw=goal,
+        need_sat=need_sat,
+        least_sat=fee_sat(goal, BARE_WEIGHT + first.weight + WALLET_WEIGHT),
+        value_per_fee=value_sat / (1 + need_sat),
+    )
+
+
+def _batches(situation: Situation, plan: Plan) -> list[list[Htlc]]:
+    """The peer signed one input and one output of each, so HTLCs with the same locktime can share a transaction."""
+    batches, last = list[list[Htlc]](), dict[Hashable, list[Htlc]]()
+    markets: dict[int | None, int] = {}
+    for htlc in sorted(situation.htlcs, key=attrgetter("sat"), reverse=True):
+        pending, deadline = htlc.pending, htlc.deadline_height
+        if pending is not None and not pending.is_rival:
+            batch = last.get(key := pending.txid)
+        else:
+            if deadline not in markets:
+                markets[deadline] = htlc_market_per_kw(deadline, situation.height, situation.estimates)
+            if not _is_worth_claiming(htlc, markets[deadline], situation.height):
+                plan.obstacles[htlc.outpoint] = Obstacle.TOO_EXPENSIVE
+                continue
+            batch = last.get(key := _kind(htlc, situation.height))  # type: ignore[assignment]  # any hashable
+            if batch and (len(batch) >= MAX_TOGETHER or htlc.sat * MAX_VALUE_RATIO < batch[0].sat):
+                batch = None
+        if batch is None:
+            batches.append(batch := [])
+            last[key] = batch
+        batch.append(htlc)
+    return batches
+
+
+def _is_worth_claiming(htlc: Htlc, market_per_kw: int, height: int) -> bool:
+    """Near the deadline the estimate may be wrong, and a bid that no block takes costs nothing."""
+    is_urgent = htlc.deadline_height is not None and htlc.deadline_height - height < URGENT_BLOCKS
+    weight = BARE_WEIGHT + htlc.weight + WALLET_WEIGHT
+    if market_per_kw * weight <= htlc.sat * BUDGET_PERCENT * 10:
+        return True
+    is_pressing = is_urgent or bool(htlc.wished_per_kw)
+    return is_pressing and fee_sat(MIN_FEERATE_PER_KW, weight) <= caps.htlcs_cap_sat((htlc,), height)
+
+
+def _kind(htlc: Htlc, height: int) -> Hashable:
+    """What may share a transaction. A peer can evict a batch by spending one input, so it meets only its own HTLCs there."""
+    if htlc.pending is not None:
+        return htlc.outpoint
+    # the first deadline sets the feerate of all, so only those of one order of magnitude go together
+    deadline = htlc.deadline_height
+    horizon = None if deadline is None else (max(0, deadline - height) // URGENT_BLOCKS).bit_length()
+    is_contested = htlc.locktime or horizon == 0
+    return htlc.locktime, horizon, htlc.outpoint[0] if is_contested else b"", htlc.is_blocked

@@ -1,0 +1,136 @@
+"""The planner's input and output."""
+
+from collections.abc import Mapping, Sequence
+from enum import Enum
+
+from msgspec import Struct
+
+from node.channel.onchain.claim_fees import BARE_WEIGHT
+from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, P2WPKH_INPUT_WEIGHT, Selection, Utxo
+
+Outpoint = tuple[bytes, int]
+
+ANCHOR_SAT, ANCHOR_INPUT_WEIGHT = 330, 279
+WALLET_WEIGHT = P2WPKH_INPUT_WEIGHT + CHANGE_WEIGHT  # one fee input, and change
+CHILD_WEIGHT = BARE_WEIGHT + ANCHOR_INPUT_WEIGHT + WALLET_WEIGHT
+HTLC_WEIGHT = 664  # that an HTLC-success adds to a transaction; an HTLC-timeout adds 40 less
+HTLC_TX_WEIGHT = BARE_WEIGHT + HTLC_WEIGHT + WALLET_WEIGHT
+
+
+class Coin(Struct, frozen=True):
+    """A UTXO of either wallet."""
+
+    utxo: Utxo
+    ancestors: int = 0  # in the mempool, with its own transaction
+    ancestor_txids: frozenset[bytes] = frozenset()  # of those: its own, and at least all fee bumps
+
+
+class Pending(Struct, frozen=True, kw_only=True):
+    """An unconfirmed transaction that a fee bump may have to replace."""
+
+    txid: bytes
+    inputs: tuple[Coin, ...] = ()  # the wallet's
+    fee_sat: int = 0
+    weight: int = 0  # 0: the mempool lacks it, or did not say
+    descendant_fee_sat: int = 0  # with its own
+    feerate_per_kw: int = 0  # of the package with its unconfirmed ancestors
+    is_rival: bool = False  # the peer's
+    is_doubted: bool = False  # by the word of a fallback bitcoind, which may have made it up
+
+
+class Request(Struct, frozen=True, kw_only=True):
+    """Something that needs a fee from the wallet."""
+
+    outpoint: Outpoint  # of our anchor, or of the HTLC
+    pending: Pending | None = None  # spends that in the mempool
+    wished_per_kw: int = 0  # the operator's `bump`
+    last_per_kw: int = 0  # the last bid, accepted or not
+    is_passed_over: bool = False  # a block has left that out
+    avoided: frozenset[bytes] = frozenset()  # txids: the mempool rejected it with an output of these
+    is_blocked: bool = False  # no bid can be broadcast now, whatever it spends
+
+
+class Stake(Struct, frozen=True):
+    """An HTLC with a deadline in an unconfirmed commitment. Never a dust HTLC, which has no output."""
+
+    sat: int
+    deadline_height: int
+
+
+class Commitment(Request, frozen=True, kw_only=True):
+    """An unconfirmed one with an anchor of ours."""
+
+    weight: int
+    fee_sat: int
+    is_ours: bool  # then each HTLC needs a fee from the wallet too
+    balance_sat: int  # ours, with the HTLCs that we offered
+    stakes: tuple[Stake, ...] = ()
+    funding: Utxo | None = None  # while the mempool has it: a miner has to take it too
+
+    @property
+    def feerate_per_kw(self) -> int:
+        """Without a child."""
+        alone = self.fee_sat * 1_000 // self.weight
+        if self.funding is None:
+            return alone
+        fee_sat = self.fee_sat + self.funding.ancestor_fee_sat
+        return min(alone, fee_sat * 1_000 // (self.weight + self.funding.ancestor_weight))
+
+
+class Htlc(Request, frozen=True, kw_only=True):
+    """An output of our confirmed commitment, for an HTLC-success or HTLC-timeout."""
+
+    sat: int
+    deadline_height: int | None  # None: the timeout of our own payment
+    weight: int = HTLC_WEIGHT
+    locktime: int = 0  # of a timeout, which the planner only saves for until then; 0: a success
+    is_rejected: bool = False  # the mempool refused its last bid
+
+
+class Exposure(Struct, frozen=True):
+    """A channel's HTLCs that may yet need a force close, or a claim once their preimage comes."""
+
+    sat: int
+    weight: int  # of all that the wallet would pay for
+
+
+class Situation(Struct, frozen=True, kw_only=True):
+    height: int
+    estimates: Mapping[int, int]  # sat/kw for each of `claim_fees.TARGETS`
+    coins: Sequence[Coin]  # that nothing spends
+    commitments: Sequence[Commitment] = ()
+    htlcs: Sequence[Htlc] = ()
+    exposures: Sequence[Exposure] = ()
+    reserve_sat: int = 0  # the anchor reserve of the channels that are still open
+    withdrawals: Sequence[Pending] = ()  # unconfirmed; replaced as a last resort
+
+
+class Bump(Struct, frozen=True, kw_only=True):
+    """A transaction to broadcast: the CPFP child of `commitment`, or else one for all `htlcs`."""
+
+    name: bytes  # stands for its txid where a later bump spends its change: (name, index in `change_sat`)
+    commitment: Commitment | None = None
+    htlcs: tuple[Htlc, ...] = ()
+    selection: Selection
+    replaces: tuple[Pending, ...] = ()
+
+    @property
+    def requests(self) -> tuple[Request, ...]:
+        return self.htlcs if self.commitment is None else (self.commitment,)
+
+
+class Obstacle(Enum):
+    """Why a request gets less than the estimate, or nothing. The value is for people."""
+
+    NO_FUNDS = "the wallet has no UTXO to pay its fee"
+    TOO_EXPENSIVE = "not worth its fee now"
+    OUTBID = "outbid by the peer"
+    RESERVED = "the wallet's UTXOs are kept for HTLCs with a deadline; a deposit would pay for it"
+
+
+class Plan(Struct, kw_only=True):
+    bumps: list[Bump] = []  # parents first
+    obstacles: dict[Outpoint, Obstacle] = {}
+    needed_sat: int = 0  # for all that has a deadline, at the estimates, with one confirmed UTXO each
+    lacking_sat: int = 0  # the fees of those that the wallet cannot pay in full
+    is_partial: bool = False  # its replacements evict other bumps or free UTXOs: plan again afterwards

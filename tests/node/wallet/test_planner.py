@@ -1,0 +1,328 @@
+"""The fee planner: its rules one by one, and its invariants over seeded wallets and closes."""
+
+import random
+from collections import Counter
+from itertools import count
+
+import pytest
+from msgspec.structs import replace
+
+from node.channel.onchain.claim_fees import TARGETS
+from node.channel.onchain.fee_inputs import Utxo
+from node.errors import Refused
+from node.wallet.planner import caps
+from node.wallet.planner.model import (
+    ANCHOR_SAT,
+    Coin,
+    Commitment,
+    Exposure,
+    Htlc,
+    Obstacle,
+    Pending,
+    Situation,
+    Stake,
+)
+from node.wallet.planner.plan import plan
+from node.wallet.planner.pool import payable_sat
+
+HEIGHT, SCRIPT = 1_000, b"\x00\x14" + bytes(20)
+SEEDS = range(150)
+_names = count()
+
+
+def txid():
+    return next(_names).to_bytes(32, "big")
+
+
+def coin(sat, parent_vbytes=0):
+    """Unconfirmed if it has a parent, which pays 1 sat/vB."""
+    name = txid()
+    utxo = Utxo((name, 0), sat, SCRIPT, 4 * parent_vbytes, parent_vbytes)
+    return Coin(utxo, 1, frozenset([name])) if parent_vbytes else Coin(utxo)
+
+
+def commitment(*stakes_sat, left=28, **more):
+    more = {"is_ours": True, "balance_sat": 400_000, "fee_sat": 300} | more
+    stakes = tuple(Stake(sat, HEIGHT + left) for sat in stakes_sat)
+    return Commitment(outpoint=(txid(), 0), weight=1_124 + 172 * len(stakes), stakes=stakes, **more)
+
+
+def htlc(sat, left=28, **more):
+    return Htlc(outpoint=(txid(), 2), sat=sat, deadline_height=left and HEIGHT + left, **more)
+
+
+def at(sat_per_vbyte, *coins, **more):
+    estimates = dict.fromkeys(TARGETS, 250 * sat_per_vbyte)
+    return Situation(height=HEIGHT, estimates=estimates, coins=coins, **more)
+
+
+def spent(bump):
+    return [each.outpoint for each in bump.selection.inputs]
+
+
+def broadcast(situation, planned):
+    """The situation once the mempool has the plan's bumps, worked out from their inputs and outputs alone."""
+    requests = {each.outpoint: each for each in (*situation.commitments, *situation.htlcs)}
+    coins = {each.utxo.outpoint: each for each in situation.coins}
+    bids = {each.pending.txid: each.pending for each in requests.values() if each.pending}
+    bids |= {each.txid: each for each in situation.withdrawals}
+    real = {}
+    for bump in planned.bumps:
+        gone = {each.txid for each in bump.replaces}
+        assert gone <= bids.keys(), "it replaces what is still there"
+        gone |= {name for name, bid in bids.items() if any(c.ancestor_txids & gone for c in bid.inputs)}
+        coins |= {each.utxo.outpoint: each for name in gone for each in bids.pop(name).inputs}
+        coins = {outpoint: each for outpoint, each in coins.items() if not each.ancestor_txids & gone}
+        inputs = tuple(coins.pop((real.get(name, name), n)) for name, n in spent(bump))
+        name, chosen, parent = real.setdefault(bump.name, txid()), bump.selection, bump.commitment
+        fee_sat = chosen.fee_sat + (ANCHOR_SAT if parent else 0)
+        parents = {each.utxo.outpoint[0]: each for each in inputs}.values()
+        ancestors = frozenset().union(*(each.ancestor_txids for each in inputs))
+        for each in ancestors & bids.keys():
+            bids[each] = replace(bids[each], descendant_fee_sat=bids[each].descendant_fee_sat + fee_sat)
+        bids[name] = Pending(
+            txid=name,
+            inputs=inputs,
+            fee_sat=fee_sat,
+            weight=chosen.weight - (parent.weight if parent else 0),
+            descendant_fee_sat=fee_sat,
+            feerate_per_kw=chosen.feerate_per_kw,
+        )
+        weight = chosen.weight + sum(each.utxo.ancestor_weight for each in parents)
+        fee_sat += sum(each.utxo.ancestor_fee_sat for each in parents) + (parent.fee_sat if parent else 0)
+        for n, sat in enumerate(chosen.change_sat):
+            depth = (2 if parent else 1) + sum(each.ancestors for each in parents)
+            coins[name, n] = Coin(Utxo((name, n), sat, SCRIPT, weight, fee_sat), depth, ancestors | {name})
+        for each in bump.requests:
+            requests[each.outpoint] = replace(each, pending=bids[name], last_per_kw=chosen.feerate_per_kw)
+    now = [replace(each, pending=each.pending and bids.get(each.pending.txid)) for each in requests.values()]
+    return replace(
+        situation,
+        coins=tuple(coins.values()),
+        commitments=[each for each in now if isinstance(each, Commitment)],
+        htlcs=[each for each in now if isinstance(each, Htlc)],
+        withdrawals=[each for each in situation.withdrawals if each.txid in bids],
+    )
+
+
+def test_what_has_no_deadline_leaves_the_only_utxo_to_htlcs_in_flight():
+    idle = commitment()
+    planned = plan(at(40, coin(100_000_000), commitments=[idle], exposures=[Exposure(900_000, 3_000)]))
+    assert (planned.bumps, planned.obstacles) == ([], {idle.outpoint: Obstacle.RESERVED})
+    assert plan(at(40, coin(100_000_000), commitments=[idle])).bumps
+
+
+def test_what_has_no_deadline_leaves_the_reserve_of_open_channels():
+    idle = [commitment() for _ in range(10)]
+    planned = plan(at(40, *(coin(25_000) for _ in range(4)), commitments=idle, reserve_sat=50_000))
+    assert (
+        len({outpoint for bump in planned.bumps for outpoint in spent(bump) if len(outpoint[0]) == 32}) == 2
+    )
+    assert sum(each.selection.fee_sat for each in planned.bumps) <= 50_000
+
+
+def test_a_deadline_takes_the_utxo_of_an_earlier_bid_without_one():
+    before = at(40, only := coin(25_000), commitments=[commitment()])
+    after = broadcast(before, plan(before))
+    (bump,) = plan(replace(after, htlcs=[htlc(900_000)])).bumps
+    assert (spent(bump), len(bump.replaces)) == ([only.utxo.outpoint], 1)
+    assert bump.selection.feerate_per_kw >= 10_000
+
+
+def test_the_utxo_with_the_cheapest_ancestors_is_taken():
+    heavy, light = coin(9_000_000, 7_000), coin(200_000, 150)
+    (bump,) = plan(at(20, heavy, light, htlcs=[htlc(900_000)])).bumps
+    assert spent(bump) == [light.utxo.outpoint]
+
+
+def test_a_replacement_changes_to_a_confirmed_utxo():
+    before = at(40, coin(20_000, 7_000), commitments=[commitment(400_000, is_ours=False)])
+    after, deposit = broadcast(before, plan(before)), coin(5_000_000)
+    (bump,) = plan(replace(after, coins=(*after.coins, deposit))).bumps
+    assert spent(bump) == [deposit.utxo.outpoint]
+    assert bump.selection.feerate_per_kw >= 10_000
+
+
+def test_a_child_leaves_enough_for_its_htlc_transaction():
+    (bump,) = plan(
+        at(20, coin(40_000), commitments=[commitment(5_000_000, left=14, last_per_kw=10**5)])
+    ).bumps
+    assert bump.selection.feerate_per_kw >= 5_000
+    assert sum(bump.selection.change_sat) >= 20 * 276
+
+
+def test_a_short_wallet_pays_the_estimate_for_the_most_value():
+    small, large = commitment(*[9_000] * 30), commitment(900_000)
+    planned = plan(at(20, coin(20_000), commitments=[small, large]))
+    assert planned.bumps[0].commitment == large
+    assert planned.bumps[0].selection.feerate_per_kw >= 5_000
+    assert planned.obstacles == {small.outpoint: Obstacle.NO_FUNDS}
+
+
+@pytest.mark.parametrize(
+    ("left", "weight", "is_replaced"), [(13, 8_400, False), (12, 8_400, True), (99, 0, True)]
+)
+def test_a_withdrawal_is_replaced_in_the_last_blocks_or_once_it_is_evicted(left, weight, is_replaced):
+    sent = Pending(
+        txid=txid(),
+        inputs=(coin(300_000),),
+        fee_sat=weight // 4,
+        weight=weight,
+        descendant_fee_sat=weight // 4,
+    )
+    planned = plan(at(20, commitments=[commitment(900_000, left=left)], withdrawals=[sent]))
+    assert [each.replaces for each in planned.bumps] == [(sent,)] * is_replaced
+    assert not plan(at(20, commitments=[commitment()], withdrawals=[sent])).bumps
+
+
+def test_a_transaction_that_cannot_be_broadcast_takes_no_utxo():
+    blocked, other = commitment(900_000, is_blocked=True), commitment(50_000)
+    assert [each.commitment for each in plan(at(20, coin(20_000), commitments=[blocked, other])).bumps] == [
+        other
+    ]
+
+
+def test_the_check_before_a_broadcast_counts_what_is_paid_for_ancestors():
+    situation = at(20, parent := coin(9_000_000, 7_000), htlcs=[htlc(900_000)])
+    (bump,) = plan(situation).bumps
+    caps.check(bump, [parent.utxo], 9_000_000 - 450_000, HEIGHT, situation.estimates)
+    with pytest.raises(Refused, match="above its cap of 450000 sat"):
+        caps.check(bump, [parent.utxo], 9_000_000 - 450_001, HEIGHT, situation.estimates)
+    with pytest.raises(Refused, match="above its cap of 27"):
+        caps.check(bump, [coin(9_000_000).utxo], 9_000_000 - 30_000, HEIGHT, situation.estimates)
+
+
+def test_only_what_can_pay_counts_as_payable():
+    coins = coin(20_000), coin(20_000, 2_000), coin(20_000, 100), coin(1_500)
+    assert payable_sat([each.utxo for each in coins], 25 * 250) == 20_000 + 20_000 - 2_400
+
+
+def drawn(draw, *, is_rich=False):
+    def amount(low, high):
+        return int(10 ** draw.uniform(low, high))
+
+    def left():
+        return draw.choice([1, 5, 11, 20, 28, 50, 300])
+
+    def wish():
+        return {"wished_per_kw": amount(3, 5) if draw.random() < 0.1 and not is_rich else 0}
+
+    commitments = [
+        commitment(
+            *(amount(3, 7) for _ in range(draw.choice([0, 0, 1, 4]))),
+            left=left(),
+            is_ours=draw.random() < 0.7,
+            **wish(),
+        )
+        for _ in range(draw.randrange(8))
+    ]
+    htlcs = [
+        htlc(
+            amount(3, 7),
+            draw.choice([None, left(), left()]),
+            locktime=draw.choice([0, 0, 990, 1_010]),
+            **wish(),
+        )
+        for _ in range(draw.randrange(12))
+    ]
+    coins = [coin(amount(3, 7), draw.choice([0, 0, 150, 7_000])) for _ in range(draw.randrange(6))]
+    coins += [coin(10**9) for _ in range(20 * is_rich)]
+    return at(
+        2 + amount(0, 2.5),
+        *coins,
+        commitments=commitments,
+        htlcs=htlcs,
+        exposures=[Exposure(amount(4, 7), 3_000) for _ in range(draw.choice([0, 0, 2]))],
+        reserve_sat=draw.choice([0, 20_000]),
+    )
+
+
+def has_deadline(request):
+    return bool(request.stakes if isinstance(request, Commitment) else request.deadline_height)
+
+
+def spike(seed, **how):
+    """Each plan of six blocks that confirm nothing, while the estimate moves and deposits come."""
+    draw = random.Random(seed)
+    situation = drawn(draw, **how)
+    for _ in range(6):
+        for _ in range(12):
+            yield situation, (planned := plan(situation))
+            situation = broadcast(situation, planned)
+            if not planned.bumps:
+                break
+        else:
+            raise AssertionError(f"seed {seed}: its bids keep replacing each other")
+        rate = max(253, int(situation.estimates[2] * draw.choice([0.5, 1, 1.5, 3])))
+        situation = replace(
+            situation,
+            height=situation.height + 1,
+            estimates=dict.fromkeys(TARGETS, rate),
+            coins=(*situation.coins, *[coin(200_000)] * (draw.random() < 0.2)),
+        )
+
+
+def test_every_plan_can_be_broadcast_and_keeps_to_the_caps():
+    for seed in SEEDS:
+        for situation, planned in spike(seed):  # `broadcast` fails on an input that is spent or unknown
+            for bump in planned.bumps:
+                chosen, parent = bump.selection, bump.commitment
+                caps.check(bump, chosen.inputs, sum(chosen.change_sat), situation.height, situation.estimates)
+                assert min(chosen.change_sat, default=294) >= 294, seed
+                fee_sat = chosen.fee_sat + (ANCHOR_SAT if parent else 0)
+                weight = chosen.weight - (parent.weight if parent else 0)
+                old = {each.utxo.outpoint for bid in bump.replaces for each in bid.inputs}
+                for bid in bump.replaces:
+                    assert fee_sat >= bid.descendant_fee_sat + weight / 4, seed
+                    assert fee_sat / weight > bid.fee_sat / bid.weight, seed
+                    assert all(each.outpoint in old or not each.ancestor_weight for each in chosen.inputs), (
+                        seed
+                    )
+
+
+def test_no_mempool_chain_grows_beyond_its_limit():
+    situation = at(20, coin(10**9), commitments=[commitment(900_000) for _ in range(60)])
+    after = broadcast(situation, plan(situation))
+    bids = [each.pending for each in after.commitments if each.pending]
+    descendants = Counter(name for bid in bids for each in bid.inputs for name in each.ancestor_txids)
+    assert max(descendants.values()) == 24
+    assert max(each.ancestors for each in after.coins) <= 25
+
+
+def test_what_has_a_deadline_gets_as_much_as_if_nothing_else_was_there():
+    def feerates(situation):
+        bumps = plan(situation).bumps
+        return {r.outpoint: b.selection.feerate_per_kw for b in bumps for r in b.requests if has_deadline(r)}
+
+    for seed in SEEDS:
+        situation = drawn(random.Random(seed))
+        alone = replace(
+            situation,
+            commitments=list(filter(has_deadline, situation.commitments)),
+            htlcs=list(filter(has_deadline, situation.htlcs)),
+        )
+        assert feerates(situation) == feerates(alone), seed
+
+
+def test_nothing_without_a_deadline_descends_from_a_bid_with_one():
+    for seed in SEEDS:
+        for situation, _ in spike(seed):
+            requests = [each for each in (*situation.commitments, *situation.htlcs) if each.pending]
+            timed = {each.pending.txid for each in requests if has_deadline(each)}
+            for each in requests:
+                if not has_deadline(each):
+                    assert not any(c.ancestor_txids & timed for c in each.pending.inputs), seed
+
+
+def test_a_rich_wallet_lacks_nothing_and_pays_the_estimate_for_what_is_worth_it():
+    for seed in SEEDS:
+        situation = drawn(random.Random(seed), is_rich=True)
+        planned, rate = plan(situation), situation.estimates[2]
+        reached = {r.outpoint: b.selection.feerate_per_kw for b in planned.bumps for r in b.requests}
+        assert not planned.lacking_sat, seed
+        for each in situation.htlcs:
+            if each.locktime <= HEIGHT and each.sat > 4 * rate:
+                assert reached[each.outpoint] >= rate, seed
+        for each in situation.commitments:
+            if sum(stake.sat for stake in each.stakes) > 8 * rate:
+                assert reached.get(each.outpoint, each.feerate_per_kw) >= rate, seed
