@@ -338,6 +338,7 @@ class Backend:
             self.receiving,
             self.sending,
             self.messenger,
+            self.channels,
             self.graph,
             self._secret,
             lambda: self.chain.outlook.check_htlcs(),  # noqa: PLW0108 - the chain is not there yet
@@ -575,6 +576,7 @@ class Backend:
                 self.shared_limits.beat()
                 self.gossip.sweep()
                 self.messenger.sweep()
+                self.offers.sweep()
                 self.chain.outlook.sweep()
                 self.graph_ages.sample(self.runtime.monotonic(), self.graph.sequence)
                 self.callers.sweep(self.runtime.monotonic())

@@ -315,6 +315,7 @@ class Offer(Struct, frozen=True):
     received_msat: int
     number: int
     created_s: float
+    problem: str = ""
 
 
 class QrCode(Struct, frozen=True):

@@ -92,7 +92,13 @@ def create_offer(
         quantity_max=quantity_max,
         blinded=blinded,
     )
+    _warn_of_problem(made)
     _publish(made, qr=qr, qr_file=qr_file, as_json=as_json)
+
+
+def _warn_of_problem(offer: dict[str, Any]) -> None:
+    if problem := offer.get("problem"):
+        typer.secho(f"this offer may fail to be paid: {problem}", fg="yellow", err=True)
 
 
 def list_offers(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
@@ -110,7 +116,7 @@ def list_offers(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> No
                 "any" if each["amount_msat"] is None else shown_sat(each["amount_msat"]),
                 f"{each['payments']:,}",
                 shown_sat(each["received_msat"]),
-                each["state"],
+                "see alarms" if each.get("problem") else each["state"],
                 each["description"],
             )
             for each in reversed(seen)
@@ -125,6 +131,7 @@ def show_offer(node: Node, name: Id, qr: Qr = False, qr_file: QrFile = None, as_
     found = _find(node, "offer", name)
     if found["state"] != "active":
         typer.secho(f"this offer is {found['state']}, and cannot be paid", fg="yellow", err=True)
+    _warn_of_problem(found)
     _publish(found, qr=qr, qr_file=qr_file, as_json=as_json)
 
 

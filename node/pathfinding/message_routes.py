@@ -1,6 +1,6 @@
 """Routes for onion messages: the fewest hops, over nodes that relay them."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import numpy as np
 
@@ -20,13 +20,35 @@ class MessageSearch:
         self._relays = relays
         self.edges = 0  # looked at so far
 
-    def routes(self, destination: bytes, is_peer: Callable[[bytes], bool]) -> Iterator[tuple[bytes, ...]]:
+    def alternatives(
+        self, destination: bytes, is_peer: Callable[[bytes], bool]
+    ) -> Iterator[tuple[bytes, ...]]:
+        """The shortest route, then others: any relay may be the one that drops messages.
+
+        First come routes that share no relay with an earlier one, then those that share only the peer or only the rest.
+        """
+        found: list[tuple[bytes, ...]] = []
+        for kept in (slice(None), slice(1, None), slice(1)):
+            while True:
+                avoided = {each for route in found for each in route[kept]}
+                route = next(self.routes(destination, is_peer, avoided), None)
+                if route is None and not found:
+                    return
+                if route is None or route in found:
+                    break
+                found.append(route)
+                yield route
+
+    def routes(
+        self, destination: bytes, is_peer: Callable[[bytes], bool], avoided: Iterable[bytes] = ()
+    ) -> Iterator[tuple[bytes, ...]]:
         """The nodes between us and the destination, for each peer that is on a way there; the shortest first."""
         topology = self._topology
         end = topology.index.get(destination)
         if end is None:
             return
-        seen = {end, topology.index.get(self._source)}
+        seen = {end, *map(topology.index.get, (self._source, *avoided))}
+        most_edges = self.edges + MAX_EDGES
         level: list[tuple[int, tuple[bytes, ...]]] = [(end, ())]
         for _ in range(MAX_RELAYS):
             further = []
@@ -40,7 +62,7 @@ class MessageSearch:
                         yield node_id, *onward
                     elif self._relays(node_id):
                         further.append((neighbour, (node_id, *onward)))
-                if self.edges >= MAX_EDGES:
+                if self.edges >= most_edges:
                     return
             level = further
 

@@ -8,6 +8,7 @@ from node.payment.onion_messages import next_hop
 from node.wire.blinding import BlindedPath, EncryptedData
 
 MAX_OWN_HOPS = 4  # in a row: each costs us as much as an onion
+UNKNOWN = "the blinded path leads to no known node or channel"
 
 
 class Names(Protocol):
@@ -17,6 +18,15 @@ class Names(Protocol):
     def peer_behind(self, short_channel_id: int) -> bytes | None: ...
 
 
+def resolved(path: BlindedPath, names: Names) -> BlindedPath:
+    """With its introduction node given by its id. Raises Refused."""
+    named = path.first_channel
+    first = path.first_node_id if named is None else names.end_of(*named)
+    if first is None:
+        raise Refused(UNKNOWN, error_code=ErrorCode.NO_ROUTE)
+    return BlindedPath(first, path.first_path_key, path.hops)
+
+
 def entered(
     path: BlindedPath, node_id: bytes, node_secret: bytes, names: Names
 ) -> tuple[BlindedPath, tuple[EncryptedData, ...]]:
@@ -24,8 +34,7 @@ def entered(
 
     Of a path that ends at us, the last hop remains.
     """
-    named = path.first_channel
-    first = path.first_node_id if named is None else names.end_of(*named)
+    first: bytes | None = resolved(path, names).first_node_id
     ours: tuple[EncryptedData, ...] = ()
     while first is not None and len(ours) < MAX_OWN_HOPS:
         if first != node_id or len(path.hops) == 1:
@@ -38,4 +47,4 @@ def entered(
             raise Refused(f"the blinded path is invalid: {error}", error_code=ErrorCode.NO_ROUTE) from error
         first = after if isinstance(after, bytes) else names.peer_behind(after)
         path, ours = BlindedPath(node_id, next_path_key(unblinded, data), path.hops[1:]), (*ours, data)
-    raise Refused("the blinded path leads to no known node or channel", error_code=ErrorCode.NO_ROUTE)
+    raise Refused(UNKNOWN, error_code=ErrorCode.NO_ROUTE)

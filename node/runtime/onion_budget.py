@@ -2,7 +2,8 @@
 
 from node.runtime.bucket import Bucket
 
-MESSAGE_BYTES = 1_500  # a larger message counts as several
+# A larger message counts as several. Most invoices need BOLT 4's 32 kB packet, which takes under twice the CPU time.
+MESSAGE_BYTES = 16_500
 PEER_BURST_S = 4.0
 TOTAL_BURST_S = 2.0
 MIN_TOTAL_BURST = 8.0

@@ -6,6 +6,7 @@ from itertools import islice
 from node.backend.api.bitcoinds import bitcoind_troubles
 from node.backend.api.members import troubles
 from node.backend.api.node import Node
+from node.backend.api.offer_alarms import offer_troubles
 from node.backend.api.views import View
 from node.backend.api.wallet_alarms import reserve_remedy, wallet_troubles
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
@@ -26,6 +27,7 @@ def alarms(node: Node) -> Iterator[View]:
     yield from _closes(node)
     yield from _zero_conf(node)
     yield from _lsp(node)
+    yield from (_alarm(text, remedy, urgent=urgent) for text, remedy, urgent in offer_troubles(node))
     for node_id in node.switchboard.link_resets.persistent:
         yield _alarm(
             f"peer {node_id.hex()} keeps sending errors for a channel that it has not closed",

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from node.backend.api.views import View, short_channel_id
 from node.backend.offers.issuing import OwnOffer
+from node.backend.offers.reach import Reach
 from node.backend.offers.refunding import OwnRefund
 from node.backend.store.identity import CHAIN_HASHES
 from node.payment.bolt12 import offer, request
@@ -17,8 +18,9 @@ from node.wire.bolt12 import OfferFields, RequestFields
 NETWORKS = {chain_hash: name for name, chain_hash in CHAIN_HASHES.items()}
 
 
-def own_offer(own: OwnOffer, now_s: float) -> View:
+def own_offer(own: OwnOffer, now_s: float, reach: Reach) -> View:
     made = own.offer
+    problem = reach.problem(own.needs, receives=True) if own.is_active(now_s) else None
     fields, text = made.fields, made.text
     return {
         "offer_id": own.id.hex(),
@@ -39,6 +41,7 @@ def own_offer(own: OwnOffer, now_s: float) -> View:
         "received_msat": own.received_msat,
         "number": own.number,
         "created_s": own.created_s,
+        "problem": "" if problem is None else f"{problem.text}; {problem.remedy}",
     }
 
 

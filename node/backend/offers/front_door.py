@@ -2,13 +2,14 @@
 
 import hmac
 
+from node.backend.offers.reply_attempts import ReplyAttempts
 from node.backend.peers.messenger import Messenger
 from node.errors import ErrorCode, Invalid, MalformedMessage, Refused
-from node.gossip.graph import Graph
 from node.payment.bolt12 import invoice_error
 from node.payment.bolt12.keyring import Keyring
 from node.payment.onion_messages import Delivered
 from node.runtime.bucket import Bucket
+from node.runtime.onion_budget import PeerRates
 from node.runtime.runtime import Runtime
 from node.wire.blinding import BlindedPath
 from node.wire.bolt12 import INVOICE_ERROR
@@ -16,24 +17,27 @@ from node.wire.codec import split_tlvs
 
 MAX_EXPIRY_S = 10 * 365 * 86_400
 ANSWERS_PER_S, MAX_SAVED_ANSWERS = 50, 200  # for all senders together; each costs a few milliseconds
+QUIET_PER_S = 5  # from one peer; beyond, it leaves a part of the saved answers to others
 MAX_CONTENT_BYTES = 8_192  # a request comes back inside its invoice, and both must fit an onion message
 # TLV types: the metadata, and the paths whose path_id follows from it
 OF_OFFER, OF_REFUND = (4, 16), (0, 90)
+INVREQ_METADATA = 0
 
 
 class FrontDoor:
-    def __init__(self, runtime: Runtime, messenger: Messenger, keyring: Keyring, graph: Graph) -> None:
+    def __init__(self, runtime: Runtime, messenger: Messenger, keyring: Keyring) -> None:
         self._runtime = runtime
         self._messenger = messenger
         self._keyring = keyring
-        self._graph = graph
+        self.attempts = ReplyAttempts()
+        self._senders = PeerRates(QUIET_PER_S)
         self._answers = Bucket(MAX_SAVED_ANSWERS, runtime.monotonic())
 
     def paths(self, metadata: bytes, blinded: bool | None) -> tuple[BlindedPath, ...]:
         """For a new offer or refund; without any, it names the node. Raises Refused."""
-        node_id = self._keyring.node_id
+        node_id, ways = self._keyring.node_id, self._messenger.ways
         # bolt12.offer_writer.paths
-        if blinded is False or (blinded is None and node_id in self._graph.nodes):
+        if blinded is False or (blinded is None and ways.is_public):
             return ()
         found = self._messenger.paths_to_us(self._keyring.path_id(metadata), lasting=True, hidden=True)
         paths = tuple(path for path in found if path.first_node_id != node_id)
@@ -41,6 +45,12 @@ class FrontDoor:
             raise Refused(
                 "blinded: needs a connected channel peer that is public and relays onion messages; "
                 "open a channel with one, or leave it out",
+                error_code=ErrorCode.CHANNEL_UNAVAILABLE,
+            )
+        if not paths and not ways.will_be_public and not all(map(ways.is_connected, ways.channel_peers())):
+            raise Refused(
+                "no payer could reach this node: it has no announced channel, and no public channel peer is connected; "
+                "retry once one is, or set blinded to false for payers that connect to this node",
                 error_code=ErrorCode.CHANNEL_UNAVAILABLE,
             )
         return paths
@@ -63,15 +73,29 @@ class FrontDoor:
         # bolt12.request_reader.arrival, bolt12.invoice_reader.refund_path
         if not hmac.compare_digest(message.path_id or b"", expected):
             raise Refused("it did not arrive by the way that it names")
-        if self._answers.refill(self._runtime.monotonic(), ANSWERS_PER_S, MAX_SAVED_ANSWERS) < 1:
+        if INVREQ_METADATA not in records and message.reply_path is None:
+            raise Refused("it is no request or invoice, and has no reply path for an error")
+        self._spend_answer(message.came_by or b"")
+
+    def _spend_answer(self, sender: bytes) -> None:
+        """Peers without channels leave half of the saved answers to others, and busy peers a quarter. Raises Refused."""
+        now_s = self._runtime.monotonic()
+        is_stranger = sender != self._keyring.node_id and not self._messenger.ways.has_channel(sender)
+        is_busy = self._senders.spend(sender, 0, now_s) is None
+        reserved = MAX_SAVED_ANSWERS * (is_stranger / 2 + is_busy / 4)
+        if self._answers.refill(now_s, ANSWERS_PER_S, MAX_SAVED_ANSWERS) < reserved + 1:
             raise Refused(f"more than {ANSWERS_PER_S} arrive in a second")
         self._answers.level -= 1
+
+    def sweep(self) -> None:
+        self._senders.sweep(self._runtime.monotonic())
 
     def refuse(self, message: Delivered, error: Refused | MalformedMessage) -> None:
         self.answer(message, INVOICE_ERROR, invoice_error.write(error))
 
-    def answer(self, message: Delivered, number: int, content: bytes) -> None:
+    def answer(self, message: Delivered, number: int, content: bytes, payment_hash: bytes = b"") -> None:
         """What came by a blinded path of ours is answered by the same peer: a connection would show our node id."""
         if message.reply_path is not None:
             behind = message.came_by if message.path_id else None
-            self._messenger.reply(message.reply_path, number, content, behind=behind)
+            attempt = self.attempts.next(message, payment_hash, self._runtime.monotonic())
+            self._messenger.reply(message.reply_path, number, content, behind=behind, attempt=attempt)

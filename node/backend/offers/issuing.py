@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from node.backend.offers.front_door import OF_OFFER
 from node.backend.offers.parts import Parts
-from node.backend.offers.shelf import Entry, Shelf
+from node.backend.offers.shelf import Entry, Needs, Shelf
 from node.backend.store.tables import OFFERS
 from node.crypto.keys import public_key
 from node.errors import MalformedMessage, Missing, Refused
@@ -26,11 +26,15 @@ class OwnOffer(Entry, frozen=True, kw_only=True):
     def offer(self) -> offer.Offer:
         return offer.Offer(self.raw, decode_tlvs(OfferFields, self.raw))
 
+    def read_needs(self) -> Needs:
+        fields = self.offer.fields
+        return Needs.of(fields.offer_paths or (), fields.offer_amount)
+
 
 class Issuing:
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
-        self.shelf = Shelf(parts.runtime, parts.journal, parts.store, OFFERS, OwnOffer)
+        self.shelf = Shelf(parts.runtime, parts.journal, parts.store, OFFERS, OwnOffer, OwnOffer.read_needs)
 
     async def create(
         self,
@@ -63,6 +67,7 @@ class Issuing:
             number=parts.books.numbers.draw(),
             created_s=parts.runtime.now(),
             expires_at_s=expires_at_s,
+            needs=Needs.of(paths, amount_msat),
         )
         await self.shelf.add(own)
         return own
@@ -88,13 +93,13 @@ class Issuing:
             raise Refused("an invoice request has no reply path")
         self._parts.door.admit(message, OF_OFFER)
         try:
-            made = self._invoice(message.content)
+            payment_hash, made = self._invoice(message.content)
         except (Refused, MalformedMessage) as error:
             self._parts.door.refuse(message, error)
         else:
-            self._parts.door.answer(message, INVOICE, made)  # bolt12.request_reader.reply
+            self._parts.door.answer(message, INVOICE, made, payment_hash)  # bolt12.request_reader.reply
 
-    def _invoice(self, content: bytes) -> bytes:
+    def _invoice(self, content: bytes) -> tuple[bytes, bytes]:
         parts, own = self._parts, self.shelf.kept.get(offer.id_of(content))
         if own is None:  # bolt12.request_reader.offer
             raise Refused("the offer is unknown")
@@ -106,7 +111,7 @@ class Issuing:
         secret = parts.keyring.secret(asked.fields.offer_metadata or b"", is_hidden=is_hidden)
         try:
             # bolt12.request_reader.fresh
-            return parts.invoice(asked, amount_msat, secret, is_hidden=is_hidden)[1]
+            return parts.invoice(asked, amount_msat, secret, is_hidden=is_hidden)
         except Refused as error:
             log.warning("invoice_request_refused", offer_id=own.id.hex(), error=str(error))
             raise Refused(
@@ -117,6 +122,11 @@ class Issuing:
         """None if payments of its invoices are refused."""
         own = self.shelf.kept.get(offer_id)
         return None if own is None or own.disabled_s is not None else own.offer.fields.offer_description or ""
+
+    def is_blinded(self, offer_id: bytes) -> bool:
+        """Or may have been: an offer that ended long ago is not in memory."""
+        own = self.shelf.kept.get(offer_id)
+        return own is None or own.offer.fields.offer_paths is not None
 
     def count(self, offer_id: bytes, received_msat: int) -> None:
         """In the transaction that stores the payment."""

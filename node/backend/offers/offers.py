@@ -3,11 +3,13 @@
 from collections.abc import Callable
 
 from node.backend.books.books import Books
+from node.backend.channels.channels import Channels
 from node.backend.offers.claiming import Claiming
 from node.backend.offers.exchanges import Exchanges
 from node.backend.offers.front_door import FrontDoor
 from node.backend.offers.issuing import Issuing
 from node.backend.offers.parts import Parts
+from node.backend.offers.reach import Reach
 from node.backend.offers.refunding import Refunding
 from node.backend.payments.receiving import Received, Receiving
 from node.backend.payments.sending import Sending
@@ -33,11 +35,13 @@ class Offers:
         receiving: Receiving,
         sending: Sending,
         messenger: Messenger,
+        channels: Channels,
         graph: Graph,
         node_secret: bytes,
         check_chain: Callable[[], None],
     ) -> None:
         keyring = Keyring(node_secret)
+        self._channels = channels
         self.parts = Parts(
             runtime,
             journal,
@@ -47,7 +51,7 @@ class Offers:
             sending,
             messenger,
             Exchanges(runtime, messenger),
-            FrontDoor(runtime, messenger, keyring, graph),
+            FrontDoor(runtime, messenger, keyring),
             keyring,
             graph.chain_hash,
             check_chain,
@@ -59,6 +63,7 @@ class Offers:
         messenger.listen(INVOICE, self._invoice)
         messenger.listen(INVOICE_ERROR, self._error)
         receiving.describe, receiving.on_paid = self._describe, self._paid
+        receiving.hides_us = self._hides_us
 
     def load(self, store: Store) -> None:
         self.issuing.shelf.load()
@@ -66,6 +71,12 @@ class Offers:
 
     def restored(self) -> Statements:
         return self.refunding.restored()
+
+    def reach(self) -> Reach:
+        return Reach(self._channels, self.parts.messenger.ways)
+
+    def sweep(self) -> None:
+        self.parts.door.sweep()
 
     def _invoice(self, message: Delivered) -> None:
         if not self.parts.exchanges.take(message):
@@ -79,7 +90,12 @@ class Offers:
         found = origin.decode(data)
         return found.text if found.is_refund else self.issuing.description(found.id)
 
+    def _hides_us(self, data: bytes) -> bool:
+        found = origin.decode(data)
+        return not found.is_refund and self.issuing.is_blinded(found.id)
+
     def _paid(self, row: Received) -> None:
+        self.parts.door.attempts.paid(row.payment_hash)
         found = origin.decode(row.origin)
         if found.is_refund:
             self.claiming.was_paid(row.payment_hash)

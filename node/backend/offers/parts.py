@@ -37,8 +37,9 @@ class Parts(NamedTuple):
     ) -> tuple[bytes, bytes]:
         """The payment hash and the TLV stream of a new invoice. Nothing is stored. Raises Refused."""
         # bolt12.invoice_writer.other_ways: the preimage follows from the path_id
+        named = [path.first_node_id for path in asked.fields.offer_paths or ()] if is_hidden else None
         issued = self.receiving.blinded_invoice(
-            amount_msat, invoice.DEFAULT_EXPIRY_S, origin.encode(asked), hidden=is_hidden
+            amount_msat, invoice.DEFAULT_EXPIRY_S, origin.encode(asked), hidden=is_hidden, named=named
         )
         if is_hidden and any(path.first_node_id == self.keyring.node_id for path in issued.paths):
             # else a request for an amount that no channel carries would have us name ourselves

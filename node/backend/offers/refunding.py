@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from node.backend.offers.front_door import OF_REFUND
 from node.backend.offers.parts import Parts
-from node.backend.offers.shelf import Entry, Shelf, row_of
+from node.backend.offers.shelf import Entry, Needs, Shelf, row_of
 from node.backend.store.store import Statements
 from node.backend.store.tables import REFUNDS
 from node.crypto.keys import public_key
@@ -40,6 +40,9 @@ class OwnRefund(Entry, frozen=True, kw_only=True):
     def request(self) -> request.InvoiceRequest:
         return request.InvoiceRequest(self.raw, decode_tlvs(RequestFields, self.raw))
 
+    def read_needs(self) -> Needs:
+        return Needs.of(self.request.fields.invreq_paths or (), None)
+
 
 class Claimed(NamedTuple):
     """An invoice for a refund that is being checked or paid."""
@@ -57,7 +60,9 @@ class NotOpen(Refused):
 class Refunding:
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
-        self.shelf = Shelf(parts.runtime, parts.journal, parts.store, REFUNDS, OwnRefund)
+        self.shelf = Shelf(
+            parts.runtime, parts.journal, parts.store, REFUNDS, OwnRefund, OwnRefund.read_needs
+        )
         self._busy: dict[bytes, Claimed] = {}  # by refund
 
     def restored(self) -> Statements:
@@ -107,6 +112,7 @@ class Refunding:
             created_s=parts.runtime.now(),
             expires_at_s=expires_at_s,
             max_fee_msat=max_fee_msat,
+            needs=Needs.of(paths, None),
         )
         await self.shelf.add(own)
         return own

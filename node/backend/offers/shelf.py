@@ -1,18 +1,32 @@
 """Our offers, or our refunds: all in a table, and in memory while a message or an HTLC can still concern them."""
 
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Generic, TypeVar
 
 from msgspec import Struct, msgpack
+from msgspec.structs import replace
 
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import LAST, OfferRow, Page, Pages, Table, only
 from node.errors import ErrorCode, Refused
 from node.runtime.runtime import Runtime
+from node.wire.blinding import BlindedPath
 
 MAX_KEPT = 100_000  # in memory
 KEPT_S = 30 * 86_400  # after it has ended: longer than an HTLC that pays it can stay unresolved
+
+
+class Needs(Struct, frozen=True):
+    """What must stay in place for it to work."""
+
+    introduction_nodes: tuple[bytes, ...]  # none: it names this node
+    inbound_msat: int
+
+    @classmethod
+    def of(cls, paths: Iterable[BlindedPath], inbound_msat: int | None) -> "Needs":
+        return cls(tuple(path.first_node_id for path in paths), inbound_msat or 0)
 
 
 class Entry(Struct, frozen=True, kw_only=True):
@@ -24,11 +38,15 @@ class Entry(Struct, frozen=True, kw_only=True):
     created_s: float
     expires_at_s: int | None
     disabled_s: float | None = None
+    needs: Needs | None = None  # stored since 0.4.0: decoding every offer would slow a start down
 
     @property
     def kept_until_s(self) -> int:
         ends = [each for each in (self.expires_at_s, self.disabled_s) if each is not None]
         return int(min(ends)) + KEPT_S if ends else LAST
+
+    def is_active(self, now_s: float) -> bool:
+        return self.disabled_s is None and not self.is_expired(now_s)
 
     def is_expired(self, now_s: float) -> bool:
         return self.expires_at_s is not None and now_s > self.expires_at_s
@@ -39,13 +57,20 @@ E = TypeVar("E", bound=Entry)
 
 class Shelf(Generic[E]):
     def __init__(
-        self, runtime: Runtime, journal: Journal, store: Store, table: Table[OfferRow], kind: type[E]
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        store: Store,
+        table: Table[OfferRow],
+        kind: type[E],
+        read_needs: Callable[[E], Needs],
     ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._store = store
         self._table = table
         self._kind = kind
+        self._read_needs = read_needs
         self.kept: dict[bytes, E] = {}
 
     def load(self) -> None:
@@ -84,7 +109,8 @@ class Shelf(Generic[E]):
         return [self._decoded(row) for row in await self._runtime.run_blocking("store", query)]
 
     def _decoded(self, row: OfferRow) -> E:
-        return msgpack.decode(row.data, type=self._kind)
+        entry = msgpack.decode(row.data, type=self._kind)
+        return entry if entry.needs else replace(entry, needs=self._read_needs(entry))
 
 
 def row_of(entry: Entry) -> OfferRow:

@@ -1,6 +1,6 @@
 """Issues invoices with blinded payment paths, storing nothing, and recognises the HTLCs that pay them."""
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import Protocol
 
@@ -43,8 +43,17 @@ class BlindedInvoices:
         self._node_id = node_id
         self.key = hkdf(node_secret, b"blinded invoice preimage")
 
-    def issue(self, amount_msat: int, expiry_s: int, origin: bytes, height: int, *, hidden: bool) -> Issued:
-        """Raises Refused."""
+    def issue(
+        self,
+        amount_msat: int,
+        expiry_s: int,
+        origin: bytes,
+        height: int,
+        *,
+        hidden: bool,
+        named: Container[bytes] | None = None,
+    ) -> Issued:
+        """`named`: the peers that the payer knows from the offer. Raises Refused."""
         if not 0 < amount_msat <= MAX_MSAT:
             raise Invalid(f"amount_msat: {amount_msat} is out of range; use 1 to {MAX_MSAT}")
         if len(origin) > MAX_ORIGIN_BYTES:
@@ -60,9 +69,20 @@ class BlindedInvoices:
         ticket = Ticket(
             self._runtime.entropy(NONCE_SIZE), amount_msat, int(self._runtime.now()), expiry_s, origin
         )
+        usable = self._nameable(usable, named)
         paths, payinfos = zip(*self._paths(usable, ticket, height, hidden=hidden), strict=True)
         payment_hash = sha256(blinded_invoice.preimage(self.key, ticket.path_id))
         return Issued(payment_hash, ticket.created_at_s, expiry_s, paths, payinfos)
+
+    def _nameable(self, records: list[Record], named: Container[bytes] | None) -> list[Record]:
+        """A peer outside the graph leads no payer to us, and its id is not for strangers. A wallet's provider is the exception."""
+        nodes = self._graph.nodes
+        if named is None and not any(
+            r.channel.remote_announcement is not None or r.node_id in nodes
+            for r in self._channels.by_id.values()
+        ):
+            return records
+        return [r for r in records if r.node_id in nodes or r.node_id in (named or ())]
 
     def _paths(
         self, usable: list[Record], ticket: Ticket, height: int, *, hidden: bool
@@ -75,9 +95,7 @@ class BlindedInvoices:
             paths.append(blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None))
             if sum(_inbound_msat(record)[0] for record in public) >= ticket.amount_msat:
                 return paths
-            # a peer outside the graph leads no payer to us, and its id is not for strangers
-            nodes = self._graph.nodes
-            usable = [r for r in usable if r.channel.remote_announcement is None and r.node_id in nodes]
+            usable = [r for r in usable if r.channel.remote_announcement is None]
         dummy_hops = entropy(1)[0] % (MAX_DUMMY_HOPS + 1)
         for entrance in self._entrances(usable, ticket.amount_msat):
             with suppress(Refused):  # a peer with absurd terms is left out

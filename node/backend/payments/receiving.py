@@ -66,6 +66,14 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     is_in_doubt: bool = False  # held in stale channels only: it may have been settled or cancelled since
     htlcs: tuple[InvoiceHtlc, ...] = ()
     origin: bytes = b""  # of a blinded invoice: what it was issued for
+    is_beside_invoice: bool = (
+        False  # a keysend with the hash of a blinded offer's invoice, which has a row of its own
+    )
+
+    @property
+    def key(self) -> bytes:
+        """Of its row."""
+        return _beside(self.payment_hash) if self.is_beside_invoice else self.payment_hash
 
     @property
     def is_paid(self) -> bool:
@@ -123,6 +131,9 @@ class Receiving:
         # and what to write in the transaction that stores one as paid.
         self.describe: Callable[[bytes], str | None] = lambda _: ""
         self.on_paid: Callable[[Received], None] = lambda _: None
+        self.hides_us: Callable[[bytes], bool] = lambda _: (
+            False
+        )  # whether its payer must not learn who we are
         self._rows: InvoiceRows
         self._open: dict[bytes, Received] = {}  # those that may still be paid
         self._waiting: dict[bytes, None] = {}  # sets of parts that are not complete
@@ -226,15 +237,24 @@ class Receiving:
         )
 
     def blinded_invoice(
-        self, amount_msat: int, expiry_s: int, origin: bytes, *, hidden: bool = False
+        self,
+        amount_msat: int,
+        expiry_s: int,
+        origin: bytes,
+        *,
+        hidden: bool = False,
+        named: Sequence[bytes] | None = None,
     ) -> Issued:
         """A payment hash and blinded paths to us; nothing is stored before it is paid. Raises Refused.
 
         `origin` comes back with the payment. With `hidden`, no path begins at us if one can begin at a peer.
+        `named`: peers that a path may begin at although they are not public.
         """
         if not 0 < expiry_s <= MAX_EXPIRY_S:
             raise Invalid(f"expiry_s: {expiry_s} is out of range; use 1 to {MAX_EXPIRY_S}")
-        return self._blinded.issue(amount_msat, expiry_s, origin, self._htlcs.late_height, hidden=hidden)
+        return self._blinded.issue(
+            amount_msat, expiry_s, origin, self._htlcs.late_height, hidden=hidden, named=named
+        )
 
     async def settle(self, preimage: bytes) -> Received:
         """Claim what is held, durably; doing it again changes nothing. Raises Refused."""
@@ -332,10 +352,18 @@ class Receiving:
         return redeem(self._blinded.key, final.path_id, htlc.payment_hash)
 
     async def _check_keysends(self) -> None:
-        """A hash is paid once. Payers and forwarding nodes know old preimages, and a keysend must not pass for that payment."""
+        """A hash is paid once. Payers and forwarding nodes know old preimages, and a keysend must not pass for that payment.
+
+        But a refusal would tell the payer of a blinded offer that we issued it. That keysend is taken, as any node would.
+        """
         while batch := list(islice(self._unchecked.values(), MAX_LOOKUPS)):
             try:
-                used = set(await self._rows.read({htlc.payment_hash for htlc, _ in batch}))
+                hashes = {htlc.payment_hash for htlc, _ in batch}
+                stored = await self._rows.read(hashes)
+                hiding = {each for each, row in stored.items() if self._is_hiding(row)}
+                if hiding:
+                    stored = await self._rows.read(hashes | set(map(_beside, hiding)))
+                used = set(stored)
             except Refused as error:
                 log.warning("keysends_not_checked", count=len(batch), error=str(error))
                 used = None
@@ -344,11 +372,22 @@ class Receiving:
                     pass  # it arrives again after the restart
                 elif used is None or not self._htlcs.is_claimable(htlc.key):
                     self._htlcs.fail(fail_htlc(htlc.key, final.shared_secret, TemporaryNodeFailure()))
+                elif (
+                    htlc.payment_hash in hiding
+                    and final.path_id is None
+                    and _beside(htlc.payment_hash) not in used
+                ):
+                    if self._receive(htlc, final, is_beside_invoice=True).is_paid:
+                        used.add(_beside(htlc.payment_hash))
                 elif htlc.payment_hash in used:
                     self._reject(htlc, final)
                 elif self._receive(htlc, final).is_paid:
                     used.add(htlc.payment_hash)
                 del self._unchecked[htlc.key]
+
+    def _is_hiding(self, stored: InvoiceRow) -> bool:
+        origin = msgspec.msgpack.decode(stored.data, type=Received).origin
+        return bool(origin) and self.hides_us(origin)
 
     def _reject(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None:
         failure = IncorrectOrUnknownPaymentDetails(htlc.amount_msat, self._htlcs.height)
@@ -396,8 +435,12 @@ class Receiving:
             payment_hash, state, ticket.created_at_s, description=description, origin=ticket.origin
         )
 
-    def _receive(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Received:
+    def _receive(
+        self, htlc: relay.IncomingHtlc, final: relay.Final, *, is_beside_invoice: bool = False
+    ) -> Received:
         row = self._open.get(htlc.payment_hash) or self._new_row(htlc, final)
+        if is_beside_invoice and row.state.is_blank:
+            row = msgspec.structs.replace(row, is_beside_invoice=True)
         if row.origin and row.is_unstored and not self.holds(htlc) and self.describe(row.origin) is None:
             self._reject(htlc, final)  # refused since its first part, which times out
             return row
@@ -560,8 +603,13 @@ class Receiving:
             open_until_s = promise.expires_at_s
         data = msgspec.msgpack.encode(row)
         tag = 0 if promise is None else secret_tag(promise.payment_secret)
-        self._rows.write(InvoiceRow(row.payment_hash, open_until_s, data, row.made, row.paid, tag))
+        self._rows.write(InvoiceRow(row.key, open_until_s, data, row.made, row.paid, tag))
         self._books.events.tell("invoice", row)
+
+
+def _beside(payment_hash: bytes) -> bytes:
+    """A key whose preimage has more than 32 bytes, and so no payment's hash."""
+    return sha256(b"keysend" + payment_hash)
 
 
 def payment_waits(state: receive.PaymentIn) -> bool:

@@ -1,13 +1,14 @@
 """How an onion message gets to a node, and how answers get back: over the graph, or by a new connection."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from itertools import islice
 
 from node.backend.channels.channels import Channels
 from node.backend.link.session import Session
 from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
+from node.channel.model import STEADY, Phase
 from node.errors import ErrorCode, Refused
 from node.gossip.graph import Graph
 from node.gossip.raw import node_addresses, node_features
@@ -24,6 +25,7 @@ from node.wire.ids import ChannelId, NodeId
 MAX_DIALLED = 32  # connections made for messages alone; a new one ends the oldest
 MAX_ADDRESSES = 3  # of one node that are tried
 MAX_CANDIDATES = 200  # peers that are looked at for a path to us
+MAX_ROUTES = 3  # to one node, which repeated messages take in turn
 RETURN_POLL_S = 0.1
 # What replies may cost, since anybody can ask for one:
 EDGES_PER_S, EDGES_BURST = 50_000.0, 200_000.0  # of searches: a few percent of a core
@@ -67,6 +69,30 @@ class MessageWays:
     def has_channel(self, node_id: bytes) -> bool:
         return self._channels.has_real(NodeId(node_id))
 
+    def has_open_channel(self, node_id: bytes) -> bool:
+        """One that is not closing, and for which both sides reconnect."""
+        records = self._channels.of_peer(NodeId(node_id))
+        return self.has_channel(node_id) and any(each.channel.phase in STEADY for each in records)
+
+    def is_connected(self, node_id: bytes) -> bool:
+        return self._switchboard.session_of(NodeId(node_id)) is not None
+
+    def is_present(self, node_id: bytes) -> bool:
+        """Of a channel peer: whether it is connected, or will be within seconds."""
+        return self.session_of(node_id) is not None or self._switchboard.is_expected(NodeId(node_id))
+
+    @property
+    def is_public(self) -> bool:
+        """Whether others find us. The graph keeps a node for some blocks after its last channel has closed."""
+        return self._node_id in self._graph.nodes and self.will_be_public
+
+    @property
+    def will_be_public(self) -> bool:
+        return any(r.channel.announce and r.channel.phase in STEADY for r in self._channels.by_id.values())
+
+    def channel_peers(self) -> Iterator[NodeId]:
+        return filter(self.has_open_channel, self._channels.by_peer)
+
     def peer_behind(self, short_channel_id: int) -> NodeId | None:
         """The other end of our channel with this id or alias."""
         channel_id = self._channel_of(short_channel_id)
@@ -99,52 +125,66 @@ class MessageWays:
             return relays
         return ()
 
-    async def way_through(self, peer: bytes, node_id: bytes) -> tuple[bytes, ...]:
+    async def way_through(self, peer: bytes, node_id: bytes, attempt: int = 0) -> tuple[bytes, ...]:
         """The nodes between us and one that must not learn who replies, starting with this peer. Never connects.
 
-        Without a route, a channel peer gets the reply from us. Any other node may be connected to `peer`.
+        The way is one that any other neighbour of `peer` could take, so it may lead back through us.
         """
-        if node_id in (peer, self._node_id):
+        if node_id == peer:
             return ()
-        relays = await self._route(node_id, 0, is_reply=True, first=peer)
-        return relays or (() if self._is_first_hop(node_id) else (peer,))
+        for source in (self._node_id, b""):  # rather not through us: LND sends nothing back to its sender
+            if relays := await self._route(
+                node_id, (attempt + 1) // 2, is_reply=True, first=peer, source=source
+            ):
+                return relays
+        return (peer,)  # it may be connected to that node
 
     async def _route(
-        self, node_id: bytes, choice: int, *, is_reply: bool, first: bytes | None = None
+        self,
+        node_id: bytes,
+        choice: int,
+        *,
+        is_reply: bool,
+        first: bytes | None = None,
+        source: bytes | None = None,
     ) -> tuple[bytes, ...]:
         """It starts with `first`, or else with a channel peer: LND takes messages from no other."""
         topology = await self._topology()
         if is_reply and self._edges.refill(self._runtime.monotonic(), EDGES_PER_S, EDGES_BURST) <= 0:
             return ()
-        search = MessageSearch(topology, self._node_id, self._relays)
+        search = MessageSearch(topology, self._node_id if source is None else source, self._relays)
         is_first = self._is_first_hop if first is None else lambda each: each == first
-        found = list(islice(search.routes(node_id, is_first), choice + 1))
+        found = list(islice(search.alternatives(node_id, is_first), choice % MAX_ROUTES + 1))
         if is_reply:
             self._edges.level -= search.edges
-        return found[choice % len(found)] if found else ()
+        return found[choice % MAX_ROUTES % len(found)] if found else ()
 
     def introduction_nodes(self, count: int, *, lasting: bool, hidden: bool = False) -> list[NodeId]:
-        """Where paths to us begin; never none.
+        """Where paths to us begin, the best first: Core Lightning tries no other. Never none.
 
         A public node begins them itself, unless `hidden`. The way to a peer may lead through us, and LND sends no
         message back to where it came from. But LDK routes no messages, and connects to the introduction node: so
         without a clearnet address, peers follow.
         """
-        own = [self._node_id] if self._relays(self._node_id) and not hidden else []
+        own = [self._node_id] if self._relays(self._node_id) and self.is_public and not hidden else []
         if own and self._has_clearnet_address(self._node_id):
             return own
-        among = self._channels.by_peer if lasting else self._switchboard.peers
-        peers = list(islice(filter(self.session_of, among), MAX_CANDIDATES))
-        with_channel = [each for each in peers if self.has_channel(each)]
-        public = [each for each in with_channel if self._relays(each)]
+        connected = filter(self.session_of, self.channel_peers())
+        public = list(islice(filter(self._relays, connected), MAX_CANDIDATES))
         if own or public:
-            nodes = self._graph.nodes
-            public.sort(key=lambda each: (not self._has_clearnet_address(each), -nodes[each].channels))
-            return [*own, *public][:count]
-        if len(with_channel) == 1:  # a wallet, whose provider the graph does not show
-            return [with_channel[0], self._node_id][:count]
-        others = [] if lasting else [each for each in reversed(peers) if self._relays(each)]
+            return [*own, *sorted(public, key=self._rank)][:count]
+        only = list(islice(self.channel_peers(), 2))
+        if len(only) == 1 and self.session_of(only[0]):  # a wallet, whose provider the graph does not show
+            return [only[0], self._node_id][:count]
+        peers = (
+            [] if lasting else list(islice(filter(self.session_of, self._switchboard.peers), MAX_CANDIDATES))
+        )
+        others = [each for each in reversed(peers) if self._relays(each)]
         return [*others[: count - 1 or 1], self._node_id][:count]
+
+    def _rank(self, peer: NodeId) -> tuple[bool, bool, int]:
+        is_pending = all(each.channel.phase is not Phase.NORMAL for each in self._channels.of_peer(peer))
+        return is_pending, not self._has_clearnet_address(peer), -self._graph.nodes[peer].channels
 
     async def _connect(self, peer: NodeId, *, is_reply: bool) -> None:
         """Unless it is connected; its address is not stored. Raises Refused."""

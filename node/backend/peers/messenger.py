@@ -21,7 +21,7 @@ from node.payment.onion_messages import (
     open_message,
     path_over,
 )
-from node.payment.path_entry import MAX_OWN_HOPS, entered
+from node.payment.path_entry import MAX_OWN_HOPS, entered, resolved
 from node.runtime import logs
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.onion_budget import OnionBudget, PeerRates
@@ -126,16 +126,18 @@ class Messenger:
         *,
         reply_path: BlindedPath | None = None,
         behind: bytes | None = None,
+        attempt: int = 0,
     ) -> None:
         """Answer a stranger, at a bounded cost; a failure is only counted.
 
         `behind`: the peer that hides us from the stranger, who chose `path` and must learn no more from the answer's way.
+        `attempt` varies the way.
         """
         if len(path.hops) > MAX_REPLY_HOPS or self._replying >= MAX_REPLYING:
             self._drop("no_reply_route")
             return
         self._replying += 1
-        self._runtime.spawn(self._reply(path, number, content, reply_path, behind), "onion message")
+        self._runtime.spawn(self._reply(path, number, content, reply_path, behind, attempt), "onion message")
 
     async def _reply(
         self,
@@ -144,16 +146,17 @@ class Messenger:
         content: bytes,
         reply_path: BlindedPath | None,
         behind: bytes | None,
+        attempt: int,
     ) -> None:
         try:
-            path, ours = entered(path, self._node_id, self._secret, self.ways)  # bolt4.messages.reply
             if behind is None:
-                relays = await self.ways.way_to(path.first_node_id, is_reply=True)
-            elif ours:  # on to a connected peer or nowhere, as if we relayed somebody else's answer
-                relays = ()
+                path = self._after_us(path)  # bolt4.messages.reply
+                relays = await self.ways.way_to(path.first_node_id, attempt, is_reply=True)
+            elif (path := resolved(path, self.ways)).first_node_id == self._node_id:
+                relays = ()  # `_open` takes it like any message from that peer, with a relay's checks and limits
             else:
-                relays = await self.ways.way_through(behind, path.first_node_id)
-            self._start(relays, path, number, content, reply_path)
+                relays = await self.ways.way_through(behind, path.first_node_id, attempt)
+            self._start(relays, path, number, content, reply_path, behind)
         except Refused as error:
             self._drop("no_reply_route", error)
         finally:
@@ -175,12 +178,13 @@ class Messenger:
         number: int,
         content: bytes,
         reply_path: BlindedPath | None,
+        behind: bytes | None = None,
     ) -> None:
         entropy = self._runtime.entropy
         whole = extended(entropy(32), relays, path)
         message = build_message(entropy(32), whole, number, content, reply_path)
         if whole.first_node_id == self._node_id:
-            self._enqueue(self._node_id, encode(message))
+            self._enqueue(behind or self._node_id, encode(message))
         elif (session := self.ways.session_of(whole.first_node_id)) is None:
             raise Refused(f"peer {whole.first_node_id.hex()} has disconnected", error_code=ErrorCode.NO_ROUTE)
         elif not self._write(session, message):

@@ -27,7 +27,7 @@ class LimitsConfig(Section, frozen=True):
     ] = 128_000_000
     onion_messages_per_s: Annotated[
         int,
-        about("Rate limit on incoming onion messages, over all peers. Each 1,500 bytes count as one.", ge=1),
+        about("Rate limit on incoming onion messages, over all peers. A 32 kB message counts as two.", ge=1),
     ] = 100
     onion_messages_per_s_per_peer: Annotated[
         int, about("Rate limit on onion messages from one peer, and on those relayed to one peer.", ge=1)

@@ -14,11 +14,12 @@ def test_a_peer_has_a_burst_and_then_a_rate():
     assert passed(budget, b"b", 5, 1.0) == 5
 
 
-def test_a_large_message_passes_and_counts_as_many():
+def test_a_large_message_passes_and_counts_as_several():
     budget = OnionBudget(1_000, 1, 0.0)
-    assert passed(budget, b"a", 5, 0.0, size=32_871) == 1
-    assert passed(budget, b"a", 5, 15.0) == 0
-    assert passed(budget, b"a", 5, 19.0) == 1
+    assert passed(budget, b"a", 5, 0.0, size=32_871) == 2
+    assert passed(budget, b"a", 5, 1.0, size=65_535) == 1
+    assert passed(budget, b"a", 5, 4.0) == 0
+    assert passed(budget, b"a", 5, 5.0) == 1
 
 
 def test_a_flood_of_many_keeps_to_the_total_and_leaves_room_for_a_quiet_peer():

@@ -10,6 +10,7 @@ from node.backend.api.calls.calls import Calls
 from node.backend.api.listing import listed
 from node.backend.api.views import View
 from node.backend.offers.fetching import fetch
+from node.backend.offers.issuing import OwnOffer
 from node.errors import Already, ErrorCode, Invalid
 from node.payment.bolt12 import pasted
 from node.payment.bolt12.invoice import Invoice
@@ -46,20 +47,24 @@ class OfferCalls(Calls):
             quantity_max=quantity_max,
             blinded=blinded,
         )
-        return offer_views.own_offer(own, self._node.runtime.now())
+        return self._offer(own)
 
     async def offers(
         self, *, after: int | None = None, before: int | None = None, count: int = MAX_LISTED
     ) -> list[View]:
-        """List this node's offers with what they have received. `state` is `active`, `disabled` or `expired`."""
+        """List this node's offers with what they have received. `state` is `active`, `disabled` or `expired`.
+
+        `problem` says why an active offer may fail to be paid now, and is empty otherwise.
+        """
         found = await self._node.offers.issuing.shelf.page(given.page(after, before, count, MAX_LISTED))
-        return await listed(offer_views.own_offer(each, self._node.runtime.now()) for each in found)
+        now_s, reach = self._node.runtime.now(), self._node.offers.reach()
+        return await listed(offer_views.own_offer(each, now_s, reach) for each in found)
 
     async def offer(self, *, offer_id: str) -> View:
         """Look up one of this node's offers."""
         own = await self._node.offers.issuing.find(given.hexed(offer_id, "offer_id"))
         await self._node.journal.stored()
-        return offer_views.own_offer(own, self._node.runtime.now())
+        return self._offer(own)
 
     async def offerqr(self, *, offer_id: str) -> View:
         """Return the QR code of one of this node's offers, as a `data:` URI of an SVG image."""
@@ -69,7 +74,7 @@ class OfferCalls(Calls):
     async def disableoffer(self, *, offer_id: str) -> View:
         """Disable an offer for good: invoice requests are refused, and so are payments of its unpaid invoices."""
         own = await self._node.offers.issuing.disable(given.hexed(offer_id, "offer_id"))
-        return offer_views.own_offer(own, self._node.runtime.now())
+        return self._offer(own)
 
     async def decodebolt12(self, *, bolt12: str) -> View:
         """Decode a BOLT 12 string. `type` is `offer`, `refund`, `invoice_request` or `invoice`.
@@ -157,6 +162,9 @@ class OfferCalls(Calls):
             **views.payment_failure(payment),
             **_of_offer(payment),
         }
+
+    def _offer(self, own: OwnOffer) -> View:
+        return offer_views.own_offer(own, self._node.runtime.now(), self._node.offers.reach())
 
     def _wanted(self, text: str, amount_msat: int | None) -> tuple[Offer, int | None]:
         wanted, node = pasted.parse_offer(text), self._node

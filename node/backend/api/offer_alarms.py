@@ -1,0 +1,28 @@
+"""Alarms for offers and refunds that are published and do not work."""
+
+from collections.abc import Iterable, Iterator
+
+from node.backend.api.node import Node
+from node.backend.offers.reach import Problem
+from node.backend.offers.shelf import Entry
+
+MAX_NAMED = 5  # in one alarm
+
+
+def offer_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
+    """Text, remedy and urgency, one for each cause."""
+    unclaimed = (each for each in node.offers.refunding.shelf.kept.values() if each.payment_hash is None)
+    yield from _troubles(node, "offer", "paid", node.offers.issuing.shelf.kept.values())
+    yield from _troubles(node, "refund", "claimed", unclaimed)
+
+
+def _troubles(node: Node, kind: str, verb: str, entries: Iterable[Entry]) -> Iterator[tuple[str, str, bool]]:
+    reach, now_s = node.offers.reach(), node.runtime.now()
+    found: dict[Problem, list[bytes]] = {}
+    for entry in entries:
+        if entry.is_active(now_s) and (problem := reach.problem(entry.needs, receives=kind == "offer")):
+            found.setdefault(problem, []).append(entry.id)
+    for problem, ids in found.items():
+        named = ", ".join(each.hex() for each in ids[:MAX_NAMED])
+        more = f" and {len(ids) - MAX_NAMED:,} more" if len(ids) > MAX_NAMED else ""
+        yield f"{kind} {named}{more} may fail to be {verb}: {problem.text}", problem.remedy, False

@@ -1,0 +1,74 @@
+"""Why a published offer or refund does not work now. Its paths are fixed, and channels come and go."""
+
+from functools import cached_property
+from typing import NamedTuple
+
+from node.backend.channels.channels import Channels
+from node.backend.offers.shelf import Needs
+from node.backend.peers.message_ways import MessageWays
+from node.channel.limits import receivable_msat
+from node.channel.model import SAT, Phase
+
+REPLACE = "publish a new one, and disable this one"
+
+
+class Problem(NamedTuple):
+    text: str
+    remedy: str
+
+
+class Reach:
+    """As the node stands at one moment: make one for each look at the offers."""
+
+    def __init__(self, channels: Channels, ways: MessageWays) -> None:
+        self._channels = channels
+        self._ways = ways
+        self._of_paths: dict[tuple[bytes, ...], Problem | None] = {}
+
+    def problem(self, needs: Needs | None, *, receives: bool) -> Problem | None:
+        """`receives`: it is an offer, and no refund."""
+        assert needs is not None, "the shelf fills it in"
+        nodes = needs.introduction_nodes
+        if nodes not in self._of_paths:
+            self._of_paths[nodes] = self._path_problem(nodes)
+        if self._of_paths[nodes] or not receives or max(1, needs.inbound_msat) <= self._inbound_msat:
+            return self._of_paths[nodes]
+        return Problem(
+            f"the channels with connected peers can receive only {self._inbound_msat // SAT:,} sat",
+            "reconnect to your peers, or get inbound liquidity: spend, or have a peer open a channel",
+        )
+
+    def _path_problem(self, nodes: tuple[bytes, ...]) -> Problem | None:
+        if not nodes:
+            if self._ways.is_public:
+                return None
+            return Problem(
+                "it names this node, which has no announced channel, so only peers can reach it",
+                f"open an announced channel, or wait for its sixth block; or {REPLACE}",
+            )
+        first, *others = map(self._peer_problem, nodes)
+        if first is None:
+            return None
+        effect = "no path works" if all(others) else "Core Lightning tries no other"
+        return Problem(f"its first path begins at {first.text}, and {effect}", first.remedy)
+
+    def _peer_problem(self, node_id: bytes) -> Problem | None:
+        if not self._ways.has_open_channel(node_id):
+            return Problem(
+                f"{node_id.hex()}, with which no channel is open",
+                f"open a channel with that node; or {REPLACE}",
+            )
+        if not self._ways.is_present(node_id):
+            return Problem(
+                f"{node_id.hex()}, which is offline", f"`lnnode connect` to that node; or {REPLACE}"
+            )
+        return None
+
+    @cached_property
+    def _inbound_msat(self) -> int:
+        return sum(
+            receivable_msat(record.channel)
+            for record in self._channels.by_id.values()
+            if record.channel.is_usable
+            or (record.channel.phase is Phase.NORMAL and self._ways.is_present(record.node_id))
+        )
