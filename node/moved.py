@@ -156,6 +156,7 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "lnsim.world.stored": "lnsim.stages.world.checks.audit",
     "lnsim.world.stutter": "lnsim.stages.world.cluster",
     "lnsim.world.waiting": "lnsim.stages.world.loop",
+    "node.backend.channels.arrears": "node.backend.waits.monitor",
     "node.backend.books.once": "node.backend.books.idempotency",
     "node.backend.chain.bidder": "node.backend.chain.sweep.fee_bumper",
     "node.backend.chain.bitcoind": "node.backend.chain.bitcoind.client",

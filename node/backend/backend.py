@@ -18,7 +18,6 @@ from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.migration import Migration
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher, Hints
-from node.backend.channels.arrears import Arrears
 from node.backend.channels.channels import Channels, Record
 from node.backend.channels.openings import Openings
 from node.backend.channels.past import Past
@@ -56,6 +55,7 @@ from node.backend.store.journal import MAX_AWAY_S, Journal
 from node.backend.store.store import COPY, Store
 from node.backend.store.tables import LIVE_CHANNELS
 from node.backend.store.watermark import WARNING, Watermark
+from node.backend.waits.monitor import WaitMonitor
 from node.channel.events import Event
 from node.channel.parameters import Policy
 from node.crypto.derivation import node_secret
@@ -80,7 +80,7 @@ TAKEOVER_PERIODS = 2  # leases, until the standby leads
 BEAT_EVERY = 2  # sweeps
 LOOK_EVERY = 10  # sweeps: how far bitcoind is
 WALLET_EVERY = 60  # sweeps: whether bitcoind's wallet can sign
-SLOW_EVERY = 20  # sweeps: announcements, peers that owe an answer
+SLOW_EVERY = 20  # sweeps: announcements, waits
 NOTE_EVERY = 60  # sweeps: how far the database has come
 STOP_TIMEOUT_S = 5.0  # for a database that is away; what it did not confirm was not said either
 
@@ -212,7 +212,7 @@ class Backend:
         self.offers = self._offers()
         self.lsp = self._lsp()
         self._past = Past(journal)
-        self.arrears = Arrears(runtime, channels)
+        self.waits = WaitMonitor(self)
         self.recovery = Recovery(
             runtime,
             journal,
@@ -587,7 +587,7 @@ class Backend:
                 self.runtime.spawn(self.chain.check_wallet(), "wallet")
             if turn % SLOW_EVERY == 0:
                 await self.announcer.sweep()
-                await self.arrears.sweep()
+                await self.waits.sweep()
             # A failover can lose the last seconds without anybody restoring a backup.
             if turn % (BEAT_EVERY if self.config.database else NOTE_EVERY) == 0:
                 await self._note_position()

@@ -12,6 +12,7 @@ from node.backend.backend import Backend
 from node.backend.chain.bitcoind.failover import STANDINGS
 from node.backend.chain.outlook import CAUSES
 from node.backend.health import complaints
+from node.backend.wait_table import Wait
 from node.runtime.metrics import certificate_expiry, counter, counters, gauge, gauges, histogram
 
 Rows = list[tuple[tuple[str, ...], float]]
@@ -38,6 +39,9 @@ def gather(node: Backend) -> Iterator[Metric]:
     yield from _bitcoinds(node)
     yield from _closes(node)
     yield from _graph(node)
+    overdue = node.waits.overdue_counts
+    rows: Rows = [((wait.label,), overdue[wait]) for wait in Wait]
+    yield gauges("lnnode_waits_overdue", "waits that have an alarm, by kind", ("wait",), rows)
 
 
 def _members(node: Backend) -> Iterator[Metric]:

@@ -24,13 +24,11 @@ def ready_message(ch: Channel, keys: ChannelKeys) -> ChannelReady:
 
 def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
     """Say that we are ready, and announce, as soon as the depth allows it."""
+    if ch.link is Link.SYNCING and ch.ready_received:
+        return _send_ready(ch, keys)  # see `receive_early_ready`
     if ch.link is not Link.ONLINE:
         return ch, ()
-    effects: Effects = ()
-    # bolt2.channel_ready.our_depth
-    if ch.phase is Phase.FUNDING_CONFIRMED and not ch.ready_sent and ch.depth >= ch.minimum_depth:
-        ch, effects = _if_both(replace(ch, ready_sent=True))
-        effects = (Store(), Send(ready_message(ch, keys)), *effects)
+    ch, effects = _send_ready(ch, keys)
     # bolt7.announcement_signatures.again
     if _may_announce(ch, policy) and not ch.announcement_sent and ch.remote_announcement is None:
         ch, more = _send_signatures(ch, keys)
@@ -42,6 +40,14 @@ def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Ef
         )
         effects += more
     return ch, effects
+
+
+def _send_ready(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    # bolt2.channel_ready.our_depth
+    if ch.phase is not Phase.FUNDING_CONFIRMED or ch.ready_sent or ch.depth < ch.minimum_depth:
+        return ch, ()
+    ch, effects = _if_both(replace(ch, ready_sent=True))
+    return ch, (Store(), Send(ready_message(ch, keys)), *effects)
 
 
 def _if_both(ch: Channel) -> tuple[Channel, Effects]:
@@ -67,6 +73,24 @@ def receive_ready(ch: Channel, message: ChannelReady) -> tuple[Channel, Effects]
         replace(ch, ready_received=True, remote_next_point=message.second_per_commitment_point)
     )
     return after, (*stored, *effects)
+
+
+def receive_early_ready(ch: Channel, message: ChannelReady, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    """A channel_ready before the peer's channel_reestablish, which only LND sends.
+
+    If the channel was unconfirmed when LND connected, it reestablishes only once it has our channel_ready.
+    """
+    after, effects = receive_ready(ch, message)
+    if ch.ready_sent and not ch.ready_received:  # ours may have been lost with the last connection
+        return after, (*effects, Send(ready_message(after, keys)))
+    after, more = _send_ready(after, keys)
+    return after, effects + more
+
+
+def keep_announcement_signatures(ch: Channel, message: AnnouncementSignatures) -> tuple[Channel, Effects]:
+    """Until we are as far as the peer. Not stored: after a reconnection they come again."""
+    early = (message.short_channel_id, message.node_signature, message.bitcoin_signature)
+    return replace(ch, early_announcement=early) if ch.announce else ch, ()
 
 
 def _may_announce(ch: Channel, policy: Policy) -> bool:
@@ -96,10 +120,8 @@ def receive_announcement_signatures(
     """Complete the announcement, or keep the peer's signatures until we are as far."""
     if not ch.announce:
         return ch, ()
-    if not _may_announce(ch, policy):  # not stored: after a reconnection they come again
-        # bolt7.announcement_signatures.early
-        early = (message.short_channel_id, message.node_signature, message.bitcoin_signature)
-        return replace(ch, early_announcement=early), ()
+    if not _may_announce(ch, policy):
+        return keep_announcement_signatures(ch, message)  # bolt7.announcement_signatures.early
     if message.short_channel_id != ch.short_channel_id:
         # bolt7.announcement_signatures.wrong
         return warn(ch, "announcement_signatures for another short_channel_id")

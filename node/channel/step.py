@@ -210,7 +210,9 @@ def _received_out_of_turn(ch: Channel, message: Message, keys: ChannelKeys) -> t
     if ch.phase in ENDED:
         return _received_late(ch, message, keys)
     if isinstance(message, bolt2.ChannelReady) and ch.link is Link.SYNCING:
-        return ready.receive_ready(ch, message)  # LND's alias comes before its channel_reestablish
+        return ready.receive_early_ready(ch, message, keys)
+    if isinstance(message, bolt7.AnnouncementSignatures) and ch.link is Link.SYNCING:
+        return ready.keep_announcement_signatures(ch, message)  # LND's may overtake its channel_reestablish
     if isinstance(message, bolt2.ChannelReestablish) is not (ch.link is Link.SYNCING):
         # BOLT 2: before anything else each side says where it is, and it says so once
         return warn(ch, f"unexpected {type(message).__name__}")

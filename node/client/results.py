@@ -114,6 +114,7 @@ class _LaterChannelFields(Struct, frozen=True, kw_only=True):
     """By keyword, so that `ChannelEvent` can add required fields."""
 
     zero_conf: bool = False
+    status: str = ""
 
 
 class Channel(_LaterChannelFields, frozen=True):

@@ -288,6 +288,7 @@ class Frontend:
             draining=self.draining is not None,
             ready=self.listening.is_set(),
             traffic=self._traffic(),
+            unanswered_syncs=self.gossip.unanswered_syncs,
             onion_messages_per_s=self.onions.demand_per_s(now_s),
         )
 

@@ -1,6 +1,7 @@
 """BOLT 7 at the frontend: its copy of the graph, questions to the backend, answers to peers, rebroadcast, syncs."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Protocol, assert_never
 
 from node.errors import MalformedMessage
@@ -8,7 +9,7 @@ from node.frontend.answers import Answers
 from node.frontend.connection import Hold, PeerConnection
 from node.frontend.inbox import Inbox
 from node.gossip import raw as gossip
-from node.gossip import sync
+from node.gossip import revival, sync
 from node.gossip.dedupe import MAX_PROCESSING, Aggregation, Answer, Pending
 from node.gossip.graph import (
     ChannelAdded,
@@ -34,6 +35,7 @@ from node.wire.codec import decode, encode
 from node.wire.features import Feature
 
 MAX_FLUSHES_PER_SWEEP = 200  # peers served in one go; the next sweep serves the others
+MAX_REPORTED_SYNCS = 100  # the latest that went unanswered, in each status
 # Of a stranger's allowance for queries: honest ones announce hardly any channel that the chain does not know.
 REFUTED_COST = 5
 _REFUTED = (Verdict.NOT_ON_CHAIN, Verdict.WRONG_FUNDING)
@@ -77,6 +79,8 @@ class FrontendGossip:
         self.verdict_s = Histogram()
         self._syncs: dict[int, sync.Sync] = {}
         self._mute: set[int] = set()  # peers that left a query open: they get no other
+        self._unanswered: dict[int, None] = {}  # of those, the ones that sent no reply at all
+        self._repeats = revival.Repeats()
         self.verdicts: dict[Verdict, int] = {}
 
     # the backend's side
@@ -151,9 +155,16 @@ class FrontendGossip:
                 self._rebroadcast.add(raw, own=True)
 
     def _change(self, delta: Delta) -> None:
+        is_revival = isinstance(delta, ChannelUpdated) and revival.revives(
+            self.graph, delta.update, self._runtime.now()
+        )
         if not self.graph.apply(delta):
             return
         match delta:
+            case ChannelUpdated(raw) if is_revival:
+                short_channel_id = int.from_bytes(gossip.update_channel(raw), "big")
+                self._relay_again(short_channel_id)
+                self._repeats.add(short_channel_id, self._runtime.monotonic())
             case ChannelAdded(raw, _):
                 # bolt7.channel_announcement.keep
                 self._rebroadcast.add(raw, self._aggregation.origins(raw), own=self._is_own(raw))
@@ -165,6 +176,10 @@ class FrontendGossip:
                 self._rebroadcast.forget(short_channel_id)
             case _:
                 assert_never(delta)
+
+    def _relay_again(self, short_channel_id: int) -> None:
+        for raw in revival.messages_of(self.graph, short_channel_id):
+            self._rebroadcast.add(raw, own=self._is_own(raw))
 
     def _is_own(self, raw: bytes) -> bool:
         """Announcements of this node go to every peer, whatever its filter says (BOLT 7)."""
@@ -245,6 +260,7 @@ class FrontendGossip:
         self._inbox.leave(connection)
         self._syncs.pop(connection.number, None)
         self._mute.discard(connection.number)
+        self._unanswered.pop(connection.number, None)
 
     def receive(self, connection: PeerConnection, raw: bytes) -> None:
         """A BOLT 7 message. Raises MalformedMessage or PeerFault for the connection to deal with."""
@@ -316,11 +332,19 @@ class FrontendGossip:
             held = self._pending.hold(self.graph, raw, connection.number, now_s)
             if not held and raw[:2] == b"\x01\x02":
                 connection.forward(raw)  # perhaps of an unannounced channel of ours
+                self._ask_for_channel(connection, raw)
         elif verdict is Verdict.PRIVATE:
             connection.forward(raw)
         elif verdict.is_fault:
             self._throttle(connection)  # signatures cost more to check than to forge
             connection.send([warning(f"gossip: {verdict.name.lower()}")])
+
+    def _ask_for_channel(self, connection: PeerConnection, update: bytes) -> None:
+        """We may have pruned it, and other implementations relay only the update with which it comes back."""
+        if connection.is_stranger or update[111] & gossip.DISABLE:
+            return
+        short_channel_id = int.from_bytes(gossip.update_channel(update), "big")
+        self._repairs.ask_for(connection.number, short_channel_id, self._runtime.monotonic())
 
     def _submit(self, origin: int, raw: bytes) -> None:
         now_s = self._runtime.monotonic()
@@ -344,8 +368,17 @@ class FrontendGossip:
 
     # syncs
 
-    def start_sync(self, connection: PeerConnection, missed_from: int | None = None) -> None:
-        """Ask this peer for its graph and its news; or, of what it has sent, for what was missed from a block on."""
+    @property
+    def unanswered_syncs(self) -> tuple[int, ...]:
+        return tuple(islice(reversed(self._unanswered), MAX_REPORTED_SYNCS))
+
+    def start_sync(
+        self, connection: PeerConnection, missed_from: int | None = None, channels: Sequence[int] = ()
+    ) -> None:
+        """Ask this peer for its graph and its news; or, of what it has sent, for what was missed from a block on.
+
+        With `channels`, ask for these alone.
+        """
         features = connection.session.features if connection.session else None
         if features is None or not features.supports(Feature.GOSSIP_QUERIES):  # bolt7.queries.offered
             return
@@ -356,9 +389,9 @@ class FrontendGossip:
             chain_hash=self.graph.chain_hash,
             extended=extended,
             first_block=missed_from or 0,
-            wants_news=missed_from is None,
+            wants_news=missed_from is None and not channels,
         )
-        self._sync(connection, sync.Start())
+        self._sync(connection, sync.Start(tuple(channels)))
 
     def _sync(self, connection: PeerConnection, event: sync.Event) -> None:
         state = self._syncs.get(connection.number)
@@ -375,6 +408,8 @@ class FrontendGossip:
                 case sync.Abandon():
                     self._syncs.pop(connection.number, None)
                     self._mute.add(connection.number)
+                    if state.wants_news and not state.replies:
+                        self._unanswered[connection.number] = None
                 case _:
                     assert_never(effect)
 
@@ -396,6 +431,8 @@ class FrontendGossip:
         for held in self._renewals.due(now_s):
             if check(self.graph, held.raw, int(clock_s)) is Verdict.ACCEPTED:
                 self._submit(held.origin, held.raw)
+        for short_channel_id in self._repeats.take_due(now_s):
+            self._relay_again(short_channel_id)
         self._repair(now_s)
         for number in list(self._syncs):
             if connection := self._connections.get(number):
@@ -409,6 +446,11 @@ class FrontendGossip:
                 self._repairs.ask_from(number, first_block, now_s)
             elif connection is not None and connection.ready:
                 self.start_sync(connection, first_block)
+        for number, unknown in self._repairs.due_channels(now_s, self._syncs):
+            connection = self._connections.get(number)
+            channels = [each for each in unknown if each not in self.graph.channels]
+            if channels and connection is not None and connection.ready:
+                self.start_sync(connection, channels=channels)
 
     def relax(self, connection: PeerConnection) -> None:
         """Once a second for each peer that asked something: its allowance grows back."""

@@ -1,8 +1,10 @@
 """What peers told us and we could not look at, for want of time, room or blocks: nobody says it again unasked.
 
-Kept is only the block from which on to ask a peer again. Each answers for its own: whoever has us miss what it
-invents is asked by us for that, and has nobody else asked.
+Kept is the block from which on to ask a peer again, and a few channels of which it sent only an update.
+Each answers for its own: whoever has us miss what it invents is asked by us for that, and has nobody else asked.
 """
+
+from collections.abc import Container
 
 from msgspec import Struct
 
@@ -10,6 +12,8 @@ from node.gossip import raw as gossip
 
 FIRST_PAUSE_S = 5.0
 MAX_PAUSE_S = 640.0
+UNKNOWN_PAUSE_S = 60.0  # a flush interval, in which the announcement may come by itself
+MAX_UNKNOWN = 200  # channels in one query to a peer
 
 
 class _Debt(Struct):
@@ -23,6 +27,7 @@ class Repairs:
 
     def __init__(self) -> None:
         self._debts: dict[int, _Debt] = {}
+        self._unknown: dict[int, tuple[float, set[int]]] = {}  # when to ask, and for which channels
 
     def __len__(self) -> int:
         return len(self._debts)
@@ -44,6 +49,18 @@ class Repairs:
 
     def leave(self, peer: int) -> None:
         self._debts.pop(peer, None)
+        self._unknown.pop(peer, None)
+
+    def ask_for(self, peer: int, short_channel_id: int, now_s: float) -> None:
+        """The peer sent an update of a channel that we lack."""
+        _, channels = self._unknown.setdefault(peer, (now_s + UNKNOWN_PAUSE_S, set()))
+        if len(channels) < MAX_UNKNOWN:
+            channels.add(short_channel_id)
+
+    def due_channels(self, now_s: float, busy: Container[int]) -> list[tuple[int, list[int]]]:
+        """Whom to ask now, and for which channels. A `busy` peer has a query open."""
+        due = [peer for peer, (due_s, _) in self._unknown.items() if due_s <= now_s and peer not in busy]
+        return [(peer, sorted(self._unknown.pop(peer)[1])) for peer in due]
 
     def due(self, now_s: float) -> list[tuple[int, int]]:
         """Whom to ask now, and from which block on; a peer of whom we go on missing things is asked ever less often."""

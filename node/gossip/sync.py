@@ -62,6 +62,8 @@ class Sync(Struct, frozen=True, kw_only=True):
 class Start(Struct, frozen=True):
     """The session is ready and the peer is to be asked."""
 
+    channels: tuple[int, ...] = ()  # for these alone, without comparing a range
+
 
 class Received(Struct, frozen=True):
     message: ReplyChannelRange | ReplyShortChannelIdsEnd
@@ -92,8 +94,15 @@ Effect = Send | Finished | Abandon
 def step(sync: Sync, event: Event, graph: Graph, now_s: float) -> tuple[Sync, tuple[Effect, ...]]:
     """Advance a sync by one event."""
     match event:
+        case Start() if sync.phase is not Phase.NEW:
+            return sync, ()
+        case Start(channels) if channels:
+            flags = bytes((queries.WANT_ALL,)) * len(channels)
+            return _ask_ids(
+                replace(sync, wanted_ids=queries.encode_ids(channels)[1:], wanted_flags=flags), now_s
+            )
         case Start():
-            return _start(sync, now_s) if sync.phase is Phase.NEW else (sync, ())
+            return _start(sync, now_s)
         case Received(message):
             try:
                 return _receive(sync, message, graph, now_s)

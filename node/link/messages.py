@@ -148,6 +148,7 @@ class Status(Control, frozen=True, tag="status"):
     ready: bool = True
     traffic: tuple[Traffic, ...] = ()  # of some sessions; each has its turn
     onion_messages_per_s: float = 0.0
+    unanswered_syncs: tuple[Count, ...] = ()  # some sessions whose peer ignored our query_channel_range
 
 
 class Shares(Control, frozen=True, tag="shares"):

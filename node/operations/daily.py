@@ -64,6 +64,7 @@ def register(app: typer.Typer) -> None:
         info,
         peers,
         connect,
+        disconnect,
         channels,
         open_channel,
         close,
@@ -143,6 +144,13 @@ def connect(
     peer = peer_text(peer)
     node("connect", node_id=peer)
     typer.echo(f"connected to {peer.partition('@')[0]}")
+
+
+def disconnect(node: Node, peer: Annotated[str, typer.Argument(help="The peer's node id.")]) -> None:
+    """Disconnect a peer, and stop dialling a persistent one. A peer with channels is reconnected."""
+    node_id = peer_text(peer).partition("@")[0]
+    node("disconnect", node_id=node_id)
+    typer.echo(f"disconnected from {node_id}")
 
 
 def channels(node: Node, as_json: AsJson = False) -> None:

@@ -24,7 +24,7 @@ COPY_TIMEOUT_S = 3_600.0  # a large database on a slow disk
 
 
 def register(app: typer.Typer) -> None:
-    for command in (alarms, closes, bump, htlcs, backup):
+    for command in (alarms, waits, closes, bump, htlcs, backup):
         app.command(rich_help_panel="Monitoring and maintenance")(asks(command))
 
 
@@ -41,6 +41,32 @@ def alarms(node: Node, as_json: AsJson = False) -> None:
             typer.echo(f"    {each['remedy']}")
     if any(each["urgent"] for each in seen):
         raise typer.Exit(1)
+
+
+def waits(
+    node: Node,
+    overdue: Annotated[bool, typer.Option("--overdue", help="Show only what has an alarm.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """List the channels, payments, orders, dials and syncs that are waiting for somebody else."""
+    seen = node("waits", overdue=overdue)
+    if as_json:
+        print_json(seen)
+        return
+    print_table(
+        ("what", "id", "for", "alarm", "status"),
+        (
+            (
+                each["subject"],
+                each["id"][:16] or "-",
+                each["waited"],
+                "yes" if each["overdue"] else "no",
+                printable(each["status"]),
+            )
+            for each in seen
+        ),
+        "nothing is overdue" if overdue else "nothing is waiting",
+    )
 
 
 def closes(node: Node, as_json: AsJson = False) -> None:

@@ -138,6 +138,7 @@ MESSAGES = {
     "tls_files_unusable": "The changed TLS files are unusable; the previous ones stay in use.",
     "token_created": "A join token was created.",
     "token_revoked": "An unused join token was revoked.",
+    "wait_overdue": "Something has waited so long that it has an alarm.",
     "waiting": "Startup is waiting for bitcoind, or for the leader's lease to expire.",
     "waiting_for_the_node": "lnd-api is waiting for the backend.",
     "wallet": "bitcoind's wallet cannot sign.",

@@ -8,6 +8,7 @@ from node.backend.api.members import troubles
 from node.backend.api.node import Node
 from node.backend.api.offer_alarms import offer_troubles
 from node.backend.api.views import View
+from node.backend.api.wait_views import wait_troubles
 from node.backend.api.wallet_alarms import reserve_remedy, wallet_troubles
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
 from node.channel.model import ENDED, SAT, Phase
@@ -39,6 +40,8 @@ def alarms(node: Node) -> Iterator[View]:
     for text, remedy, is_urgent in (*bitcoind_troubles(node), *troubles(node), *wallet_troubles(node)):
         yield _alarm(text, remedy, urgent=is_urgent)
     yield from _stale(node)
+    for text, remedy, is_urgent in wait_troubles(node):
+        yield _alarm(text, remedy, urgent=is_urgent)
     if failure := node.recovery.backups.failure:
         yield _alarm(
             f"the static channel backup cannot be written: {failure}",
@@ -106,7 +109,8 @@ def _stale(node: Node) -> Iterator[View]:
         yield _alarm(
             f"the database is stale, and {waiting} channels are unconfirmed by their peers: they cannot be "
             "force-closed by us, not even for an expiring HTLC",
-            "`lnnode connect` to their peers; a channel that has not changed since the copy goes on",
+            "the node dials their peers; `lnnode waits` shows why that fails, and `lnnode connect NODE_ID@HOST:PORT` "
+            "gives a new address. A channel that has not changed since the copy goes on",
         )
     if node.recovery.backups.is_paused:
         yield _alarm(

@@ -1,5 +1,6 @@
 """A channel's state for people. `Phase` does not serve: it names what is awaited, and ignores the chain and the peer."""
 
+from node.backend.waits.channel_waits import channel_waits
 from node.channel.balance import is_close_confirmed
 from node.channel.model import OPENING, Channel, Link, Phase
 
@@ -7,7 +8,16 @@ COOPERATIVE = frozenset({Phase.SHUTTING_DOWN, Phase.NEGOTIATING})
 
 
 def channel_state(ch: Channel) -> str:
-    return _ended(ch) or _closing(ch) or _opening(ch) or ("normal" if ch.is_usable else "peer offline")
+    return _ended(ch) or _closing(ch) or _opening(ch) or ("normal" if ch.is_usable else _absence(ch))
+
+
+def channel_status(ch: Channel) -> str:
+    """What it waits for; empty if nothing."""
+    return next((each.status for each in channel_waits(ch)), "")
+
+
+def _absence(ch: Channel) -> str:
+    return "reestablishing" if ch.link is Link.SYNCING else "peer offline"
 
 
 def _ended(ch: Channel) -> str:
@@ -28,7 +38,7 @@ def _closing(ch: Channel) -> str:
     if ch.phase not in COOPERATIVE:
         return ""
     if ch.link is not Link.ONLINE:
-        return "closing, peer offline"
+        return f"closing, {_absence(ch)}"
     return "closing, HTLCs pending" if ch.offered or ch.received else "negotiating close"
 
 

@@ -62,6 +62,7 @@ READS = frozenset(
         "cluster",
         "members",
         "alarms",
+        "waits",
         "channelbackup",
         "exportbackup",
         "verifybackup",

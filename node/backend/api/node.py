@@ -28,6 +28,7 @@ from node.backend.recovery.recovery import Recovery
 from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
+from node.backend.waits.monitor import WaitMonitor
 from node.gossip.graph import Graph
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
@@ -70,6 +71,7 @@ class Node(Protocol):
     announcer: Announcer
     recovery: Recovery
     membership: Membership
+    waits: WaitMonitor
 
     @property
     def wallet(self) -> Wallet: ...

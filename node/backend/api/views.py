@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from typing import Any
 
-from node.backend.api.channel_state import channel_state
+from node.backend.api.channel_state import channel_state, channel_status
 from node.backend.books.numbers import PER_S
 from node.backend.books.totals import DAY_S
 from node.backend.channels.channels import Channels, Record
@@ -50,6 +50,7 @@ def channel(record: Record, channels: Channels) -> View:
         "node_id": record.node_id.hex(),
         "phase": ch.phase.value,
         "state": channel_state(ch),
+        "status": channel_status(ch),
         "link": ch.link.value,
         "is_opener": ch.is_opener,
         "announce": ch.announce,

@@ -18,12 +18,13 @@ from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S, Outlook, dow
 from node.backend.chain.wallet.health import WHICH_WALLET
 from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.store.identity import CHAIN_HASHES
+from node.backend.wait_table import Wait
 from node.errors import Misconfigured, Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 
-RETRY_S = 1.0
+RETRY_S = Wait.BITCOIND_START.deadline.s
 SAY_EVERY = 60  # tries: what is waited for is said again, so that it is in the log of today
 # A peer can replace what takes an expired HTLC back by its own claim, and that a moment later by something else: then
 # its preimage was in the mempool for no longer than that.

@@ -22,6 +22,7 @@ from node.backend.chain.wallet.reserve import Reserve
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.chain.watch.channel_watches import ChannelWatches
+from node.backend.chain.watch.former_height import FormerHeight
 from node.backend.chain.watch.look_back import Unread
 from node.backend.chain.watch.recall import undone
 from node.backend.chain.watch.trail import NOWHERE, Trail
@@ -120,6 +121,7 @@ class ChannelsOnChain:
         self._unrefreshed_blocks = 0  # since the feerates and the wallet were last asked for
         self._lookup = ChannelLookup(client)
         self._trail = NOWHERE  # at the start
+        self._former_height = FormerHeight(journal, self._watcher.tip.height)
         self._is_told = True  # all news; else the next life hears them again
         self.public = PublicChannels(
             runtime,
@@ -176,6 +178,8 @@ class ChannelsOnChain:
         self.wallet.load(store)
         self.public.load(store)
         self._trail = trail.load(store)
+        self._former_height.load(store, self._trail.height if self._channels.by_id else None)
+        self.outlook.lost_blocks = self._former_height.missing(self.height)
 
     async def recall(self) -> list[tuple[Record, ev.Event]]:
         """After the channels are loaded: what they believe of blocks that are no more."""
@@ -272,6 +276,7 @@ class ChannelsOnChain:
     async def _tip(self, height: int, time_s: int | None) -> None:
         self.height = height
         self.outlook.block_came()
+        self.outlook.lost_blocks = self._former_height.missing(height)
         self._handler.tip(height, time_s)
         await self._tell_height(height)
         self.publisher.block(is_reorg=time_s is None)

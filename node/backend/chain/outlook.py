@@ -50,6 +50,7 @@ class Sight(Struct, frozen=True):
     behind: int = 0  # these three as in Lag
     unread: int = 0
     downloading: bool = False
+    lost: int = 0  # blocks that we saw before our start, and that bitcoind lacks
 
 
 class Trouble(Struct, frozen=True):
@@ -69,7 +70,7 @@ def judge(sight: Sight, now_s: float, max_gap_s: float | None) -> Trouble | None
     overdue = _missed(gap_s) if max_gap_s is not None and gap_s > max_gap_s else 0
     syncing = _syncing(sight, max_gap_s)
     # not `behind`: a bitcoind that reindexes is far behind, and our height is right all the same
-    missed = max(overdue, sight.unread, 1) if syncing else overdue
+    missed = max(overdue, sight.unread, sight.lost, 1) if syncing else overdue
     if sight.failure is not None:
         silent_s = min(gap_s, now_s - sight.answer_s)
         if max_gap_s is None and silent_s > MAX_BLOCK_GAP_S:
@@ -94,6 +95,8 @@ def _syncing(sight: Sight, max_gap_s: float | None) -> str:
         return "bitcoind is in its initial block download"
     if sight.unread > MAX_BEHIND:
         return f"the node is catching up: {sight.unread} blocks are not read yet"
+    if sight.lost > MAX_BEHIND:
+        return f"bitcoind has fallen behind: it lacks {sight.lost} blocks that the node has seen"
     return ""
 
 
@@ -118,6 +121,7 @@ class Outlook:
         """`failure`: why the chain can't be asked now; `tip_age_s`: of the last block, at the start."""
         self.sees_mempool = sees_mempool  # as it changes: bitcoind tells of each transaction
         self.is_blocks_only = is_blocks_only
+        self.lost_blocks = 0  # as in Sight
         self._runtime = runtime
         self._failure = failure
         self._lag = lag
@@ -144,13 +148,21 @@ class Outlook:
 
     def _now(self) -> Sight:
         sight, lag = self._sight, self._lag()
-        return Sight(sight.block_s, sight.answer_s, self._failure(), lag.behind, lag.unread, lag.downloading)
+        return Sight(
+            sight.block_s,
+            sight.answer_s,
+            self._failure(),
+            lag.behind,
+            lag.unread,
+            lag.downloading,
+            self.lost_blocks,
+        )
 
     @property
     def missed_blocks(self) -> int:
         """How far the chain's height is, or may be, above ours; also where that is too little to be trouble."""
         trouble = self.trouble
-        return max(self._lag().unread, 0 if trouble is None else trouble.missed_blocks)
+        return max(self._lag().unread, self.lost_blocks, 0 if trouble is None else trouble.missed_blocks)
 
     @property
     def blindness(self) -> Trouble | None:

@@ -12,6 +12,7 @@ from node.backend.channels.external_funding import ExternalFundings
 from node.backend.channels.places import Chain, Places
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
+from node.backend.wait_table import Wait
 from node.channel import caution
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -28,7 +29,7 @@ from node.wire import bolt2
 from node.wire.features import ChannelType, Features
 from node.wire.ids import ChannelId
 
-OPEN_TIMEOUT_S = 60.0  # from open_channel to the published funding transaction
+OPEN_TIMEOUT_S = Wait.ACCEPT_CHANNEL.deadline.s  # from open_channel to the published funding transaction
 # Aliases look like ids of blocks that the chain will not reach for a century, and fit into a signed 64-bit integer.
 FIRST_ALIAS = 0x700000 << 40
 ALIASES = 0x0FFFFF << 40
@@ -114,8 +115,7 @@ class Openings:
         # of channels that one transaction funds, until it is published
         self._batches: dict[Record, Batch] = {}
         self._fees: dict[Record, Setting] = {}  # chosen for channels that have no permanent id yet
-        # temporary_channel_id -> until when its funding_created may come
-        self._waiting: dict[ChannelId, float] = {}
+        self._waiting: dict[Record, float] = {}  # until when its funding_created may come
         self._places = Places(runtime, channels, config, chain)
         self.external = ExternalFundings(runtime, journal, channels, OPEN_TIMEOUT_S)
         self._chain_hash = chain_hash
@@ -140,19 +140,19 @@ class Openings:
                 if isinstance(effect, fx.Send):
                     session.post(self._journal, effect.message)
             return
-        self._waiting[message.temporary_channel_id] = self._runtime.monotonic() + OPEN_TIMEOUT_S
-        self._places.take(self._channels.add(channel, keys, key_index, effects), session)
+        record = self._channels.add(channel, keys, key_index, effects)
+        self._waiting[record] = self._runtime.monotonic() + Wait.FUNDING_CREATED.deadline.s
+        self._places.take(record, session)
 
     def sweep(self) -> None:
         """Places for pending channels are few: who asks for one and then says nothing gives it up."""
         self._places.sweep()
         self.external.sweep()
         now_s = self._runtime.monotonic()
-        late = [channel_id for channel_id, until_s in self._waiting.items() if until_s < now_s]
-        for temporary_channel_id in late:
-            del self._waiting[temporary_channel_id]
-            record = self._channels.by_id.get(temporary_channel_id)
-            if record is not None and record.channel.phase is Phase.FUNDING_CREATED:
+        for record, until_s in list(self._waiting.items()):
+            if record.channel.phase is not Phase.FUNDING_CREATED:
+                del self._waiting[record]
+            elif until_s < now_s:
                 self._channels.apply(record, ev.Abandon("no funding_created in time"))
 
     def _check_welcome(self, session: Session, temporary_channel_id: ChannelId) -> None:

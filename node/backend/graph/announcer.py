@@ -273,6 +273,9 @@ class Announcer:
         records = [r for r in self._channels.of_peer(session.node_id) if r.channel.phase is Phase.NORMAL]
         for record in records:
             self._tell_terms(record, session)
+            # signed while it was away, perhaps: a peer that does not sync with us would never relay it
+            if (raw := self._updates.get(record.channel.channel_id)) is not None:
+                session.post(self._journal, decode_as(OwnChannelUpdate, raw))
         if records and self._node:
             session.post(self._journal, decode_as(NodeAnnouncement, self._node))
 

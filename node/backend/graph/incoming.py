@@ -13,6 +13,7 @@ from node.link.messages import StartSync
 from node.runtime.runtime import Runtime
 from node.wire.bolt7 import ChannelUpdate
 from node.wire.features import Feature
+from node.wire.ids import NodeId
 
 SMALL_GRAPH = 1_000  # channels: below, every new peer is asked for what it knows
 
@@ -53,6 +54,12 @@ class IncomingGossip:
             return True
         is_small = len(self._keeper.graph.channels) < SMALL_GRAPH
         return is_small and session.features.supports(Feature.GOSSIP_QUERIES)
+
+    @property
+    def silent_source(self) -> NodeId | None:
+        """A peer that ignores our gossip query, if all who were asked do."""
+        session = self._sources.silent
+        return None if session is None else session.node_id
 
     def sweep(self) -> None:
         """Now and then: whether to listen to somebody else."""

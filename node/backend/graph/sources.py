@@ -42,7 +42,7 @@ class Sources:
         if not self._here:
             return self._again(now_s)
         is_time = now_s >= self._another_s
-        if len(self._asked) >= ENOUGH and not is_time:
+        if sum(not each.ignores_queries for each in self._asked) >= ENOUGH and not is_time:
             return None
         if is_time:
             self._another_s = now_s + ANOTHER_EVERY_S
@@ -50,6 +50,12 @@ class Sources:
         session = self._runtime.random.choice(known or list(self._here))
         self._asked[session] = self._here.pop(session)
         return session
+
+    @property
+    def silent(self) -> Session | None:
+        """One of those who were asked, if none of them has answered."""
+        _forget(self._asked)
+        return next(iter(self._asked), None) if all(each.ignores_queries for each in self._asked) else None
 
     def _again(self, now_s: float) -> Session | None:
         if not self._asked or now_s < self._again_s:

@@ -64,6 +64,7 @@ class Session:
         "decided",
         "features",
         "handshake",
+        "ignores_queries",
         "incoming",
         "ledger",
         "link",
@@ -87,6 +88,7 @@ class Session:
         self.handshake: Responder | Initiator | None = None
         self.node_id = NodeId(b"")
         self.incoming = True
+        self.ignores_queries = False  # for gossip, as its frontend reports
         self.features = Features()
         self.ledger: Ledger | None = None
         self.decided = 0

@@ -20,6 +20,7 @@ from node.backend.lsp.supply import NOT_PUBLISHED, Contended, Supply
 from node.backend.payments.intercepting import Held
 from node.backend.peers.switchboard import Switchboard
 from node.backend.relay.htlcs import Htlcs
+from node.backend.wait_table import Wait
 from node.channel.model import SAT, Channel, Fulfilled, Phase
 from node.errors import Refused
 from node.payment import relay
@@ -33,7 +34,7 @@ from node.runtime.runtime import Runtime
 from node.wire.bolt4 import ExpiryTooSoon, Failure, TemporaryChannelFailure, UnknownNextPeer
 from node.wire.ids import ChannelId
 
-PARTS_S = 90.0  # bLIP 52: for the other parts of a payment; also for the client, and for its channel
+PARTS_S = Wait.JIT_PAYMENT.deadline.s
 MAX_PARTS = 30  # that wait for one order
 ANY_MSAT = 1 << 63
 UNAVAILABLE = TemporaryChannelFailure(b"")
@@ -72,6 +73,10 @@ class JitChannels:
 
     def __len__(self) -> int:
         return sum(map(len, self._parts.values()))
+
+    @property
+    def held(self) -> list[Held]:
+        return [part.held for parts in self._parts.values() for part in parts.values()]
 
     # parts
 

@@ -16,7 +16,7 @@ from node.payment import relay
 from node.payment.htlc import HtlcKey
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import TemporaryChannelFailure
-from node.wire.ids import ChannelId
+from node.wire.ids import ChannelId, NodeId
 
 MAX_PER_CLIENT = 16
 
@@ -46,6 +46,11 @@ class OfflineHolds:
 
     def __len__(self) -> int:
         return len(self._keys)
+
+    @property
+    def held(self) -> list[tuple[NodeId, Held, float]]:
+        """Each forward with its client and its deadline."""
+        return [(record.node_id, *each) for record, waiting in self._held.items() for each in waiting]
 
     def take(self, held: Held) -> bool:
         """Of a forward that would fail: whether it waits now. It does if it would pass with the wallet online."""

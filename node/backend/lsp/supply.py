@@ -14,6 +14,7 @@ from node.backend.channels.openings import Choices, Openings, Unanswered
 from node.backend.link.session import Session
 from node.backend.lsp.orders import Orders
 from node.backend.relay.channel_htlcs import INTERNAL
+from node.backend.wait_table import SALE_OPEN_S, Wait
 from node.channel import events as ev
 from node.channel.feerates import for_close
 from node.channel.model import ENDED, Channel, Phase
@@ -25,8 +26,8 @@ from node.runtime.config.lsp import LspConfig
 from node.runtime.runtime import Runtime
 from node.wire.features import Feature
 
-SIGN_S = 20.0  # for a client to accept its channel and sign: two round trips, while UTXOs are locked for it
-FORCE_CLOSE_BLOCKS = 144  # for the client of an unpaid channel to agree to its close
+SIGN_S = SALE_OPEN_S
+FORCE_CLOSE_BLOCKS = Wait.ORDER_CLOSE.deadline.blocks
 LOOK_S = 5.0  # between two looks into the mempool for a funding
 NOT_PUBLISHED = "bitcoind did not accept its funding transaction"
 

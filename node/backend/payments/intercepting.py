@@ -16,6 +16,7 @@ from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
+from node.backend.wait_table import Wait
 from node.channel import effects as fx
 from node.channel.deadlines import LAST_CLAIM_BLOCKS
 from node.crypto.hashes import sha256
@@ -29,7 +30,7 @@ from node.wire.bolt4 import TemporaryChannelFailure
 KEY = "interceptor"  # in the store: somebody was listening
 # For who was listening, and is no more, to come back: nothing that it was asked about goes on before. When we restart, its
 # stream ends a moment before us, and an answer that it gave then may have been lost.
-RETURN_S = 15.0
+RETURN_S = Wait.INTERCEPTOR_RETURN.deadline.s
 MAX_HELD = 2_000  # forwards at once, of some 3 KB each; whoever decides takes seconds, not hours
 BEAT_S = 15.0  # without a forward: the listener sees that we are there
 
@@ -74,6 +75,10 @@ class Intercepting:
     def load(self, store: Store) -> None:
         if store.meta(KEY) is not None:
             self._htlcs.intercept = self._take
+
+    @property
+    def held(self) -> list[Held]:
+        return list(self._held.values())
 
     # asking
 

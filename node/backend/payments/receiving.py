@@ -287,6 +287,11 @@ class Receiving:
         """Invoices that may still be paid, and those whose payment is held; the newest last."""
         return [row for row in self._open.values() if not row.is_unstored]
 
+    @property
+    def with_htlcs(self) -> list[Received]:
+        """Invoices whose HTLCs are neither settled nor failed yet."""
+        return [self._open[payment_hash] for payment_hash in self._waiting]
+
     def held(self) -> dict[bytes, Received]:
         """Hold invoices that are paid in full, and wait to be settled or cancelled."""
         rows = (self._open[payment_hash] for payment_hash in self._waiting)

@@ -335,6 +335,10 @@ class Sending:
         return None if row is None else (row.turn, _decode(row))
 
     @property
+    def in_flight(self) -> list[send.Payment]:
+        return [outgoing.payment for outgoing in self._running.values()]
+
+    @property
     def pending(self) -> int:
         return len(self._running)
 

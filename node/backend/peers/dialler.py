@@ -10,6 +10,7 @@ from node.backend.peers.switchboard import Switchboard
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PEERS, PeerRow
+from node.backend.wait_table import Wait
 from node.channel.static_backup import needs_peer
 from node.errors import ErrorCode, Refused
 from node.gossip.graph import Graph
@@ -23,7 +24,7 @@ from node.wire.addresses import decode_addresses
 from node.wire.ids import NodeId
 
 FIRST_PAUSE_S = 0.5
-MAX_PAUSE_S = 60.0
+MAX_PAUSE_S = Wait.PEER_OFFLINE.deadline.s
 ANSWERED_PAUSE_S = 5.0  # at most after a session, however short: the peer is there again
 PAUSE_FACTOR = 2.0
 # Through a proxy an onion service comes first: it needs no exit, and Tor's exits are refused by many.
@@ -40,13 +41,14 @@ log = logs.get("dial")
 class _Plan:
     """When to try a peer again."""
 
-    __slots__ = ("next_s", "pause_s", "running", "tries")
+    __slots__ = ("failure", "next_s", "pause_s", "running", "tries")
 
     def __init__(self, next_s: float) -> None:
         self.next_s = next_s
         self.pause_s = FIRST_PAUSE_S
         self.running = False
-        self.tries = 0  # each at the next of its addresses
+        self.tries = 0  # that failed in a row, each at the next of its addresses
+        self.failure = ""
 
 
 class Dialler:
@@ -101,8 +103,24 @@ class Dialler:
         ):  # an untried address replaces none that channels need
             self.know(node_id, address)
 
-    def let_go(self, node_id: NodeId) -> None:
+    def let_go(self, node_id: NodeId) -> bool:
+        """Whether it was persistent."""
+        was_kept = node_id in self._kept
         self._kept.pop(node_id, None)
+        return was_kept
+
+    @property
+    def persistent(self) -> list[NodeId]:
+        return list(self._kept)
+
+    def failure(self, node_id: NodeId) -> str:
+        """Why the peer's last dial failed, or why there is none; empty if it is connected or about to be dialled."""
+        if self._switchboard.session_of(node_id) is not None:
+            return ""
+        if not self._enabled():
+            return "`reconnect` is off"
+        plan = self._plans.get(node_id)
+        return "" if plan is None else plan.failure
 
     def sweep(self) -> None:
         """Twice a second or so: dial whoever is missing and due."""
@@ -141,11 +159,11 @@ class Dialler:
         if plan.next_s > now_s or self._running >= MAX_AT_ONCE:
             return False
         if not (addresses := self.addresses(node_id)):
+            plan.failure = "no address is known"
             return True
         self._running += 1
         plan.running = True
         address = addresses[plan.tries % len(addresses)]
-        plan.tries += 1
         self._runtime.spawn(self._try(node_id, address, plan), "dial")
         return True
 
@@ -161,16 +179,18 @@ class Dialler:
 
     def address_of(self, node_id: NodeId) -> str:
         """Where it is likely to be found later; empty where nobody knows."""
-        return next(iter(self.addresses(node_id)), "")
+        addresses, known = self.addresses(node_id), self._addresses.get(node_id, "")
+        return known if known in addresses else next(iter(addresses), "")
 
     def addresses(self, node_id: NodeId) -> list[str]:
-        """Where to try, in this order: where it was found before, then what it announces and we reach."""
+        """Where to try, direct addresses before proxied ones; within each, where it was found before comes first."""
         known = self._addresses.get(node_id)
         node = self._graph.nodes.get(node_id)
         found = [] if known is None else [known]
         if node is not None and node.announcement is not None:
             announced = decode_addresses(node_addresses(node.announcement))
             found += sorted((join_address(*each) for each in announced), key=self._preference)
+        found.sort(key=lambda each: self._preference(each)[0])
         links, dialling = self._switchboard.links.values(), self._switchboard.dialling
         # where none is reached, dialling one says why
         return [each for each in dict.fromkeys(found) if is_reached(links, each, dialling)] or found[:1]
@@ -185,9 +205,11 @@ class Dialler:
             await self.connect(node_id, address)
         except Refused as error:
             growth = PAUSE_FACTOR
+            plan.tries, plan.failure = plan.tries + 1, f"{address}: {error}"
             log.debug("not_connected", peer=node_id.hex(), address=address, error=str(error))
         else:
             plan.pause_s = min(plan.pause_s, ANSWERED_PAUSE_S)
+            plan.tries, plan.failure = 0, ""
         finally:
             plan.running = False
             self._running -= 1

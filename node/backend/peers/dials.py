@@ -4,6 +4,7 @@ import asyncio
 
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
+from node.backend.wait_table import Wait
 from node.errors import Refused
 from node.link import frames
 from node.link.messages import Dial
@@ -11,7 +12,7 @@ from node.peer.handshake import Initiator
 from node.wire.ids import NodeId
 
 MAX_DIALS = 256  # under way at once
-DIAL_TIMEOUT_S = 20.0
+DIAL_TIMEOUT_S = Wait.DIAL.deadline.s
 
 
 class Dials:
@@ -21,6 +22,7 @@ class Dials:
         self._under_way: dict[int, tuple[FrontendLink, asyncio.Future[Session]]] = {}
         self._waiting: dict[NodeId, list[asyncio.Future[Session]]] = {}
         self._last = 0
+        self.peers: dict[int, NodeId] = {}  # of the dials under way
 
     def __len__(self) -> int:
         return len(self._under_way)
@@ -32,7 +34,7 @@ class Dials:
         self._last += 1
         dial = self._last
         future: asyncio.Future[Session] = asyncio.get_running_loop().create_future()
-        self._under_way[dial] = (link, future)
+        self._under_way[dial], self.peers[dial] = (link, future), node_id
         self._waiting.setdefault(node_id, []).append(future)
         link.dials[dial] = initiator
         link.write(frames.control(Dial(dial, node_id, address, initiator.act_one(), DIAL_TIMEOUT_S)))
@@ -43,7 +45,7 @@ class Dials:
             raise Refused(f"{address} did not answer in time") from None
         finally:
             link.dials.pop(dial, None)
-            self._under_way.pop(dial, None)
+            del self._under_way[dial], self.peers[dial]
             waiting = self._waiting.get(node_id, [])
             if future in waiting:
                 waiting.remove(future)

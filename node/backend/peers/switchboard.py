@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from node.backend.books.events import Events
 from node.backend.channels.channels import Channels, Record
@@ -93,6 +93,11 @@ class Switchboard:
     def dials(self) -> int:
         """Connections that are being made."""
         return len(self._dials)
+
+    @property
+    def dialled(self) -> Mapping[int, NodeId]:
+        """Their peers, by the number of the dial."""
+        return self._dials.peers
 
     @property
     def held(self) -> Counter[str]:

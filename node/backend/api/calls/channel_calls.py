@@ -60,8 +60,8 @@ class ChannelCalls(Calls):
 
     async def disconnect(self, *, node_id: str) -> View:
         """Disconnect a peer. A peer with channels is reconnected automatically."""
-        self._node.dialler.let_go(given.node_id(node_id))
-        if self._node.switchboard.session_of(given.node_id(node_id)) is None:
+        was_persistent = self._node.dialler.let_go(given.node_id(node_id))
+        if not was_persistent and self._node.switchboard.session_of(given.node_id(node_id)) is None:
             raise Refused(
                 f"node_id: {node_id} is not connected; `peers` lists those that are",
                 error_code=ErrorCode.PEER_NOT_CONNECTED,
@@ -308,7 +308,8 @@ class ChannelCalls(Calls):
         if record.channel.phase not in ENDED:
             raise Refused(
                 f"channel_id: the channel is {record.channel.phase.value}, not force-closed; "
-                "to bump a cooperative close, repeat `close` with a higher feerate_per_kw"
+                "to bump a cooperative close, use `cpfp` on our output (`lnnode bump-tx`), or with option_simple_close "
+                "repeat the call `close` with a higher feerate_per_kw"
             )
         await self._check_bump(record, given.feerate(feerate_per_kw))
         self._node.chain.sweeper.bump(record, feerate_per_kw)

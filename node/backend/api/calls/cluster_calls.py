@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from node.backend.api import cluster, given, views
+from node.backend.api import cluster, given, views, wait_views
 from node.backend.api.alarms import alarms
 from node.backend.api.bitcoinds import bitcoinds
 from node.backend.api.calls.calls import Calls
@@ -129,7 +129,16 @@ class ClusterCalls(Calls):
         with suppress(TimeoutError):  # a wallet may have been locked since the last check
             async with asyncio.timeout(WALLET_CHECK_S):
                 await self._node.chain.check_wallet()
+        await self._node.waits.update()
         return list(alarms(self._node))
+
+    async def waits(self, *, overdue: bool = False) -> list[View]:
+        """List everything that is [waiting for somebody else](waits.md); with `overdue`, only what has an alarm."""
+        monitor = self._node.waits
+        await monitor.update()
+        return [
+            wait_views.wait(self._node, each) for each in (monitor.overdue if overdue else monitor.current)
+        ]
 
     async def note(self, *, text: str) -> View:
         """Publish an annotation, such as the start of an upgrade, on the `events` stream."""

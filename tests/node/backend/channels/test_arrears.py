@@ -48,14 +48,14 @@ async def test_what_a_mute_peer_never_committed_to_is_failed_upstream(bench, roa
     await road.forward(b"stuck")
     assert [h.state for h in road.channel(road.bob).offered.values()] == [State.ADD_SENT]
 
-    await bench.backend.arrears.sweep()
+    await bench.backend.waits.sweep()
     bench.runtime.time_s += 50
-    await bench.backend.arrears.sweep()
+    await bench.backend.waits.sweep()
     await bench.settle()
     assert road.alice.channel.offered, "he may still be slow"
 
     bench.runtime.time_s += 10
-    await bench.backend.arrears.sweep()
+    await bench.backend.waits.sweep()
     await bench.settle()
     assert len(road.alice.told(fx.HtlcFailed)) == 1
     assert bench.backend.switchboard.session_of(road.bob.node_id) is None
@@ -71,9 +71,9 @@ async def test_a_payment_through_a_mute_peer_ends(bench, road):
     )
     await bench.settle()
     for _ in range(2):
-        await bench.backend.arrears.sweep()
+        await bench.backend.waits.sweep()
         bench.runtime.time_s += 60
-    await bench.backend.arrears.sweep()
+    await bench.backend.waits.sweep()
     bench.backend.sending.sweep()
     await bench.until(paying.done)
 

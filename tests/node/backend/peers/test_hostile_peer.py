@@ -8,10 +8,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from node.backend.channels.openings import OPEN_TIMEOUT_S
 from node.backend.channels.places import OVERFLOW
 from node.backend.features import FEATURES
 from node.backend.peers.offers import PER_S
+from node.backend.wait_table import Wait
 from node.channel import events as ev
 from node.channel.model import Phase
 from node.link import frames
@@ -346,7 +346,7 @@ async def test_who_opens_a_channel_and_says_nothing_more_gives_up_its_place(benc
     number = await bench.connect(peer, frontend)
     frontend.message(number, codec.encode(open_channel(bench, peer)))
     await bench.settle()
-    bench.runtime.time_s += OPEN_TIMEOUT_S - 1
+    bench.runtime.time_s += Wait.FUNDING_CREATED.deadline.s - 1
     bench.backend.openings.sweep()
     assert len(bench.backend.channels.by_id) == 1
     bench.runtime.time_s += 2

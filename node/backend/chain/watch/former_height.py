@@ -1,0 +1,31 @@
+"""The height that the node had reached before its start, while bitcoind is below it.
+
+A bitcoind that was restored from an old copy, and has no peers, reports nothing wrong: it has a block for every header.
+"""
+
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META
+
+KEY = "former_height"  # stored, since the trail follows bitcoind down and a second start would know nothing
+
+
+class FormerHeight:
+    def __init__(self, journal: Journal, start_height: int) -> None:
+        self._journal = journal
+        self._start_height = start_height
+        self._height = 0
+
+    def load(self, store: Store, trail_height: int | None) -> None:
+        """`trail_height`: where the last run ended; None where no channel depends on it."""
+        self._height = int(store.meta(KEY) or 0)
+        if trail_height is not None and trail_height > max(self._height, self._start_height):
+            self._height = trail_height
+            self._journal.write(META.put, KEY, b"%d" % trail_height)
+
+    def missing(self, height: int) -> int:
+        """Blocks that the chain lacks at this height. Once it has lacked none, the former height is forgotten."""
+        if 0 < self._height <= height:
+            self._height = 0
+            self._journal.write(META.delete, KEY)
+        return max(0, self._height - height)

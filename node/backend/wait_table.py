@@ -1,0 +1,367 @@
+"""The table of waits: every state in which a channel, payment, order, dial or sync waits for somebody else.
+
+A row has a deadline, an action, an alarm and a status line. The code that acts takes its deadline from here, unless a pure
+package owns the number. `node.backend.waits` finds what is waiting, reconnects, and raises the alarms.
+"""
+
+from enum import Enum, unique
+
+from msgspec import Struct
+
+from node.channel import deadlines
+from node.channel.parameters import Policy
+from node.gossip.sync import REPLY_TIMEOUT_S
+from node.payment.receive import MPP_TIMEOUT_S
+
+MINUTE_S, HOUR_S, DAY_S = 60.0, 3_600.0, 86_400.0
+MAX_BACKOFF = 8  # times the deadline: each reconnection also interrupts the peer's other channels
+SALE_OPEN_S = 20.0  # for an LSP's client to accept and sign: two round trips, while UTXOs are locked for it
+
+_POLICY = Policy()
+
+
+class Limit(Struct, frozen=True):
+    """A time in seconds, or else in blocks."""
+
+    s: float = 0.0
+    blocks: int = 0
+
+    def __str__(self) -> str:
+        if self.blocks:
+            return f"{self.blocks:,} block{'s' * (self.blocks != 1)}"
+        for unit, unit_s in (("days", DAY_S), ("h", HOUR_S), ("min", MINUTE_S)):
+            if self.s >= 2 * unit_s:
+                return f"{self.s // unit_s:.0f} {unit}"
+        return f"{self.s:.0f} s"
+
+
+class Row(Struct, frozen=True, kw_only=True):
+    """In `remedy`, {id} is the subject's id, {peer} its peer's node id, and {txid} the awaited transaction."""
+
+    subject: str
+    awaited: str  # completes "waiting for"
+    deadline: Limit | str  # text: each subject has its own, and the alarm counts from that
+    action: str
+    alarm: Limit
+    remedy: str
+    reconnects: bool = False  # the action is a reconnection, after which both sides retransmit
+    backs_off: bool = False  # the deadline doubles with each reconnection
+    is_urgent: bool = False
+
+
+_FORCE_CLOSE = "`lnnode close --force {id}`"
+_SILENT_PEER = f"reconnecting has not helped; contact the operator of {{peer}}, or run {_FORCE_CLOSE}"
+_MISSED_DEADLINE = "the node should have ended this wait; look for `internal_error` in the backend's log"
+_SHOW_HTLCS = "`lnnode htlcs {id}` shows its HTLCs and the blocks that they have left"
+_ROUND_TRIP = Limit(MINUTE_S)  # honest peers answer within a round trip, and a busy one within seconds
+_PEERS_BLOCKS = Limit(5 * MINUTE_S)  # the peer may see blocks later than we do, or want more of them
+_SOON, _LATER, _NEXT_BLOCK = Limit(5 * MINUTE_S), Limit(30 * MINUTE_S), Limit(blocks=1)
+_HALF_A_DAY = Limit(blocks=72)
+
+
+def _message(name: str, deadline: Limit = _ROUND_TRIP, alarm: Limit = _SOON, *, then: str = "") -> Row:
+    return Row(
+        subject="channel",
+        awaited=f"the peer's {name}",
+        deadline=deadline,
+        action=f"Reconnect. {then}".strip(),
+        alarm=alarm,
+        remedy=_SILENT_PEER,
+        reconnects=True,
+        backs_off=True,
+    )
+
+
+def _commitment_message(name: str) -> Row:
+    """No backoff: forwards queue up behind it, and only a reconnection fails them back."""
+    return Row(
+        subject="channel",
+        awaited=f"the peer's {name}",
+        deadline=_ROUND_TRIP,
+        action="Reconnect, which fails back the HTLCs that are not signed yet.",
+        alarm=_SOON,
+        remedy=_SILENT_PEER,
+        reconnects=True,
+    )
+
+
+def _bounded(subject: str, awaited: str, deadline: Limit | str, action: str, alarm: Limit = _SOON) -> Row:
+    """The action ends the wait, so the alarm shows a fault of this node."""
+    return Row(
+        subject=subject,
+        awaited=awaited,
+        deadline=deadline,
+        action=action,
+        alarm=alarm,
+        remedy=_MISSED_DEADLINE,
+    )
+
+
+def _our_open(awaited: str) -> Row:
+    action = (
+        "Abandon the open; nothing was broadcast. The deadline counts from `open_channel`, and is "
+        f"{Limit(SALE_OPEN_S)} for a channel that the LSP sells."
+    )
+    return _bounded("channel", awaited, Limit(MINUTE_S), action)
+
+
+def _offline(subject: str, awaited: str, alarm: Limit, remedy: str) -> Row:
+    return Row(
+        subject=subject,
+        awaited=awaited,
+        deadline=Limit(MINUTE_S),
+        action="Dial its next address. The pause starts below a second, and doubles up to the deadline.",
+        alarm=alarm,
+        remedy=remedy,
+    )
+
+
+_NEW_ADDRESS = "if it has moved, run `lnnode connect {peer}@HOST:PORT`"
+
+
+@unique
+class Wait(Enum):
+    """The names are released: the API, a metric and the log show them in lower case."""
+
+    _value_: Row
+    __hash__ = object.__hash__
+
+    # opening
+    ACCEPT_CHANNEL = _our_open("the peer's accept_channel")
+    FUNDING_TX = _our_open("the wallet's funding transaction, or for other peers of its batch")
+    FUNDING_SIGNED = _our_open("the peer's funding_signed")
+    FUNDING_PSBT = _bounded(
+        "channel", "a signed PSBT", "`timeout_s` of `openpsbt`", "Abandon the open; nothing was broadcast."
+    )
+    # LND and our own `openpsbt` give a hardware wallet ten minutes
+    FUNDING_CREATED = _bounded(
+        "channel",
+        "the peer's funding_created",
+        Limit(15 * MINUTE_S),
+        "Abandon the open; sooner if others need its slot of `channels.max_pending`.",
+        _LATER,
+    )
+    OUR_FUNDING = Row(
+        subject="channel",
+        awaited="our funding transaction to confirm",
+        deadline=_NEXT_BLOCK,
+        action="Broadcast it again.",
+        alarm=_HALF_A_DAY,
+        remedy="if it has a change output, `lnnode bump-tx {txid} FEERATE` speeds it up by CPFP; never replace it",
+    )
+    THEIR_FUNDING = Row(
+        subject="channel",
+        awaited="the peer's funding transaction to confirm",
+        deadline=Limit(blocks=_POLICY.forget_after_blocks),
+        action="Forget the channel, unless it was in use and may hold funds of ours.",
+        alarm=Limit(blocks=_POLICY.forget_after_blocks + deadlines.DOUBT_BLOCKS + 1),
+        remedy="ask the operator of {peer} to confirm {txid}; until then our balance in it is not ours",
+    )
+    FUNDING_DEPTH = Row(
+        subject="channel",
+        awaited="more confirmations of the funding transaction",
+        deadline="`minimum_depth` blocks",
+        action="Send `channel_ready`.",
+        alarm=_NEXT_BLOCK,
+        remedy=_MISSED_DEADLINE,
+    )
+    CHANNEL_READY = _message("channel_ready", _PEERS_BLOCKS, _LATER)
+    ANNOUNCEMENT_SIGNATURES = _message("announcement_signatures", _PEERS_BLOCKS, _LATER)
+
+    # in use
+    CHANNEL_REESTABLISH = _message("channel_reestablish", then="It counts once the funding is deep enough.")
+    REVOKE_AND_ACK = _commitment_message("revoke_and_ack")
+    COMMITMENT_SIGNED = _commitment_message("commitment_signed")
+    OFFERED_HTLC = Row(
+        subject="channel",
+        awaited="the peer to fulfill or fail an HTLC",
+        deadline=f"{deadlines.CLOSE_FOR_OFFERED_BLOCKS} blocks after its expiry",
+        action="Force close, unless that costs more than the HTLCs are worth.",
+        alarm=_NEXT_BLOCK,
+        remedy=f"the HTLC has expired; wait for {{peer}} to fail it, or run {_FORCE_CLOSE}",
+    )
+    FULFILLED_HTLC = Row(
+        subject="channel",
+        awaited="the peer to commit to an HTLC that we have fulfilled",
+        deadline=f"{deadlines.CLOSE_FOR_FULFILLED_BLOCKS} blocks before its expiry; "
+        f"{deadlines.CLOSE_FOR_KEYSEND_BLOCKS} for a keysend with a short one",
+        action="Force close, unless that costs more than the HTLCs are worth.",
+        alarm=_NEXT_BLOCK,
+        remedy=f"wait for {{peer}} to return, or run {_FORCE_CLOSE}",
+    )
+
+    # closing
+    SHUTDOWN = _message("shutdown", then="It counts once no HTLC is left.")
+    CLOSE_ADDRESS = Row(
+        subject="channel",
+        awaited="an address from the wallet, to answer the peer's shutdown",
+        deadline=_NEXT_BLOCK,
+        action="Try again.",
+        alarm=_LATER,
+        remedy="load or unlock bitcoind's wallet, or run `lnnode close {id} --to ADDRESS`",
+    )
+    CLOSING_FEE = _message(
+        "signature for a closing transaction",
+        then=f"Force close after {Limit(blocks=_POLICY.close_patience_blocks)}.",
+    )
+    CLOSE_CONFIRMATION = Row(
+        subject="channel",
+        awaited="the closing transaction to confirm",
+        deadline=Limit(blocks=_POLICY.close_patience_blocks),
+        action="Force close. Until then, offer a higher fee if the peer has `option_simple_close`.",
+        alarm=_HALF_A_DAY,
+        remedy="if it pays our wallet, `lnnode bump-tx {txid} FEERATE` speeds it up by CPFP",
+    )
+    DEFERRED_FORCE_CLOSE = _bounded(
+        "channel",
+        "the peer to confirm our channel state before a force close",
+        f"{deadlines.DOUBT_BLOCKS} blocks after the backend's start",
+        "Force close.",
+        _NEXT_BLOCK,
+    )
+    OUR_COMMITMENT = Row(
+        subject="channel",
+        awaited="our commitment to confirm",
+        deadline=_NEXT_BLOCK,
+        action="Broadcast it again, and bump it by CPFP as its HTLCs require.",
+        alarm=_HALF_A_DAY,
+        remedy="if the channel has anchors, `lnnode bump {id} FEERATE` raises the feerate by CPFP",
+    )
+    THEIR_COMMITMENT = Row(
+        subject="channel",
+        awaited="the peer's commitment to confirm",
+        deadline=_NEXT_BLOCK,
+        action="Force close if an HTLC's deadline requires it.",
+        alarm=_HALF_A_DAY,
+        remedy=f"run {_FORCE_CLOSE}, and then `lnnode bump {{id}} FEERATE`",
+    )
+    RECOVERY = Row(
+        subject="channel",
+        awaited="the peer to force-close, since our state is lost",
+        deadline=_NEXT_BLOCK,
+        action="Ask it again, if it is connected.",
+        alarm=_LATER,
+        remedy=f"ask the operator of {{peer}} to force-close; {_NEW_ADDRESS}",
+    )
+
+    # connections
+    PEER_OFFLINE = _offline(
+        "channel", "the peer to connect", _LATER, f"{_NEW_ADDRESS}; if it is gone for good, {_FORCE_CLOSE}"
+    )
+    CLIENT_OFFLINE = _offline(
+        "channel",
+        "the LSP's client to connect",
+        Limit(14 * DAY_S),
+        f"if {{peer}} is gone for good, run {_FORCE_CLOSE}",
+    )
+    PERSISTENT_PEER = _offline(
+        "peer", "a connection", _LATER, f"{_NEW_ADDRESS}; `lnnode disconnect {{peer}}` ends the dialling"
+    )
+    DIAL = _bounded("peer", "an answer to our dial", Limit(20.0), "Give up this address.")
+
+    # payments
+    PAYMENT = Row(
+        subject="payment",
+        awaited="the outcome of its HTLCs",
+        deadline="The payment's `timeout_s`",
+        action="Send no more parts. Those in flight end as `offered_htlc`.",
+        alarm=Limit(15 * MINUTE_S),
+        remedy=f"do not pay again, since it can still settle; {_SHOW_HTLCS}",
+    )
+    MPP_PARTS = _bounded(
+        "invoice",
+        "the remaining MPP parts",
+        f"{Limit(MPP_TIMEOUT_S)} after the first part",
+        "Fail the parts back.",
+        _LATER,
+    )
+    HOLD_INVOICE = Row(
+        subject="invoice",
+        awaited="`settle` or `cancel`",
+        deadline=f"{deadlines.LAST_CLAIM_BLOCKS} blocks before its HTLCs expire",
+        action="Fail the HTLCs back, unless the database may be stale.",
+        alarm=_NEXT_BLOCK,
+        remedy=_SHOW_HTLCS,
+    )
+    INTERCEPTOR = _bounded(
+        "forward",
+        "the HTLC interceptor's decision",
+        f"{deadlines.LAST_CLAIM_BLOCKS} blocks before its expiry",
+        "Fail it back.",
+        _NEXT_BLOCK,
+    )
+    INTERCEPTOR_RETURN = _bounded(
+        "forward", "the HTLC interceptor to reconnect", Limit(15.0), "Go on without an interceptor."
+    )
+    HELD_FORWARD = _bounded("forward", "the LSP's client to connect", "`lsp.hold_s`", "Fail it back.")
+    # bLIP 52
+    JIT_PAYMENT = _bounded(
+        "forward", "its other parts, the client, or its JIT channel", Limit(90.0), "Fail it back."
+    )
+
+    # orders
+    ORDER_PAYMENT = _bounded(
+        "order",
+        "its payment, or for its client to connect",
+        "`lsp.valid_s`",
+        "Let it expire, and refund a held payment.",
+        _LATER,
+    )
+    ORDER_FEE = Row(
+        subject="order",
+        awaited="its fee, with the channel funded",
+        deadline="`lsp.valid_s`",
+        action="Fail the order, once no HTLC can pay the fee.",
+        alarm=Limit(15 * MINUTE_S),
+        remedy="`lnnode htlcs` shows what the client {peer} has not answered, and the blocks that are left",
+    )
+    ORDER_CLOSE = _bounded(
+        "order",
+        "the client to close the channel that it has not paid for",
+        Limit(blocks=144),
+        "Force close.",
+        Limit(blocks=144 + deadlines.DOUBT_BLOCKS + 1),
+    )
+
+    # syncs
+    GOSSIP_SYNC = Row(
+        subject="graph",
+        awaited="any peer to answer our gossip query",
+        deadline=Limit(REPLY_TIMEOUT_S),
+        action="Ask that peer for all its gossip by `gossip_timestamp_filter`, and query another.",
+        alarm=_LATER,
+        remedy="`lnnode connect NODE_ID@HOST:PORT` to a public node, or `lnnode disconnect {peer}` to ask it again",
+    )
+    BITCOIND_START = Row(
+        subject="chain",
+        awaited="bitcoind to answer and catch up, before the backend starts",
+        deadline=Limit(1.0),
+        action="Ask it again. Meanwhile the API answers only `alarms`.",
+        alarm=Limit(10.0),
+        remedy="check bitcoind's log, peers and disk; no channel is watched until the backend has started",
+        is_urgent=True,
+    )
+    BITCOIND_HEIGHT = Row(
+        subject="chain",
+        awaited="bitcoind to regain the height that this node saw before its start",
+        deadline=_NEXT_BLOCK,
+        action="Compare again. While it is far behind, refuse new channels and payments.",
+        alarm=Limit(),
+        remedy="check bitcoind's log, peers and disk, or point bitcoind.url at one that is in sync",
+        is_urgent=True,
+    )
+
+    @property
+    def row(self) -> Row:
+        return self._value_
+
+    @property
+    def label(self) -> str:
+        return self.name.lower()
+
+    @property
+    def deadline(self) -> Limit:
+        """Of a row whose subjects share one."""
+        deadline = self.row.deadline
+        assert isinstance(deadline, Limit), f"each subject of {self.label} has its own deadline"
+        return deadline

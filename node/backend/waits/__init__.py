@@ -1,0 +1,1 @@
+"""What is waiting for somebody else now, and for how long. The rules are in `node.backend.wait_table`."""

@@ -1,0 +1,130 @@
+"""Times every wait, reconnects peers that are connected and silent, and knows which waits are overdue.
+
+A reconnection is the only remedy that BOLT 2 has: both sides retransmit, and what was never signed is undone.
+"""
+
+from collections import Counter
+
+from msgspec import Struct
+
+from node.backend.link.session import Session
+from node.backend.wait_table import MAX_BACKOFF, Limit, Wait
+from node.backend.waits.current import Parts, current_waits
+from node.backend.waits.waiting import Waiting
+from node.channel.model import ENDED, Link
+from node.runtime import logs
+from node.wire.ids import ChannelId, NodeId
+
+log = logs.get("waits")
+
+Key = tuple[Wait, bytes, int]
+
+
+class Timed(Struct):
+    """A wait and its age. Mutable; owned by the monitor."""
+
+    waiting: Waiting
+    first_height: int
+    waited_s: float = 0.0
+    session: Session | None = None
+    session_s: float = 0.0  # of `waited_s`, on this session
+    reconnections: int = 0
+    is_current: bool = True  # False: a reconnection hides whether it is over
+    is_overdue: bool = False  # its alarm is raised
+
+    def waited(self, height: int) -> Limit:
+        """In the unit of its alarm, unless that counts from a deadline."""
+        since_height, row = self.waiting.since_height, self.waiting.wait.row
+        if row.alarm.blocks and isinstance(row.deadline, Limit):
+            blocks = height - (self.first_height if since_height is None else since_height)
+            if blocks > 0:
+                return Limit(blocks=blocks)
+        return Limit(self.waited_s)
+
+    def has_alarm(self, now_s: float, height: int) -> bool:
+        waiting, alarm = self.waiting, self.waiting.wait.row.alarm
+        if waiting.due_s is not None:
+            return now_s >= waiting.due_s + alarm.s
+        if waiting.due_height is not None:
+            return height >= waiting.due_height + alarm.blocks
+        return self.waited(height).blocks >= alarm.blocks if alarm.blocks else self.waited_s >= alarm.s
+
+    @property
+    def needs_reconnection(self) -> bool:
+        wait = self.waiting.wait
+        if not wait.row.reconnects or self.session is None:
+            return False
+        factor = min(MAX_BACKOFF, 1 << self.reconnections) if wait.row.backs_off else 1
+        return self.session_s >= factor * wait.deadline.s
+
+
+class WaitMonitor:
+    """Nothing is stored: after a start, waits count from then unless their subject records a height or a deadline."""
+
+    def __init__(self, node: Parts) -> None:
+        self._node = node
+        self._timed: dict[Key, Timed] = {}
+        self._updated_s = node.runtime.monotonic()
+
+    @property
+    def current(self) -> list[Timed]:
+        """As of the last `update`."""
+        return [each for each in self._timed.values() if each.is_current]
+
+    @property
+    def overdue(self) -> list[Timed]:
+        return [each for each in self._timed.values() if each.is_current and each.is_overdue]
+
+    @property
+    def overdue_counts(self) -> Counter[Wait]:
+        return Counter(each.waiting.wait for each in self.overdue)
+
+    async def sweep(self) -> None:
+        await self.update()
+        late: dict[NodeId, Timed] = {}
+        for each in self.current:
+            if each.needs_reconnection and each.waiting.peer is not None:
+                each.reconnections += 1
+                late[each.waiting.peer] = each
+        for node_id, each in late.items():
+            message = each.waiting.wait.label
+            log.warning("peer_in_arrears", peer=node_id.hex(), message=message)
+            self._node.switchboard.end_session(node_id, f"no {message} for {each.session_s:.0f} s")
+
+    async def update(self) -> None:
+        """Changes nothing but the ages."""
+        found, node = await current_waits(self._node), self._node
+        now_s, clock_s, height = node.runtime.monotonic(), node.runtime.now(), node.chain.height
+        elapsed_s, self._updated_s = now_s - self._updated_s, now_s
+        before, self._timed = self._timed, {}
+        for waiting in found:
+            key = waiting.wait, waiting.id, waiting.number
+            if key in self._timed:
+                continue
+            session = None if waiting.peer is None else node.switchboard.session_of(waiting.peer)
+            if (timed := before.pop(key, None)) is None:
+                timed = Timed(waiting, height, session=session)
+            else:
+                timed.waited_s += elapsed_s
+                is_same = timed.is_current and timed.session is session
+                timed.session_s = timed.session_s + elapsed_s if is_same else 0.0
+                timed.waiting, timed.session, timed.is_current = waiting, session, True
+            was_overdue, timed.is_overdue = timed.is_overdue, timed.has_alarm(clock_s, height)
+            if timed.is_overdue and not was_overdue:
+                log.warning(
+                    "wait_overdue", wait=waiting.wait.label, id=waiting.id.hex(), status=waiting.status
+                )
+            self._timed[key] = timed
+        for key, timed in before.items():
+            if self._may_resume(timed.waiting):
+                timed.is_current, timed.session = False, None
+                self._timed[key] = timed
+
+    def _may_resume(self, waiting: Waiting) -> bool:
+        """A wait keeps its age until the channel is reestablished, or reconnections would keep every alarm off."""
+        record = self._node.channels.by_id.get(ChannelId(waiting.id))
+        return (
+            record is not None
+            and record.channel.link is not Link.ONLINE
+            and record.channel.phase not in ENDED
+        )
