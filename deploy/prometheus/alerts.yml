@@ -212,6 +212,13 @@ groups:
         annotations:
           summary: "One channel in five can't be used"
           description: "Their peers are offline."
+      - alert: WaitOverdue
+        expr: lnnode_waits_overdue > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} waits of kind {{ $labels.wait }} are overdue"
+          description: "`lnnode alarms` names them, with a remedy."
       - alert: FilesRunOut
         expr: process_open_fds / process_max_fds > 0.8
         for: 5m

@@ -235,10 +235,10 @@ class PeerConnection(asyncio.Protocol):
             incoming=self.dial is None,
         )
 
-    def traffic(self) -> Traffic:
+    def traffic(self, *, ignores_queries: bool = False) -> Traffic:
         latency_s = self.session.latency_s if self.session else None
         ping_us = None if latency_s is None else round(latency_s * 1e6)
-        return Traffic(self.number, self.bytes_in, self.bytes_out, ping_us)
+        return Traffic(self.number, self.bytes_in, self.bytes_out, ping_us, ignores_queries)
 
     # messages
 

@@ -288,7 +288,6 @@ class Frontend:
             draining=self.draining is not None,
             ready=self.listening.is_set(),
             traffic=self._traffic(),
-            unanswered_syncs=self.gossip.unanswered_syncs,
             onion_messages_per_s=self.onions.demand_per_s(now_s),
         )
 
@@ -296,7 +295,8 @@ class Frontend:
         self._unreported = self._unreported or list(self.connections)
         due = [self.connections.get(number) for number in self._unreported[-TRAFFIC_PER_BEAT:]]
         del self._unreported[-TRAFFIC_PER_BEAT:]
-        return tuple(each.traffic() for each in due if each is not None and each.ready)
+        ready = (each for each in due if each is not None and each.ready)
+        return tuple(each.traffic(ignores_queries=each.number in self.gossip.unanswered) for each in ready)
 
     async def _open_port(self) -> None:
         async with self._opening:

@@ -1,7 +1,6 @@
 """BOLT 7 at the frontend: its copy of the graph, questions to the backend, answers to peers, rebroadcast, syncs."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
 from typing import Protocol, assert_never
 
 from node.errors import MalformedMessage
@@ -35,7 +34,6 @@ from node.wire.codec import decode, encode
 from node.wire.features import Feature
 
 MAX_FLUSHES_PER_SWEEP = 200  # peers served in one go; the next sweep serves the others
-MAX_REPORTED_SYNCS = 100  # the latest that went unanswered, in each status
 # Of a stranger's allowance for queries: honest ones announce hardly any channel that the chain does not know.
 REFUTED_COST = 5
 _REFUTED = (Verdict.NOT_ON_CHAIN, Verdict.WRONG_FUNDING)
@@ -79,7 +77,7 @@ class FrontendGossip:
         self.verdict_s = Histogram()
         self._syncs: dict[int, sync.Sync] = {}
         self._mute: set[int] = set()  # peers that left a query open: they get no other
-        self._unanswered: dict[int, None] = {}  # of those, the ones that sent no reply at all
+        self.unanswered: set[int] = set()  # of those, the ones that sent no reply at all
         self._repeats = revival.Repeats()
         self.verdicts: dict[Verdict, int] = {}
 
@@ -260,7 +258,7 @@ class FrontendGossip:
         self._inbox.leave(connection)
         self._syncs.pop(connection.number, None)
         self._mute.discard(connection.number)
-        self._unanswered.pop(connection.number, None)
+        self.unanswered.discard(connection.number)
 
     def receive(self, connection: PeerConnection, raw: bytes) -> None:
         """A BOLT 7 message. Raises MalformedMessage or PeerFault for the connection to deal with."""
@@ -368,10 +366,6 @@ class FrontendGossip:
 
     # syncs
 
-    @property
-    def unanswered_syncs(self) -> tuple[int, ...]:
-        return tuple(islice(reversed(self._unanswered), MAX_REPORTED_SYNCS))
-
     def start_sync(
         self, connection: PeerConnection, missed_from: int | None = None, channels: Sequence[int] = ()
     ) -> None:
@@ -409,7 +403,7 @@ class FrontendGossip:
                     self._syncs.pop(connection.number, None)
                     self._mute.add(connection.number)
                     if state.wants_news and not state.replies:
-                        self._unanswered[connection.number] = None
+                        self.unanswered.add(connection.number)
                 case _:
                     assert_never(effect)
 

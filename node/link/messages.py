@@ -129,6 +129,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     bytes_in: Count = 0
     bytes_out: Count = 0
     ping_us: Count | None = None  # the last round trip
+    ignores_queries: bool = False  # it sent no reply to our query_channel_range
 
 
 class Status(Control, frozen=True, tag="status"):
@@ -148,7 +149,6 @@ class Status(Control, frozen=True, tag="status"):
     ready: bool = True
     traffic: tuple[Traffic, ...] = ()  # of some sessions; each has its turn
     onion_messages_per_s: float = 0.0
-    unanswered_syncs: tuple[Count, ...] = ()  # some sessions whose peer ignored our query_channel_range
 
 
 class Shares(Control, frozen=True, tag="shares"):

@@ -19,6 +19,7 @@ import field_pages
 import lnd_page
 import python_page
 import telemetry_pages
+import waits_page
 from inline_numbers import with_current_numbers
 from markup import ROOT
 
@@ -34,6 +35,7 @@ PAGES = {
     "lnd-api-calls.md": lnd_page.calls,
     "python-api.md": python_page.python_api,
     "scenario-fields.md": field_pages.scenario_fields,
+    "waits.md": waits_page.waits,
 }
 BLOCKS = {
     "decisions": code_pages.decisions,

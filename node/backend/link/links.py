@@ -269,9 +269,6 @@ class FrontendLink(asyncio.Protocol):
         for each in status.traffic:
             if session := self.sessions.get(each.session):
                 session.traffic = each
-        for number in status.unanswered_syncs:
-            if session := self.sessions.get(number):
-                session.ignores_queries = True
 
     def _control(self, message: ToBackend) -> None:
         if isinstance(message, Hello) and not self.frontend_id:

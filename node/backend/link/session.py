@@ -64,7 +64,6 @@ class Session:
         "decided",
         "features",
         "handshake",
-        "ignores_queries",
         "incoming",
         "ledger",
         "link",
@@ -88,7 +87,6 @@ class Session:
         self.handshake: Responder | Initiator | None = None
         self.node_id = NodeId(b"")
         self.incoming = True
-        self.ignores_queries = False  # for gossip, as its frontend reports
         self.features = Features()
         self.ledger: Ledger | None = None
         self.decided = 0
@@ -107,6 +105,11 @@ class Session:
     @property
     def name(self) -> str:
         return f"{self.link.frontend_id}/{self.number}"
+
+    @property
+    def ignores_queries(self) -> bool:
+        """Whether the peer has left our gossip query unanswered."""
+        return self.traffic is not None and self.traffic.ignores_queries
 
     @property
     def is_settled(self) -> bool:

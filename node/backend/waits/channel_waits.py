@@ -85,7 +85,7 @@ def _next_message(ch: Channel) -> Wait | None:
         if ch.offered or ch.received or not ch.is_backed:
             return None  # a peer may answer only once these are settled
         if ch.phase is Phase.NEGOTIATING:
-            return Wait.CLOSING_FEE
+            return Wait.CLOSING_FEE  # bolt2.closing_complete.our_patience
         return None if ch.closing.shutdown_received else Wait.SHUTDOWN
     if not ch.is_backed:
         return None

@@ -271,10 +271,11 @@ async def test_what_the_backend_had_no_time_for_is_asked_for_again(site: Site, s
 # bolt7.queries.one
 async def test_a_peer_that_left_a_query_open_is_asked_no_other(site: Site, small, monkeypatch):
     monkeypatch.setattr(sync, "REPLY_TIMEOUT_S", 0.0)
-    await site.open()
+    frontend = await site.open()
     client, ready = await site.peer("ann")
     site.backend.send(StartSync(ready.session))
     await client.of_type(265)  # given up
+    assert [each.ignores_queries for each in frontend.status().traffic] == [True]
     site.backend.send(StartSync(ready.session))
     site.backend.message(ready.session, message_of(small[0]))
     await client.gets(message_of(small[0]))

@@ -110,6 +110,25 @@ async def test_where_it_was_found_before_comes_first():
     assert world.dialler.addresses(PEER) == ["5.6.7.8:9", V4, V6, NAME]
 
 
+async def test_an_onion_address_that_worked_does_not_overtake_the_direct_ones():
+    world = World(("ipv4", "onion", PROXIES), Dialling(SOCKS))
+    world.dialler.know(PEER, TOR)
+    assert world.dialler.addresses(PEER) == [V4, TOR]
+    assert world.dialler.address_of(PEER) == TOR
+
+
+async def test_after_a_session_however_short_the_order_begins_anew():
+    world = World(("ipv4", "onion", PROXIES), Dialling(SOCKS))
+    world.answers = True
+    assert set(await world.sweeps(3)) == {V4}
+
+
+async def test_the_status_tells_why_the_last_dial_failed():
+    world = World(("ipv4",), Dialling())
+    dialled = await world.sweeps(1)
+    assert world.dialler.failure(PEER) == f"{dialled[-1]}: nobody there"
+
+
 async def test_a_peer_can_be_reached_by_name_alone_and_the_last_reason_is_told():
     world = World(("ipv4", "ipv6"), Dialling())
     with pytest.raises(Refused, match=f"{NAME}: nobody there"):
