@@ -240,7 +240,6 @@ async def responses(road: Road) -> dict[str, object]:
         await ask("answerforward", channel_id=held["channel_id"], htlc_id=held["htlc_id"], action="resume")
     await ask("setfees", ppm=250)
     await ask("htlcs")
-    await ask("waits")
     await ask("fees")
     of_alice, of_bob = await ask("channels")
     await ask("open", node_id=bob, funding_sat=500_000, announce=False)
