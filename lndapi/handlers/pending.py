@@ -155,7 +155,7 @@ def _settled_sat(view: View) -> int:
     reads="cooperative local_force remote_force breach funding_canceled abandoned",
 )
 async def closed_channels(node: Node, request: ln.ClosedChannelsRequest) -> ln.ClosedChannelsResponse:
-    """The node keeps nothing of a channel that was never funded, and abandons none."""
+    """Of the channels that were never funded, the node keeps only its own, and it abandons none."""
     wanted = {
         Summary.COOPERATIVE_CLOSE: request.cooperative,
         Summary.LOCAL_FORCE_CLOSE: request.local_force,
@@ -173,7 +173,15 @@ async def closed_channels(node: Node, request: ln.ClosedChannelsRequest) -> ln.C
 
 
 def summary(view: View) -> Summary:
-    close = view["close"]
+    if (close := view["close"]) is None:
+        return Summary(
+            channel_point=view["funding_outpoint"],
+            chain_hash=view["chain_hash"],
+            remote_pubkey=view["node_id"],
+            capacity=view["capacity_sat"],
+            close_type=Summary.FUNDING_CANCELED,
+            open_initiator=stages.opener(view),
+        )
     kinds = {"mutual": Summary.COOPERATIVE_CLOSE, "revoked": Summary.BREACH_CLOSE}
     kinds |= dict.fromkeys(OUR_COMMITMENTS, Summary.LOCAL_FORCE_CLOSE)
     delayed = (each["sat"] for each in close["outputs"] if each["what"] in ("to_local", "htlc_timeout"))

@@ -343,8 +343,12 @@ class Backend:
             self._secret,
             lambda: self.chain.outlook.check_htlcs(),  # noqa: PLW0108 - the chain is not there yet
         )
-        self.channels.on_distrust = offers.refunding.distrust
+        self.channels.on_distrust = self._distrust
         return offers
+
+    def _distrust(self) -> None:
+        self.offers.refunding.distrust()
+        self.wallets.distrust()
 
     def _lsp(self) -> Lsp:
         return Lsp(

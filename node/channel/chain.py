@@ -52,11 +52,25 @@ def funding_confirmed(ch: Channel, event: events.FundingConfirmed) -> tuple[Chan
 
 
 def _void(ch: Channel, reason: str) -> tuple[Channel, Effects]:
+    after, effects = forget(ch, reason)
+    return after, (*effects, *_void_htlcs(ch))
+
+
+def funding_double_spent(ch: Channel) -> tuple[Channel, Effects]:
+    """Its row stays: static channel backups name it, and one that comes back must not look like data loss."""
+    if ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN} or ch.depth:
+        return ch, ()
+    reason = "the funding transaction was double-spent"
+    sends = () if ch.link is Link.OFFLINE else (Send(error(ch, reason)),)
+    after = replace(ch, phase=Phase.CLOSED, failure=reason, spent=None)
+    return after, (Store(), *sends, *_void_htlcs(ch), Closed())
+
+
+def _void_htlcs(ch: Channel) -> Effects:
     """No commitment of it can confirm. A zero-conf channel may have HTLCs, and none of them pays anybody."""
     unanswered = (h.id for h in ch.offered.values() if not isinstance(h.resolution, Fulfilled))
     failed = [HtlcFailed(htlc_id, b"") for htlc_id in unanswered if htlc_id not in ch.given_up]
-    after, effects = forget(ch, reason)
-    return after, (*effects, *failed, *(HtlcSettled(htlc_id, fulfilled=False) for htlc_id in ch.received))
+    return (*failed, *(HtlcSettled(htlc_id, fulfilled=False) for htlc_id in ch.received))
 
 
 def funding_unconfirmed(ch: Channel) -> tuple[Channel, Effects]:

@@ -42,6 +42,7 @@ class Add(Struct, frozen=True):
     path_key: bytes | None = None
     extra_fee_msat: int = 0
     is_accountable: bool = False  # bLIP 4
+    is_own_payment: bool = False
 
 
 class Fulfill(Struct, frozen=True):
@@ -131,6 +132,10 @@ class FundingUnconfirmed(Struct, frozen=True):
     """A reorganisation took the funding transaction's block away."""
 
 
+class FundingDoubleSpent(Struct, frozen=True):
+    """A transaction that conflicts with our funding, or with one of its ancestors, is irrevocably confirmed."""
+
+
 class FundingSpent(Struct, frozen=True):
     """The funding output is spent; again with a height when that confirms, with 0 when a reorganisation undoes it."""
 
@@ -181,7 +186,9 @@ class Block(Struct, frozen=True):
     height: int
 
 
-ChainEvent = FundingConfirmed | FundingUnconfirmed | FundingSpent | FundingUnspent | Block
+ChainEvent = (
+    FundingConfirmed | FundingUnconfirmed | FundingDoubleSpent | FundingSpent | FundingUnspent | Block
+)
 
 Event = (
     Received

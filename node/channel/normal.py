@@ -57,6 +57,7 @@ def add(ch: Channel, event: Add, policy: Policy) -> tuple[Channel, Effects]:
         event.path_key,
         accountable=bolt2.ACCOUNTABLE[0] if event.is_accountable else None,
         extra_fee_msat=event.extra_fee_msat,
+        is_own_payment=event.is_own_payment,
     )
     after = replace(
         ch,

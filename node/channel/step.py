@@ -148,6 +148,8 @@ def _chain(
             return chain.funding_confirmed(ch, event)
         case events.FundingUnconfirmed():
             return chain.funding_unconfirmed(ch)
+        case events.FundingDoubleSpent():
+            return chain.funding_double_spent(ch)
         case events.FundingSpent():
             return chain.funding_spent(ch, event, keys)
         case events.FundingUnspent():

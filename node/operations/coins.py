@@ -72,7 +72,7 @@ def transactions(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> N
                 each["txid"],
                 f"{each['sat']:+,}",
                 f"{each['fee_sat']:,}" if each["fee_sat"] else "-",
-                "replaced" if each["replaced"] else str(each["confirmations"]),
+                _depth(each),
                 printable(each["label"]),
             )
             for each in reversed(seen)
@@ -80,6 +80,13 @@ def transactions(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> N
         "no transactions",
         aside=("label", "txid"),
     )
+
+
+def _depth(entry: dict[str, Any]) -> str:
+    """Only a confirmed conflict makes it safe to pay again."""
+    if not entry["replaced"]:
+        return str(entry["confirmations"])
+    return "replaced" if entry["confirmations"] < 0 else "replaced, not final"
 
 
 def label(

@@ -41,6 +41,7 @@ MESSAGES = {
     "frontend_down": "A frontend disconnected.",
     "frontend_rejected": "A frontend was rejected.",
     "frontend_up": "A frontend connected.",
+    "funding_double_spent": "A block conflicts with a funding transaction of ours. Its channels never open, and its other inputs are free.",
     "funding_readmitted": "The evicted funding of a force-closed channel was put back into the mempool by CPFP.",
     "funding_bumped": "A zero-conf funding was fee-bumped by CPFP, because an HTLC in its channel nears its expiry.",
     "funding_not_bumped": "A zero-conf funding that HTLCs depend on could not be fee-bumped enough; the next block retries.",
@@ -153,7 +154,8 @@ MESSAGES = {
     "wallet_switched": "The node uses the built-in wallet from now on.",
     "wallet_unusable": "bitcoind's wallet is locked, not loaded or cannot sign, so CPFP and HTLC transactions wait.",
     "wallet_usable": "bitcoind's wallet can sign again.",
-    "withdrawal_replaced": "A force close needed the inputs of an evicted withdrawal for fees. The payee is not paid; pay again once the fee bump has confirmed.",
+    "withdrawal_replaced": "A force close needed the inputs of an evicted withdrawal for fees. The payee is not paid; pay again once `lnnode transactions` no longer calls that 'not final'.",
+    "withdrawal_reverted": "Another transaction took an input that RBF had added to a withdrawal. An earlier version still pays the payee; do not pay again.",
     "wrong_macaroon": "A call of LND's API had an invalid macaroon.",
     "wrong_password": "An API call had a wrong password.",
 }

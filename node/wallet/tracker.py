@@ -227,17 +227,30 @@ class Tracker:
         return [self.known[txid] for txid in self._outside if txid not in conflicted]
 
     def to_rebroadcast(self) -> list[Known]:
-        """What we sent and the mempool lacks, unless we sent a better one since. Parents first."""
-        sent = {each.tx.txid: each for each in self._sorted() if each.is_sent}
-        sent = {txid: each for txid, each in sent.items() if txid not in self.unconfirmed.conflicted}
+        """What the mempool lacks of our best versions, and of the deposits that fundings spend. Parents first."""
+        conflicted = self.unconfirmed.conflicted
         return [
-            known
-            for txid, known in sent.items()
-            if txid not in self._mempool
-            and not any(
-                self._bid(other) > self._bid(txid) for other in self.rivals(known.tx) if other in sent
-            )
+            each
+            for each in self._sorted()
+            if each.tx.txid not in self._mempool
+            and each.tx.txid not in conflicted
+            and self.is_rebroadcast(each.tx.txid)
+            and not self._is_superseded(each, conflicted)
         ]
+
+    def is_rebroadcast(self, txid: bytes) -> bool:
+        """The sender of a deposit may never send it again, and a funding that spends it would wait for ever."""
+        if (known := self.known.get(txid)) is None:
+            return False
+        is_deposit = not self.is_held(txid) and not self.our_inputs(known.tx)
+        return known.is_sent or (is_deposit and self.funds_channel(txid))
+
+    def _is_superseded(self, known: Known, conflicted: Collection[bytes]) -> bool:
+        """Whether we have sent a version with a higher fee, which may yet confirm. A funding has no versions."""
+        txid = known.tx.txid
+        versions = (each for each in self.rivals(known.tx) if self.known[each].is_sent)
+        is_outbid = any(each not in conflicted and self._bid(each) > self._bid(txid) for each in versions)
+        return is_outbid and not self.is_held(txid)
 
     def evicted(self) -> list[bytes]:
         """Withdrawals and fundings that keep their inputs, and that the mempool lacks. Parents first."""
@@ -260,19 +273,32 @@ class Tracker:
             )
         ]
 
-    def lost_to_fee_bumps(self) -> dict[bytes, bytes]:
-        """What we sent and a force close's fee bump has replaced, in the mempool or a block; with the bump's txid."""
+    def lost(self) -> dict[bytes, bytes]:
+        """What we sent and another transaction has replaced, in the mempool or a block; with that one's txid.
+
+        Our own RBF does not count: should the new version fall away, an earlier one has to pay.
+        """
         return {
             txid: rival
             for txid in self._outside
             if self.known[txid].is_sent and txid not in self._mempool
             for rival in self.rivals(self.known[txid].tx)
             if (rival in self._mempool or self.known[rival].height)
-            and any(
-                each.witness and is_anchor_or_htlc(each.witness[-1]) for each in self.known[rival].tx.inputs
-            )
+            and not self.known[rival].is_sent
             and not self.funds_channel(txid)
         }
+
+    def is_fee_bump(self, txid: bytes) -> bool:
+        """Of a force close."""
+        return any(
+            each.witness and is_anchor_or_htlc(each.witness[-1]) for each in self.known[txid].tx.inputs
+        )
+
+    def other_version(self, txid: bytes) -> bytes | None:
+        """The best RBF version that is still being sent. Versions may differ in their inputs, and so in their fate."""
+        conflicted = self.unconfirmed.conflicted
+        versions = (each for each in self.rivals(self.known[txid].tx) if self.known[each].is_sent)
+        return max((each for each in versions if each not in conflicted), key=self._bid, default=None)
 
     @property
     def confirmed_outpoints(self) -> Collection[Outpoint]:
@@ -298,7 +324,8 @@ class Tracker:
                 found.conflicted.add(known.tx.txid)
         possible = [each for each in ordered if each.tx.txid not in found.conflicted]
         wanted = [each for each in possible if self._is_wanted(each.tx.txid)]
-        for known in (*(each for each in possible if each.tx.txid in self._mempool), *wanted):
+        best = [each for each in wanted if not self._is_superseded(each, found.conflicted)]
+        for known in (*(each for each in possible if each.tx.txid in self._mempool), *best):
             inputs = [each.outpoint for each in known.tx.inputs]
             is_orphan = any(txid in self._outside and txid not in found.active for txid, _ in inputs)
             if found.spent.isdisjoint(inputs) and (known.tx.txid in self._mempool or not is_orphan):

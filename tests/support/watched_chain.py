@@ -3,7 +3,7 @@
 import asyncio
 
 from node.backend.chain.bitcoind.chain_client import BlockId
-from node.backend.chain.watch.chain_watcher import ChainWatcher
+from node.backend.chain.watch.chain_watcher import ChainWatcher, Searching
 from node.backend.chain.watch.trail import Trail
 from node.backend.chain.watch.watches import NewTip
 
@@ -31,7 +31,7 @@ class Watch:
         async with asyncio.timeout(DEADLINE_S):
             while True:
                 news = await anext(self.stream)
-                if isinstance(news, kind) if kind else not isinstance(news, NewTip | Trail):
+                if isinstance(news, kind) if kind else not isinstance(news, NewTip | Trail | Searching):
                     return news
 
     async def tip(self, height):

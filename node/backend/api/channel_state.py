@@ -21,7 +21,7 @@ def _absence(ch: Channel) -> str:
 
 
 def _ended(ch: Channel) -> str:
-    if ch.phase is Phase.FORGOTTEN:
+    if ch.phase is Phase.FORGOTTEN or (ch.phase is Phase.CLOSED and ch.spent is None):
         return "abandoned"
     if ch.spent is not None and is_close_confirmed(ch):
         return "closed" if ch.spent.kind == "mutual" else "force closed"

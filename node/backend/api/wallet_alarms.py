@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from node.backend.api.node import Node
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 
 DEPOSIT = "send on-chain funds to `lnnode address`"
 
@@ -38,6 +39,12 @@ def wallet_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
         yield (
             f"the wallet skipped blocks from {progress.unread_height} on, so its balance may be incomplete",
             f"run `lnnode rescan --from {progress.unread_height}` with a bitcoind that is not pruned",
+            False,
+        )
+    for name, height in node.chain.conflicts.heights.items():
+        yield (
+            f"the funding transaction {name[::-1].hex()} was double-spent in block {height}, so its channels never open",
+            f"its other inputs are free, so open them again; the node drops the old ones after {IRREVOCABLE_BLOCKS} blocks",
             False,
         )
     if migration.stage is not None and migration.failure:

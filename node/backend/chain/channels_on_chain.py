@@ -10,9 +10,10 @@ from node.backend.chain.channel_lookup import ChannelLookup
 from node.backend.chain.commitment_fees import CommitmentFees
 from node.backend.chain.outlook import STALLED, Outlook
 from node.backend.chain.public_channels import PUBLIC, PublicChannels
-from node.backend.chain.publisher import MUTUAL_CLOSE, Publisher
+from node.backend.chain.publisher import FUNDING, MUTUAL_CLOSE, Publisher
 from node.backend.chain.sweep.sweeper import Sweeper
 from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.funding_conflicts import FUNDING_INPUT, FundingConflicts
 from node.backend.chain.wallet.funding_cpfp import FundingCpfp
 from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.health import WalletHealth
@@ -20,13 +21,13 @@ from node.backend.chain.wallet.manual_spends import ManualSpends
 from node.backend.chain.wallet.precedence import Precedence
 from node.backend.chain.wallet.reserve import Reserve
 from node.backend.chain.watch import trail
-from node.backend.chain.watch.chain_watcher import ChainWatcher
+from node.backend.chain.watch.chain_watcher import ChainWatcher, Searching
 from node.backend.chain.watch.channel_watches import ChannelWatches
 from node.backend.chain.watch.former_height import FormerHeight
 from node.backend.chain.watch.look_back import Unread
 from node.backend.chain.watch.recall import undone
 from node.backend.chain.watch.trail import NOWHERE, Trail
-from node.backend.chain.watch.watches import News, NewTip, Spent, Unspent
+from node.backend.chain.watch.watches import Key, News, NewTip, Spent, Unspent
 from node.backend.channels.batch import Purse, Wants
 from node.backend.channels.channels import Channels, Record
 from node.backend.store.journal import Journal
@@ -112,6 +113,9 @@ class ChannelsOnChain:
             tied_to,
             watcher.tip.height,
         )
+        self.conflicts = FundingConflicts(
+            runtime, journal, channels, client, watcher, wallets, self.fundings, self.publisher
+        )
         self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
         spending = self.reserve, self.precedence, self.fundings, self.publisher, self.manual
         self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, tied_to)
@@ -164,6 +168,8 @@ class ChannelsOnChain:
         """Why no new HTLC is to be taken or offered in this channel now, if so."""
         if self.watches.is_spent_unseen(channel_id):
             return "the channel's funding output may be spent, and the rescan has yet to tell"
+        if self.conflicts.is_conflicted(self._channels.by_id.get(channel_id)):
+            return "the channel's funding transaction was double-spent"
         trouble = self.outlook.blindness
         # a long gap between blocks may be chance: a payment to us then only needs a later expiry
         return None if trouble is None or (is_final and trouble.cause == STALLED) else trouble.text
@@ -175,6 +181,7 @@ class ChannelsOnChain:
 
     def load(self, store: Store) -> None:
         self.publisher.load(store)
+        self.conflicts.load(store)
         self.wallet.load(store)
         self.public.load(store)
         self._trail = trail.load(store)
@@ -202,6 +209,7 @@ class ChannelsOnChain:
         """Follow the chain for ever."""
         self.publisher.block()
         self.fundings.sweep()
+        self.conflicts.look()
         self.sweeper.look()
         self._runtime.spawn(self.check_wallet(), "wallet")
         self._runtime.spawn(self._fees(), "fees")
@@ -253,7 +261,7 @@ class ChannelsOnChain:
 
     # news
 
-    async def _news(self, news: News | Trail) -> None:
+    async def _news(self, news: News | Trail | Searching) -> None:
         match news:
             case Trail():  # with the rows of what it led to, or after them
                 if self._is_told:
@@ -261,8 +269,9 @@ class ChannelsOnChain:
                 if self._unrefreshed_blocks:
                     self._refresh()
                 keys = () if (unread := self.unread) is None else unread.keys
-                if self.failure is None:  # else the next block is unreadable, and may hold a preimage
-                    self._handler.caught_up({key[1] for key in keys if isinstance(key, tuple)})
+                self._caught_up(keys)
+            case Searching(keys):
+                self._caught_up(keys)
             case NewTip(height, _, time_s):
                 await self._tip(height, time_s)
             case Spent((kind, scid), _, _, height) if kind == PUBLIC and isinstance(scid, int):
@@ -270,8 +279,16 @@ class ChannelsOnChain:
                     self._handler.public_spent(scid, height)
             case Unspent((kind, scid)) if kind == PUBLIC and isinstance(scid, int):
                 self._handler.public_spent(scid, None)
+            case Spent((kind, _, bytes(name), _), _, spender, int(height)) if kind == FUNDING_INPUT:
+                self.conflicts.input_spent(news.key, name, spender, height)
+            case Unspent((kind, _, bytes(name), _)) if kind == FUNDING_INPUT:
+                self.conflicts.input_unspent(news.key, name)
             case _:
                 self.watches.tell(news)
+
+    def _caught_up(self, unread: Collection[Key]) -> None:
+        if self.failure is None:  # else the next block is unreadable, and may hold a preimage
+            self._handler.caught_up({key[1] for key in unread if isinstance(key, tuple)})
 
     async def _tip(self, height: int, time_s: int | None) -> None:
         self.height = height
@@ -292,6 +309,7 @@ class ChannelsOnChain:
     def _refresh(self) -> None:
         """Once for blocks that came together: bitcoind would give the same answers for each of them."""
         blocks, self._unrefreshed_blocks = self._unrefreshed_blocks, 0
+        self.conflicts.look()
         self._runtime.spawn(self.check_wallet(), "wallet")
         self._runtime.spawn(self._fees(blocks), "fees")
 
@@ -373,6 +391,8 @@ class ChannelsOnChain:
         """Now, and at every block until it is in one; the row is in the store already."""
         self.fundings.published(tx)
         self.publisher.publish(tx, why)
+        if why == FUNDING:
+            self.conflicts.look()
         if why != MUTUAL_CLOSE:
             self.sweeper.look()  # it may need a push
 

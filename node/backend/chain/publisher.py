@@ -60,7 +60,17 @@ def need(name: bytes, ch: Channel | None) -> Need:
 
 
 class _Waiting:
-    __slots__ = ("blocks", "channel_ids", "left_sat", "next_try", "pause", "spends", "tx", "why")
+    __slots__ = (
+        "blocks",
+        "channel_ids",
+        "is_conflicted",
+        "left_sat",
+        "next_try",
+        "pause",
+        "spends",
+        "tx",
+        "why",
+    )
 
     def __init__(self, tx: bytes, why: str) -> None:
         parsed = parse(tx)
@@ -74,6 +84,7 @@ class _Waiting:
         self.blocks = 0  # seen so far
         self.next_try = 0
         self.pause = 1
+        self.is_conflicted = False  # a funding that a block has double-spent
 
 
 class Publisher:
@@ -118,6 +129,20 @@ class Publisher:
 
     def is_funding(self, name: bytes) -> bool:
         return name in self._waiting and self._waiting[name].why == FUNDING
+
+    def unconfirmed_fundings(self) -> list[bytes]:
+        """Those that may yet confirm."""
+        fundings = ((name, each.tx) for name, each in self._waiting.items() if each.why == FUNDING)
+        return [tx for name, tx in fundings if self._need(name) is Need.SEND]
+
+    def set_conflicted(self, name: bytes, *, is_conflicted: bool) -> None:
+        """A conflicted funding is not broadcast and needs no UTXO. It is kept, since a reorg may revive it."""
+        waiting = self._waiting[name]
+        if is_conflicted:
+            waiting.is_conflicted = True
+            self._release(name, waiting)
+        else:
+            self._keep(name, _Waiting(waiting.tx, waiting.why))
 
     def claim(self, name: bytes) -> bytes | None:
         """A claim that is out, perhaps since an earlier life."""
@@ -181,7 +206,7 @@ class Publisher:
         channel = self._channel_of(waiting)
         if waiting.why == COMMITMENT and channel is not None and channel.unproven:
             return Need.DROP  # since it was stored, the database has turned out stale: it may be revoked
-        return need(name, channel)
+        return Need.KEEP if waiting.is_conflicted and channel is not None else need(name, channel)
 
     def _channel_of(self, waiting: _Waiting) -> Channel | None:
         records = (self._channels.by_id.get(each) for each in waiting.channel_ids)
@@ -220,11 +245,15 @@ class Publisher:
             if waiting is None:
                 continue
             self._journal.write(PUBLISHES.delete, name)
-            self._wallets.dropped(name)
-            for outpoint in waiting.spends:
-                self._spenders[outpoint].discard(name)
-                if not self._spenders[outpoint]:
-                    del self._spenders[outpoint]
+            if not waiting.is_conflicted:
+                self._release(name, waiting)
+
+    def _release(self, name: bytes, waiting: _Waiting) -> None:
+        self._wallets.dropped(name)
+        for outpoint in waiting.spends:
+            self._spenders[outpoint].discard(name)
+            if not self._spenders[outpoint]:
+                del self._spenders[outpoint]
 
     async def tried(self, name: bytes) -> None:
         """Until bitcoind has answered to this transaction for the first time, or has not within TRIED_S."""

@@ -582,7 +582,9 @@ class Sending:
 
     def _send(self, outgoing: Outgoing, part: send.SendPart) -> None:
         channel_id = self._channel_of(part.short_channel_id)
-        add = ev.Add(INTERNAL, part.amount_msat, part.payment_hash, part.cltv_expiry, part.onion)
+        add = ev.Add(
+            INTERNAL, part.amount_msat, part.payment_hash, part.cltv_expiry, part.onion, is_own_payment=True
+        )
         key = self._htlcs.offer(channel_id, add) if channel_id is not None else "no such channel"
         if isinstance(key, str):
             self._tell_htlc("refused", outgoing, part.part_id, channel_id)

@@ -173,7 +173,7 @@ class Forwards:
                 or circuit.failed
             ):
                 continue
-            if key.channel_id in unread:  # a block that bitcoind did not serve may hold the preimage
+            if key.channel_id in unread:  # a block that is still to be read may hold the preimage
                 continue
             is_late = height >= circuit.cltv_expiry_in - STUCK_FAILURE_BLOCKS
             is_left = self._htlcs.is_open(key.channel_id)  # to a silent peer's return

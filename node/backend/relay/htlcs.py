@@ -191,7 +191,8 @@ class Htlcs:
         """Every block up to `height` has been read for closes and preimages, except for the channels in `unread`."""
         self.forwards.fail_stuck(self.height, unread)
         for record in list(self._channels.closing.values()):
-            self.payee.follow_claims(record)
+            if record.channel.channel_id not in unread:
+                self.payee.follow_claims(record)
 
     # of received HTLCs
 

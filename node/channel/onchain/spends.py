@@ -185,7 +185,20 @@ def _without_output(ch: Channel) -> Iterator[int]:
             ).offered_msat
             offered, _ = views.select(ch, states, local=local)
             there |= {htlc.id for htlc in offered if htlc.amount_msat >= trimmed_below_msat}
-    yield from (htlc_id for htlc_id in _undecided(ch) if htlc_id not in there)
+    yield from (
+        htlc_id for htlc_id in _undecided(ch) if htlc_id not in there and not _may_arrive(ch, htlc_id)
+    )
+
+
+def _may_arrive(ch: Channel, htlc_id: int) -> bool:
+    """Whether the payee of our own payment can still be paid by an HTLC that the chain does not decide.
+
+    The peer may have forwarded it before the close. A forward of ours does not wait for that: its upstream channel would
+    be closed too.
+    """
+    htlc = ch.offered[htlc_id]
+    is_with_peer = htlc.state >= State.COMMITTED and htlc.resolution is None
+    return htlc.is_own_payment and is_with_peer and ch.height < htlc.cltv_expiry
 
 
 def _came_to_nothing(ch: Channel, spent: Spent, ours: Collection[Claim]) -> Iterator[int]:
@@ -197,6 +210,8 @@ def _came_to_nothing(ch: Channel, spent: Spent, ours: Collection[Claim]) -> Iter
         return
     places = {claim.htlc_id: claim.output_index for claim in ours if claim.htlc_id is not None}
     for htlc_id in _undecided(ch):  # bolt5.htlcs.absent_fulfilled
+        if htlc_id not in places and _may_arrive(ch, htlc_id):
+            continue
         # one that is not in the commitment was decided when that was; else its output has to be gone as deep
         # bolt5.htlcs.absent_failed
         height = spent.outputs.get(places[htlc_id]) if htlc_id in places else spent.height

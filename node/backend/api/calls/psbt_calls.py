@@ -7,9 +7,10 @@ from node.backend.chain.wallet.fundings import named
 from node.backend.channels.channels import Record
 from node.backend.channels.external_funding import ExternalFunding
 from node.bitcoin.addresses import address_of
+from node.bitcoin.block import parse_transaction
 from node.bitcoin.psbt import signed_transaction, template
 from node.bitcoin.transaction import parse, txid
-from node.channel.model import OPENING
+from node.channel.model import OPENING, Phase
 from node.errors import Invalid, Refused
 
 TIMEOUT_S, MAX_TIMEOUT_S = 600, 86_400
@@ -40,9 +41,9 @@ class PsbtCalls(ChannelCalls):
     async def fundpsbt(self, *, open_id: str, psbt: str) -> View:
         """Finish an `openpsbt` with the signed PSBT or raw transaction, in base64 or hex.
 
-        Every input must be segwit, and bitcoind must accept the transaction; otherwise the open goes on waiting. The
-        node broadcasts it once every peer has signed and that is stored. Repeating the call is safe. Never replace the
-        transaction (RBF); speed it up by CPFP.
+        Every input must be segwit, bitcoind must accept the transaction, and it must not conflict with another
+        channel's funding; otherwise the open goes on waiting. The node broadcasts it once every peer has signed and that
+        is stored. Repeating the call is safe. Never replace the transaction (RBF); speed it up by CPFP.
         """
         tx, external = signed_transaction(psbt), self._node.openings.external
         if open_id not in external and (opened := self._funded_by(txid(tx))):
@@ -50,9 +51,20 @@ class PsbtCalls(ChannelCalls):
             return await self._published(opened)
         funding = external.named(open_id)
         if funding.awaits_wallet:
-            await self._check_unsent(funding, tx)
-        funding.fund(tx)
+            await self._fund(funding, tx)
+        else:
+            funding.fund(tx)
         return await funding.outcome()
+
+    async def _fund(self, funding: ExternalFunding, tx: bytes) -> None:
+        """Nothing else takes a UTXO between the checks and the reservation of its inputs. Raises Refused."""
+        fundings = self._node.chain.fundings
+        async with fundings.exclusive():
+            if funding.awaits_wallet:
+                await self._check_unsent(funding, tx)
+            funding.fund(tx)
+            if any(record.channel.phase is Phase.FUNDING_SIGNED for record, _ in funding.wants):
+                fundings.funded_externally(funding.tx)
 
     async def cancelpsbt(self, *, open_id: str) -> View:
         """Give up an `openpsbt`. A transaction that was signed for it must never be broadcast."""
@@ -111,5 +123,7 @@ class PsbtCalls(ChannelCalls):
         for spend in parse(tx).inputs:
             if fundings.is_reserved(spend.outpoint):
                 raise Refused(f"psbt: {named(spend.outpoint)} is needed by another transaction of this node")
+        self._node.chain.conflicts.check_no_conflict(parse_transaction(tx))
         if why := await client.rejection(tx):
             raise Invalid(f"psbt: bitcoind rejects the transaction: {why}; correct it, and try again")
+        await self._node.chain.conflicts.note_ancestors(parse_transaction(tx))

@@ -11,6 +11,7 @@ from node.backend.chain.bitcoind.chain_client import AddressType, ChainUnavailab
 from node.backend.chain.wallet.fundings import named
 from node.backend.channels.batch import Purse
 from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow
+from node.bitcoin.block import parse_transaction
 from node.bitcoin.transaction import Output, parse
 from node.bitcoin.transaction import txid as txid_of
 from node.channel.parameters import MIN_FEERATE_PER_KW
@@ -231,6 +232,7 @@ class WalletCalls(Calls):
             raise Invalid("tx: is not a transaction in hex") from error
         self._node.openings.external.check_not_paid(outputs, txid_of(raw))
         async with chain.precedence.own(), chain.reserve.spending:
+            chain.conflicts.check_no_conflict(parse_transaction(raw))
             return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
 
 

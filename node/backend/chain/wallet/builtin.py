@@ -69,7 +69,7 @@ class BuiltinWallet:
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.sync.run())
-            group.create_task(self.scanner.run_rescans())
+            group.create_task(self.scanner.run_rescans(self.sync.wake))
 
     @property
     def progress(self) -> Progress:

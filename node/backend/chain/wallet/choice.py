@@ -175,6 +175,14 @@ class Wallets:
             store.commit([(META.put, [(stored.KEY, msgpack.encode(state))])])
         self._open(state, stored.stored_transactions(store)).scanner.started_at(tip)
 
+    def distrust(self) -> None:
+        """The database turns out to be stale while the node runs."""
+        if self.builtin is not None:
+            self.builtin.scanner.distrust()
+        elif self._forgotten_height is None:
+            self._forgotten_height = 0
+            self._journal.write(META.put, FORGOTTEN_KEY, msgpack.encode(0))
+
     def _open(self, state: State, known: list[Known]) -> BuiltinWallet:
         keys = Keychain(self._seed, self._config.network)
         self.builtin = BuiltinWallet(

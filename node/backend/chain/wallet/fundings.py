@@ -30,7 +30,7 @@ from node.backend.channels.channels import Channels
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, PUBLISHES
-from node.bitcoin.transaction import Output, parse
+from node.bitcoin.transaction import Output, parse, txid
 from node.channel import events as ev
 from node.channel.model import OPENING, Phase
 from node.channel.parameters import MIN_FEERATE_PER_KW
@@ -78,9 +78,8 @@ class Fundings:
         self._unpublished: dict[
             bytes, int
         ] = {}  # fundings that are being signed, and what each takes of the wallet
-        self._unaccepted: frozenset[Outpoint] = (
-            frozenset()
-        )  # of published ones, until the wallet has them as spent
+        # the inputs of published ones by txid, until the wallet has them as spent
+        self._published: dict[bytes, frozenset[Outpoint]] = {}
         self._needed: frozenset[Outpoint] = frozenset()  # by what will be published
         self._claiming: frozenset[Outpoint] = frozenset()  # by what is out for a closed channel's outputs
         self._one = asyncio.Lock()
@@ -96,7 +95,7 @@ class Fundings:
             if why == CLAIM:
                 self._claiming |= _coins(raw)
             else:
-                self._unaccepted |= _coins(raw)
+                self.awaits_mempool(raw)
         data = store.meta(KEY)
         if data is None:
             return
@@ -105,6 +104,15 @@ class Fundings:
             log.warning("locks_are_left", wallet=notes.wallet, coins=len(notes.ours))
             return
         self._notes = notes
+
+    @property
+    def _unaccepted(self) -> frozenset[Outpoint]:
+        return frozenset().union(*self._published.values())
+
+    @property
+    def unpublished(self) -> list[bytes]:
+        """The fundings that peers are signing for."""
+        return list(self._unpublished)
 
     @property
     def _reserved(self) -> frozenset[Outpoint]:
@@ -276,7 +284,8 @@ class Fundings:
 
     def is_reserved(self, outpoint: Outpoint) -> bool:
         """Whether a funding or a claim needs it."""
-        return outpoint in self._needed or outpoint in self._unaccepted or outpoint in self._claiming
+        is_published = any(outpoint in each for each in self._published.values())
+        return is_published or outpoint in self._needed or outpoint in self._claiming
 
     async def _prepare(
         self, chosen: Sequence[Outpoint], min_confirmations: int, unsafe: frozenset[Outpoint] = frozenset()
@@ -292,7 +301,8 @@ class Fundings:
         if not chosen and not unsafe and not self._reserved and not self.leases.held:
             return frozenset()
         listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
-        self._unaccepted &= frozenset(listed) | locked
+        unspent = frozenset(listed) | locked
+        self._published = {name: left for name, each in self._published.items() if (left := each & unspent)}
         for outpoint in chosen:
             if outpoint in self._reserved | locked:
                 raise Refused(f"coins: {named(outpoint)} is needed by another transaction")
@@ -358,7 +368,7 @@ class Fundings:
     def release(self, tx: bytes) -> None:
         """A transaction of ours that will never be published."""
         self._needed -= _coins(tx)
-        self._unaccepted -= _coins(tx)
+        self._published.pop(txid(tx), None)
         self._unpublished.pop(tx, None)
         self._runtime.spawn(self._tidy(), "unlock")
 
@@ -367,8 +377,22 @@ class Fundings:
         coins = _coins(tx)
         if self._unpublished.pop(tx, None) is not None:
             self._needed -= coins
-            self._unaccepted |= coins
+            self.awaits_mempool(tx)
             self._write(replace(self._notes, ours=self._notes.ours - coins))
+
+    def awaits_mempool(self, tx: bytes) -> None:
+        self._published[txid(tx)] = _coins(tx)
+
+    def conflicted(self, tx: bytes) -> None:
+        """A block has double-spent this published funding. If the wallet never saw it, its inputs are still locked."""
+        self._published.pop(txid(tx), None)
+        self._write(replace(self._notes, ours=self._notes.ours | _coins(tx)))
+        self._runtime.spawn(self._tidy(), "unlock")
+
+    def funded_externally(self, tx: bytes) -> None:
+        """Peers are signing for another wallet's transaction. Their channels release or publish it."""
+        self._needed |= _coins(tx)
+        self._unpublished[tx] = 0
 
     async def unlock_released(self) -> None:
         """Returns once the wallet can select the coins of abandoned fundings again."""

@@ -5,6 +5,7 @@ spent in a block that it has yet to read, so it counts only once the UTXO set sh
 """
 
 import asyncio
+from collections.abc import Callable
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -47,6 +48,8 @@ class Scanner:
         self._client = client
         self._tracker = tracker
         self.state = self._saved = state
+        self._loaded_height = state.tip.height
+        self._knows_stale = state.is_restoring
         self.rescans = 0  # that have ended
         self._far_tip: BlockId | None = None
         self._attempts = 0
@@ -185,6 +188,20 @@ class Scanner:
         self._begin(from_height)
         self.save()
 
+    def distrust(self) -> None:
+        """The database is stale, so blocks were read without the addresses that it has forgotten.
+
+        Those since the start come first, and new addresses wait for them. The rest follows, since the node may have
+        been restarted on this copy before.
+        """
+        if self._knows_stale:
+            return
+        self._knows_stale, state = True, self.state
+        needs_full_rescan = state.needs_full_rescan or not state.is_wide
+        self.state = replace(state, is_restoring=True, needs_full_rescan=needs_full_rescan)
+        running = state.tip.height if state.rescan_next is None else state.rescan_next
+        self.rescan(min(self._loaded_height, state.tip.height, running))
+
     def _begin(self, height: int) -> None:
         first = height if self.state.rescan_from is None else min(height, self.state.rescan_from)
         self.state = replace(self.state, rescan_from=first, rescan_next=height)
@@ -205,7 +222,7 @@ class Scanner:
             except TimeoutError:
                 return
 
-    async def run_rescans(self) -> None:
+    async def run_rescans(self, ended: Callable[[], None]) -> None:
         while True:
             await self._wanted.wait()
             log.info("rescan_started", height=self.state.rescan_next, tip=self.state.tip.height)
@@ -219,6 +236,7 @@ class Scanner:
                     self.save()
                     await asyncio.sleep(RETRY_S)
             self._end()
+            ended()
 
     async def _scan(self, first: int, last: int) -> None:
         """Raises Refused."""
@@ -261,6 +279,9 @@ class Scanner:
     def _restored(self) -> None:
         self._tracker.addresses.skip_lost()
         self.state = replace(self.state, is_restoring=False)
+        if self.state.needs_full_rescan:
+            self.state = replace(self.state, needs_full_rescan=False)
+            self.rescan(min(self.state.birthday_height, self.state.tip.height))
         self.save()
 
     def _doubt(self, outpoints: list[Outpoint]) -> None:

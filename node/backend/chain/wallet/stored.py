@@ -23,6 +23,7 @@ class State(Struct, frozen=True, kw_only=True):
     rescan_from: int | None = None
     rescan_next: int | None = None
     unread_height: int | None = None  # the lowest block that a rescan was told to pass over
+    needs_full_rescan: bool = False  # from the birthday, once it is restored
 
 
 def stored_state(store: Store) -> State | None:

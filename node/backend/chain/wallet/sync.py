@@ -140,13 +140,22 @@ class Sync:
         raise ChainUnavailable("new blocks came faster than the wallet read them")
 
     def _give_up_replaced(self) -> None:
-        """For good: a rebroadcast could replace the fee bump in turn, or pay a payee who was paid again."""
-        tracker = self._tracker
-        for txid, bump in tracker.lost_to_fee_bumps().items():
+        """For good: a rebroadcast could replace a fee bump in turn, or pay a payee who was paid again.
+
+        A withdrawal counts as replaced only with all its versions. An earlier one that lacks the contested input can
+        confirm whatever we do, so it stays.
+        """
+        tracker, given_up = self._tracker, dict[bytes, bytes]()
+        for txid, rival in tracker.lost().items():
             for each in tracker.descendants(txid):
                 if tracker.known[each].is_sent:
                     tracker.set_sent(each, is_sent=False)
-                    log.warning("withdrawal_replaced", txid=each[::-1].hex(), fee_bump=bump[::-1].hex())
+                    given_up[each] = rival
+        for txid, rival in given_up.items():
+            if (version := tracker.other_version(txid)) is not None:
+                log.warning("withdrawal_reverted", txid=txid[::-1].hex(), version=version[::-1].hex())
+            elif tracker.is_fee_bump(rival):
+                log.warning("withdrawal_replaced", txid=txid[::-1].hex(), fee_bump=rival[::-1].hex())
 
     async def _in_mempool(self, *, lists: bool) -> set[bytes]:
         """Those of our transactions that it holds; new ones are added. Raises Refused."""
@@ -176,8 +185,9 @@ class Sync:
         return present
 
     def _links(self, tx: ChainTransaction) -> list[Outpoint]:
-        """What the mempool is asked about: an input, which shows the transaction or its replacement, and our outputs."""
-        return [tx.inputs[0].outpoint, *((tx.txid, n) for n in sorted(self._tracker.our_outputs(tx)))]
+        """What the mempool is asked about: inputs, which show the transaction or its replacement, and our outputs."""
+        inputs = (tx.inputs[n].outpoint for n in sorted({0, *self._tracker.our_inputs(tx)}))
+        return [*inputs, *((tx.txid, n) for n in sorted(self._tracker.our_outputs(tx)))]
 
     async def _list(self) -> None:
         txids = await self._client.mempool_txids(MAX_LISTED) or []
@@ -226,9 +236,8 @@ class Sync:
     async def _send_each(self, txs: list[ChainTransaction], tip: bytes) -> None:
         for tx in txs:
             async with self.rebroadcasting:
-                known = self._tracker.known.get(tx.txid)
                 is_due = tx.txid not in self.sending and self._tried.get(tx.txid) != tip
-                if known is not None and known.is_sent and is_due:
+                if self._tracker.is_rebroadcast(tx.txid) and is_due:
                     await self._send(tx, tip)
 
     async def _send(self, tx: ChainTransaction, tip: bytes) -> None:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Protocol
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient, ChainUnavailable, Outpoint
@@ -55,11 +56,18 @@ class Listener(Protocol):
     def transaction(self, tx: ChainTransaction) -> None: ...
 
 
+class Searching(Struct, frozen=True):
+    """Everything up to the tip has been told, except to these watches: past blocks are being read for them."""
+
+    keys: frozenset[Key]
+
+
 class ChainWatcher:
     """Register watches at any time; `events` is run by one task and yields what became of them.
 
-    With the news comes a Trail each time that everything up to the tip has been told. New blocks, the mempool and
-    past blocks are read independently: a call that fails for one of them does not hold up the others.
+    With the news comes a Trail each time that everything up to the tip has been told, and Searching until then.
+    New blocks, the mempool and past blocks are read independently: a call that fails for one of them does not hold up
+    the others.
     """
 
     def __init__(
@@ -84,7 +92,7 @@ class ChainWatcher:
             None  # the lowest height and the last block; not searched yet
         )
         self._trail = NOWHERE.to(start)
-        self._told: Trail | None = None
+        self._told: tuple[BlockId, Trail | Searching] | None = None
         self._ask_due = True  # whether the mempool may hold what no notice told us
         self._asked_s = 0.0
         self._turns = MempoolTurns()
@@ -164,7 +172,7 @@ class ChainWatcher:
         self._searches.forget(key)
         self._step(Forget(key))
 
-    async def events(self) -> AsyncIterator[News | Trail]:
+    async def events(self) -> AsyncIterator[News | Trail | Searching]:
         """The news, in order and without end. An unreachable chain is asked again, not reported."""
         try:
             while True:
@@ -183,7 +191,7 @@ class ChainWatcher:
         self._new[watch.key] = (watch, since_height)
         self._registered.set()
 
-    async def _round(self) -> AsyncIterator[News | Trail]:
+    async def _round(self) -> AsyncIterator[News | Trail | Searching]:
         """Take in the new watches, then every block, then the mempool, then some of the past."""
         failure: Refused | None = None
         try:
@@ -205,12 +213,15 @@ class ChainWatcher:
         async for event in self._searches.advance():
             for news in self._step(event):
                 yield news
-        if not (self._new or self._searches):
+        told: Trail | Searching
+        if self._new or self._searches:
+            told = Searching(self._searches.keys.union(self._new))
+        else:
             unread = self.unread
-            trail = replace(self._trail, unread_height=None if unread is None else unread.lowest_height)
-            if trail != self._told:
-                self._told = trail
-                yield trail
+            told = replace(self._trail, unread_height=None if unread is None else unread.lowest_height)
+        if (self.tip, told) != self._told:
+            self._told = self.tip, told
+            yield told
 
     async def _follow(self) -> AsyncIterator[News]:
         await self._admit()

@@ -66,6 +66,12 @@ class _Search:
         """Of the blocks that are left."""
         return max(block.height for block in (self.cursor, *self.skipped, *self.retries))
 
+    @property
+    def rank(self) -> tuple[bool, int]:
+        """The shortest goes first, so a rescan of hours delays no other. One that is only tried again goes last."""
+        blocks = self.cursor.height - min(self.since.values(), default=self.cursor.height)
+        return bool(self.error), 0 if self.unchecked else blocks
+
 
 class LookBack:
     """True while a search is under way; one that waits for an unreadable block is not. Only reads `watches`."""
@@ -85,6 +91,11 @@ class LookBack:
     @property
     def has_work(self) -> bool:
         return bool(self._active) or (bool(self._unverified) and self._verify_backoff.is_over)
+
+    @property
+    def keys(self) -> frozenset[Key]:
+        """The watches for which blocks are left to read."""
+        return frozenset().union(*map(self._wanted, (*self._active, *self._parked)))
 
     @property
     def unread(self) -> Unread | None:
@@ -141,7 +152,7 @@ class LookBack:
             if not self._active:
                 break
             try:
-                scanned = await self._step(self._active[-1])  # the newest is the shortest, as a rule
+                scanned = await self._step(min(reversed(self._active), key=lambda each: each.rank))
             except BlockUnreadable:
                 break
             if scanned is not None:

@@ -15,6 +15,7 @@ from lndapi.node import Node
 from lndapi.protos import invoices_pb2, router_pb2
 from lndapi.protos import lightning_pb2 as ln
 from node.backend.api.api import Api
+from node.backend.chain.watch import look_back
 from node.channel import deadlines
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -307,6 +308,30 @@ async def test_a_lookup_behind_a_stalled_disk_does_not_find_the_failed_attempt(r
     paying.cancel()
 
 
+@pytest.mark.parametrize("closer", ["we", "the peer"])
+async def test_a_dust_payment_in_a_force_close_is_pending_until_its_htlc_expires(rig, closer):
+    bob = rig.bob
+    await rig.bench.open_from(bob)
+    order = {"node_id": bob.node_id.hex(), "amount_msat": 100_000, "preimage": PREIMAGE.hex()}
+    paying = asyncio.ensure_future(rig.bench.backend.commands.keysend(**order))
+    await rig.bench.until(lambda: bool(bob.receives))
+    await rig.bench.settle()
+    paying.cancel()
+    expiry = rig.channel(bob).offered[0].cltv_expiry
+    await rig.leave(bob)
+    if closer == "we":
+        await rig.ask("forceclose", channel_id=rig.id_of(bob))
+    else:
+        rig.ledger.mine_only(rig.commitment_of(bob))
+    await rig.blocks(SETTLED_BLOCKS)
+    await rig.restart()
+    await rig.mine(expiry - 1 - rig.height)
+    await rig.seen()
+    assert (await rig.ask("payment", payment_hash=HASH.hex()))["status"] == "running"
+    await rig.blocks()
+    assert (await rig.ask("payment", payment_hash=HASH.hex()))["status"] == "failed"
+
+
 @pytest.mark.parametrize("is_killed", [False, True])
 async def test_a_late_preimage_corrects_a_dust_payment_written_off_in_a_force_close(rig, is_killed):
     bob = rig.bob
@@ -318,7 +343,8 @@ async def test_a_late_preimage_corrects_a_dust_payment_written_off_in_a_force_cl
     pump, bob.pump = bob.pump, lambda: False
     bob.do(bob.half, ev.Fulfill(0, PREIMAGE))
     await rig.ask("forceclose", channel_id=rig.id_of(bob))
-    await rig.blocks(1, empty=True)
+    await rig.mine(rig.channel(bob).offered[0].cltv_expiry - rig.height)
+    await rig.seen()
     assert (await paying)["status"] == "failed"
     bob.pump = pump
     if is_killed:  # the channel has stored the preimage, and the payment is still being read
@@ -370,6 +396,29 @@ async def test_blocks_are_read_for_preimages_before_a_forward_is_failed(rig, whe
     await rig.bench.until(lambda: bool(alice.told(fx.HtlcFulfilled) or alice.told(fx.HtlcFailed)))
     assert alice.told(fx.HtlcFulfilled)
     assert await rig.ask("forwards", failed=True) == []
+
+
+async def test_a_rescan_for_another_channel_does_not_delay_failing_a_forward(rig, monkeypatch):
+    monkeypatch.setattr(look_back, "BLOCKS_BETWEEN_LOOKS", 1)
+    alice, bob, watcher = rig.alice, rig.bob, rig.bench.backend.chain._watcher
+    for peer in (alice, bob):
+        await rig.bench.open_from(peer)
+    await rig.forward(PREIMAGE, 300_000_000, ahead=20)
+    last = rig.height + 100 - deadlines.STUCK_FAILURE_BLOCKS
+    await rig.leave(bob)
+    await rig.ask("forceclose", channel_id=rig.id_of(bob))
+    while rig.height < last - 1:
+        rig.ledger.mine_only()
+    await rig.seen()
+    was_searching, fail = [], rig.bench.backend.htlcs._answers.fail
+    rig.bench.backend.htlcs._answers.fail = lambda each: (
+        was_searching.append(bool(watcher._searches)),
+        fail(each),
+    )
+    rig.ledger.mine_only()
+    watcher.watch_spent((b"spending", b"recovered"), b"r" * 32, 0, since_height=0)
+    await rig.bench.until(lambda: bool(alice.told(fx.HtlcFailed)))
+    assert was_searching == [True]
 
 
 async def test_a_forward_is_not_failed_while_the_next_block_is_unreadable(rig):

@@ -1,0 +1,219 @@
+"""Detects that a block has double-spent a funding of ours, or one of its unconfirmed ancestors.
+
+The funding's other inputs are free at once, and its channels end once the conflict is irrevocable. Neither wallet can be
+asked: it may never have seen the funding, or the parent of a deposit. So the ancestors are stored while the mempool has
+them, and what they spend is watched once it lacks the funding. A conflict is not stored; each start finds it again.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from msgspec import msgpack
+
+from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
+from node.backend.chain.publisher import Publisher
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.fundings import Fundings, named
+from node.backend.chain.wallet.unconfirmed import outputs_of
+from node.backend.chain.watch.chain_watcher import ChainWatcher
+from node.backend.chain.watch.watches import Key
+from node.backend.channels.channels import Channels, Record
+from node.backend.store.journal import Journal
+from node.backend.store.store import Store
+from node.backend.store.tables import META
+from node.bitcoin.block import ChainTransaction, parse_transaction
+from node.channel import events as ev
+from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
+from node.channel.opening import channel_id_of
+from node.errors import MalformedMessage, Refused
+from node.runtime import logs
+from node.runtime.runtime import Runtime
+
+KEY = "funding_ancestors"
+FUNDING_INPUT = b"funding input"
+MAX_ANCESTORS = 64  # no mempool takes a larger cluster
+REORG_BLOCKS = 12  # below the height at which a channel began to wait for its funding
+
+Spends = dict[Outpoint, bytes]  # the txid that has to spend each for the funding to confirm
+
+log = logs.get("funding")
+
+
+class FundingConflicts:
+    def __init__(
+        self,
+        runtime: Runtime,
+        journal: Journal,
+        channels: Channels,
+        client: ChainClient,
+        watcher: ChainWatcher,
+        wallets: Wallets,
+        fundings: Fundings,
+        publisher: Publisher,
+    ) -> None:
+        self._runtime = runtime
+        self._journal = journal
+        self._channels = channels
+        self._client = client
+        self._watcher = watcher
+        self._wallets = wallets
+        self._fundings = fundings
+        self._publisher = publisher
+        # all by the funding's txid
+        self._ancestors: dict[bytes, Spends] = {}
+        self._watched: dict[bytes, dict[Key, bytes]] = {}
+        self._conflicts: dict[bytes, dict[Key, int]] = {}  # the height of each
+        self._is_due = self._is_running = False
+
+    def load(self, store: Store) -> None:
+        if (data := store.meta(KEY)) is not None:
+            self._ancestors = msgpack.decode(data, type=dict[bytes, Spends])
+
+    @property
+    def heights(self) -> dict[bytes, int]:
+        """By txid of each conflicted funding: the block of its first conflict."""
+        return {name: min(each.values()) for name, each in self._conflicts.items()}
+
+    def is_conflicted(self, record: Record | None) -> bool:
+        funding = None if record is None else record.channel.funding
+        return funding is not None and funding.txid in self._conflicts
+
+    def check_no_conflict(self, tx: ChainTransaction) -> None:
+        """Before the node broadcasts a transaction that others have signed. Raises Refused."""
+        inputs = {each.outpoint for each in tx.inputs}
+        for raw in (*self._fundings.unpublished, *self._publisher.unconfirmed_fundings()):
+            funding = parse_transaction(raw)
+            spends = _spends(funding) | self._ancestors.get(funding.txid, {})
+            for outpoint in sorted(each for each in inputs if spends.get(each, tx.txid) != tx.txid):
+                raise Refused(
+                    f"{named(outpoint)} is needed by a funding transaction, {funding.txid[::-1].hex()}, whose "
+                    "channel would never open; spend another UTXO"
+                )
+
+    def look(self) -> None:
+        """At the start, with new blocks, and for a new funding."""
+        self._is_due = True
+        if not self._is_running:
+            self._is_running = True
+            self._runtime.spawn(self._run(), "funding conflicts")
+
+    async def _run(self) -> None:
+        try:
+            while self._is_due:
+                self._is_due = False
+                self._prune()
+                for raw in self._publisher.unconfirmed_fundings():
+                    try:
+                        await self._follow(parse_transaction(raw))
+                    except (Refused, MalformedMessage) as error:  # again with the next block
+                        log.debug("not_seen", error=str(error))
+                for name in list(self._conflicts):
+                    await self._resolve(name)
+        finally:
+            self._is_running = False
+
+    async def _follow(self, funding: ChainTransaction) -> None:
+        is_in_mempool = await self._client.mempool_entry(funding.txid) is not None
+        if is_in_mempool and funding.txid in self._ancestors:
+            return
+        if not is_in_mempool and await self._is_confirmed(funding):
+            return
+        await self.note_ancestors(funding)
+        if not is_in_mempool:
+            self._watch(funding)
+
+    async def _is_confirmed(self, tx: ChainTransaction) -> bool:
+        """False too where blocks have spent all its outputs."""
+        return any(await self._client.unspent(outputs_of([tx])))
+
+    async def note_ancestors(self, funding: ChainTransaction) -> None:
+        """Raises Refused."""
+        found, waiting, seen = Spends(), [funding], set[bytes]()
+        for tx in waiting:
+            unspent = await self._client.unspent([each.outpoint for each in tx.inputs])
+            for spend, is_unspent in zip(tx.inputs, unspent, strict=True):
+                if is_unspent or spend.txid in seen or len(seen) == MAX_ANCESTORS:
+                    continue
+                seen.add(spend.txid)
+                if (parent := await self._transaction(spend.txid)) and not await self._is_confirmed(parent):
+                    waiting.append(parent)
+                    found |= _spends(parent)
+        before = self._ancestors.get(funding.txid, {})
+        self._ancestors[funding.txid] = before | found
+        if not found.keys() <= before.keys():
+            self._save()
+
+    async def _transaction(self, name: bytes) -> ChainTransaction | None:
+        raw = await self._client.raw_transaction(name)
+        raw = raw or (await self._wallets.current.raw_wallet_transactions([name])).get(name)
+        return None if raw is None else parse_transaction(raw)
+
+    def _save(self) -> None:
+        stored = {name: spends for name, spends in self._ancestors.items() if spends}
+        self._journal.write(META.put, KEY, msgpack.encode(stored))
+
+    def _records(self, funding: ChainTransaction) -> Iterator[Record]:
+        found = (self._channels.by_id.get(channel_id_of(*each)) for each in outputs_of([funding]))
+        return (each for each in found if each is not None)
+
+    def _watch(self, funding: ChainTransaction) -> None:
+        channel = next((each.channel for each in self._records(funding)), None)
+        if channel is None or channel.funding is None:
+            return
+        watched = self._watched.setdefault(funding.txid, {})
+        since_height = channel.funding.first_height - REORG_BLOCKS
+        for outpoint, spender in (_spends(funding) | self._ancestors.get(funding.txid, {})).items():
+            if (key := (FUNDING_INPUT, channel.channel_id, funding.txid, outpoint)) not in watched:
+                watched[key] = spender
+                self._watcher.watch_spent(key, *outpoint, since_height=since_height, mempool=False)
+
+    def input_spent(self, key: Key, name: bytes, spender: bytes, height: int) -> None:
+        """A block spends what the funding `name` or an ancestor does."""
+        if self._watched.get(name, {}).get(key, spender) == spender or not self._publisher.is_funding(name):
+            return
+        if name not in self._conflicts:
+            log.error("funding_double_spent", txid=name[::-1].hex(), conflict=spender[::-1].hex())
+            self._publisher.set_conflicted(name, is_conflicted=True)
+            self._fundings.conflicted(self._publisher.transaction(name))
+        self._conflicts.setdefault(name, {})[key] = height
+        self.look()
+
+    def input_unspent(self, key: Key, name: bytes) -> None:
+        """After a reorg."""
+        conflicts = self._conflicts.get(name, {})
+        if conflicts.pop(key, None) is not None and not conflicts:
+            del self._conflicts[name]
+            if self._publisher.is_funding(name):
+                self._fundings.awaits_mempool(self._publisher.transaction(name))
+                self._publisher.set_conflicted(name, is_conflicted=False)
+
+    async def _resolve(self, name: bytes) -> None:
+        if name in self._conflicts:
+            # with its descendants; a wallet that knows of the conflict refuses, and has freed the inputs itself
+            with suppress(Refused):
+                await self._wallets.current.abandon(name)
+        height = self.heights.get(name)
+        is_irrevocable = height is not None and self._watcher.tip.height - height + 1 >= IRREVOCABLE_BLOCKS
+        if is_irrevocable and self._publisher.is_funding(name):
+            funding = parse_transaction(self._publisher.transaction(name))
+            self._channels.apply_all(self._records(funding), ev.FundingDoubleSpent())
+            self._prune()
+
+    def _prune(self) -> None:
+        unpublished = {parse_transaction(each).txid for each in self._fundings.unpublished}
+        for name in [each for each in self._ancestors if each not in unpublished and self._is_over(each)]:
+            self._conflicts.pop(name, None)
+            for key in self._watched.pop(name, ()):
+                self._watcher.forget(key)
+            if self._ancestors.pop(name):
+                self._save()
+
+    def _is_over(self, name: bytes) -> bool:
+        if not self._publisher.is_funding(name):
+            return True
+        is_conflicted = name in self._conflicts
+        return is_conflicted and not any(self._records(parse_transaction(self._publisher.transaction(name))))
+
+
+def _spends(tx: ChainTransaction) -> Spends:
+    return {each.outpoint: tx.txid for each in tx.inputs}
