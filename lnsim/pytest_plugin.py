@@ -1,6 +1,7 @@
 """The `lnsim_cluster` fixture. Every pytest run of the environment loads this module, so it imports nothing more of ours."""
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -30,8 +31,12 @@ def lnsim_cluster(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     marker = request.node.get_closest_marker("lnsim_cluster")
     try:
         with import_module(our_name("node.runtime.extras")).needing_extras():
-            from lnsim.testing import Cluster  # noqa: PLC0415 - needs the extra
+            from lnsim.testing import Cluster, ProgramMissing  # noqa: PLC0415 - needs the extra
     except lnsim.Refused as error:
         raise pytest.fail.Exception(f"lnsim_cluster: {error}", pytrace=False) from None
-    with Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster:
+    with ExitStack() as running:
+        try:
+            cluster = running.enter_context(Cluster(*marker.args, **marker.kwargs) if marker else Cluster())
+        except ProgramMissing as error:
+            pytest.skip(f"lnsim_cluster: {error}")
         yield cluster

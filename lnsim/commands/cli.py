@@ -23,6 +23,11 @@ COMMANDS = {
         "demo_app",
         "Run a cluster, peers and payments on this machine, with a live view.",
     ),
+    "up": Command(
+        "lnsim.commands.up",
+        "up",
+        "Keep a regtest network running until Ctrl-C, and print how to connect an application.",
+    ),
     "chain": Command(
         "lnsim.chain.command", "chain", "Run an in-memory regtest chain with bitcoind's JSON-RPC and ZMQ."
     ),

@@ -13,8 +13,9 @@ from msgspec import Struct
 from lnsim.chain.model import COIN, in_coins
 from lnsim.peers.foreign.bitcoind import Bitcoind
 from lnsim.process.api_client import CallFailed, ChainRpc, Node, NodeApi
+from lnsim.process.clock import SharedClock
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import Supervisor, command
+from lnsim.process.process import MODULES, Supervisor, command
 from lnsim.scenario.clusters import BACKENDS
 from node.runtime.addresses import join_address
 from node.runtime.tls.certificates import Issued, Role, issue, new_authority, revocations
@@ -151,6 +152,13 @@ class Hub:
         self.page: HubPage | None = None
         self.certificates: Certificates | None = None
         self._link_port: ReservedPort | None = None  # of TLS
+        self.api_address = f"unix:{directory / HUB / 'api.sock'}"
+        self.api_password = ""
+        self.clock: SharedClock | None = None  # of the processes that start from now on
+
+    def command(self, name: str) -> list[str]:
+        """How to run a command of this distribution on the run's clock."""
+        return command(name) if self.clock is None else self.clock.command(MODULES[name])
 
     @property
     def address(self) -> str:
@@ -175,7 +183,7 @@ class Hub:
 
     @property
     def api(self) -> NodeApi:
-        return NodeApi(f"unix:{self.directory / HUB / 'api.sock'}")
+        return NodeApi(self.api_address, self.api_password)
 
     @property
     def chain(self) -> ChainRpc:
@@ -206,7 +214,7 @@ class Hub:
         total_sat = more_sat + sum(purse.coins * purse.coin_sat for purse in purses.values())
         blocks = MATURITY + SPARE_BLOCKS + total_sat // COINBASE_SAT
         if self.chain_program is None:
-            argv = [*command("lnsim"), "chain", "--datadir", str(directory), "--blocks", str(blocks)]
+            argv = [*self.command("lnsim"), "chain", "--datadir", str(directory), "--blocks", str(blocks)]
             argv += ["--host", self._listen]
             self.endpoint = (await self.supervisor.start("chain", argv)).ready
         else:
@@ -232,7 +240,7 @@ class Hub:
         kind, config = "backend", self.backend_config(more)
         if self.is_standalone:
             kind, config = "standalone", {"listen": self.address, "backend": config}
-        argv = [*(argv or [*command("lnnode"), kind]), self.write("backend", config)]
+        argv = [*(argv or [*self.command("lnnode"), kind]), self.write("backend", config)]
         child = await self.supervisor.start("backend", argv, restart=True)
         self.node_id = child.ready["node_id"]
 
@@ -261,7 +269,7 @@ class Hub:
             **({"tls": self.certificates.section(name, Role.FRONTEND)} if self.certificates else {}),
             **more,
         }
-        argv = [*command("lnnode"), "frontend", self.write(name, config)]
+        argv = [*self.command("lnnode"), "frontend", self.write(name, config)]
         await self.supervisor.start(name, argv, restart=True)
 
     async def stop(self, first: Sequence[str] = ()) -> None:

@@ -26,6 +26,7 @@ RESTART_PAUSE_S = 1.5  # what a service manager waits, long enough to see the ga
 MAX_QUICK_EXITS = 5  # a process that ends this often without getting ready is given up
 MAX_LINE_BYTES = 64 << 20  # the whole graph of a node travels as one line
 LOG_TAIL_CHARACTERS = 2_000
+MODULES = {"lnsim": "lnsim.commands.cli", "lnnode": "node.cli", "lntor": "tor.cli", "lnd-api": "lndapi.cli"}
 
 Ready = dict[str, Any]
 
@@ -47,8 +48,7 @@ def command(name: str) -> list[str]:
     script = Path(sysconfig.get_path("scripts")) / name
     if script.exists():
         return [sys.executable, str(script)]
-    module = {"lnsim": "lnsim.commands.cli", "lnnode": "node.cli", "lntor": "tor.cli"}[name]
-    return [sys.executable, "-c", f"from {module} import main; main()"]
+    return [sys.executable, "-c", f"from {MODULES[name]} import main; main()"]
 
 
 class Child:
@@ -289,9 +289,18 @@ class Supervisor:
         child = self.children[name]
         if child.is_up:  # else it was killed, and somebody is starting it already
             await child.stop()
-            child.stopping = False
-            await self._bring_up(child, pause_s=0.0)
-        while not child.is_up:
+            await self.start_again(name)
+        await self._until_up(name)
+
+    async def start_again(self, name: str) -> None:
+        """Start one that was stopped; returns when it is ready. Raises ProcessFailed if it does not come up."""
+        child = self.children[name]
+        child.stopping = False
+        await self._bring_up(child, pause_s=0.0)
+        await self._until_up(name)
+
+    async def _until_up(self, name: str) -> None:
+        while not self.children[name].is_up:
             if name in self.given_up:
                 raise ProcessFailed(f"{name} did not come up again")
             await asyncio.sleep(POLL_S)

@@ -30,15 +30,18 @@ class Processes:
 
     is_here, is_durable = True, False
 
-    def __init__(self, supervisor: Supervisor) -> None:
+    def __init__(self, supervisor: Supervisor, clock: Path | None = None) -> None:
         self._supervisor = supervisor
+        self._clock = clock
         self._workers: list[Remote] = []
 
     async def open(self) -> int:
         return (os.cpu_count() or 1) + 1
 
     async def start(self, count: int) -> Sequence[Commanded]:
-        self._workers = [Remote(f"worker{number}", main, self.is_durable) for number in range(1, count + 1)]
+        self._workers = [
+            Remote(f"worker{number}", main, self.is_durable, self._clock) for number in range(1, count + 1)
+        ]
         await all_of(*(worker.spawn(self._supervisor) for worker in self._workers))
         return self._workers
 

@@ -1,11 +1,19 @@
-"""What the typed calls return. Fields are named as in the HTTP API; those that a later release adds are ignored.
-
-States are plain strings, so that a new state is no error either.
-"""
+"""What the typed calls return. Fields are named as in the HTTP API; those that a later release adds are ignored."""
 
 from typing import Any
 
 from msgspec import Struct
+
+from node.client.states import (
+    ChannelLink,
+    ChannelPhase,
+    HtlcState,
+    InvoiceState,
+    OfferState,
+    OrderState,
+    PaymentStatus,
+    RefundState,
+)
 
 
 class Frontend(Struct, frozen=True):
@@ -91,7 +99,13 @@ class Alarm(Struct, frozen=True):
     urgent: bool
 
 
-class Peer(Struct, frozen=True):
+class _LaterPeerFields(Struct, frozen=True, kw_only=True):
+    """Keyword-only, so that these come after the fields of events."""
+
+    alias: str = ""
+
+
+class Peer(_LaterPeerFields, frozen=True):
     """A peer that is connected or has channels with the node."""
 
     node_id: str
@@ -125,9 +139,9 @@ class Channel(_LaterChannelFields, frozen=True):
     alias: str | None
     remote_alias: str | None
     node_id: str
-    phase: str
+    phase: ChannelPhase
     state: str
-    link: str
+    link: ChannelLink
     is_opener: bool
     announce: bool
     type: str
@@ -183,7 +197,7 @@ class InvoiceHtlc(Struct, frozen=True):
     accepted_height: int
     accepted_s: float
     resolved_s: float | None
-    state: str
+    state: HtlcState
     custom_records: dict[str, str]
     accountable: int | None
 
@@ -198,14 +212,14 @@ class _OfferPaidToUs(Struct, frozen=True, kw_only=True):
 
 
 class Invoice(_OfferPaidToUs, frozen=True):
-    """An invoice or a received keysend. `state` is open, held, settled, cancelled, or stranded (on-chain claims pending)."""
+    """An invoice or a received keysend."""
 
     payment_hash: str
     bolt11: str
     description: str
     amount_msat: int | None
     received_msat: int
-    state: str
+    state: InvoiceState
     paid: bool
     hold: bool
     held_msat: int
@@ -243,7 +257,7 @@ class DecodedInvoice(Struct, frozen=True):
 class PaymentResult(Struct, frozen=True):
     """How a payment ended: `status` is settled or failed. `failure_code` is an `ErrorCode`."""
 
-    status: str
+    status: PaymentStatus
     payment_hash: str
     preimage: str | None
     fee_msat: int
@@ -274,7 +288,7 @@ class Payment(_OfferPaidByUs, frozen=True):
     number: int
     begun_s: float
     payment_hash: str
-    status: str
+    status: PaymentStatus
     destination: str
     to_ourselves: bool
     amount_msat: int
@@ -305,7 +319,7 @@ class Offer(Struct, frozen=True):
     offer_id: str
     bolt12: str
     uri: str
-    state: str
+    state: OfferState
     amount_msat: int | None
     description: str
     issuer: str
@@ -361,7 +375,7 @@ class Refund(Struct, frozen=True):
 
     refund_id: str
     bolt12: str
-    state: str
+    state: RefundState
     amount_msat: int
     max_fee_msat: int
     description: str
@@ -393,7 +407,7 @@ class Forward(Struct, frozen=True):
     out_msat: int
     fee_msat: int
     took_ms: int
-    status: str
+    status: PaymentStatus
     reason: str
     in_htlc_id: int | None
     out_htlc_id: int | None
@@ -405,7 +419,7 @@ class LspOrder(Struct, frozen=True):
     order_id: str
     protocol: str
     node_id: str
-    state: str
+    state: OrderState
     alias: str
     created_s: float
     expires_s: float

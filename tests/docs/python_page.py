@@ -11,7 +11,7 @@ import lnsim
 from lnsim import client, testing
 from lnsim.run.cashier import Outcome
 from lnsim.run.script import User
-from node.client import events, results
+from node.client import events, results, states
 from node.client.calls import Calls, TypedCall
 from node.rpc import errors
 
@@ -26,8 +26,8 @@ HEAD = """
 The names on this page are typed (`py.typed`) and keep working in later releases. **Everything else in `lnsim`, `node`,
 `lndapi` and `tor` is internal,** and may change in any release.
 
-Three examples run as they are: [receive a payment](../../examples/receive_payment.py),
-[run a scenario](../../examples/run_scenario.py) and [test a shop](../../examples/test_shop.py).
+[Develop an application](../applications.md) is the guide. The examples run as they are: [receive a payment](../../examples/receive_payment.py),
+[run a scenario](../../examples/run_scenario.py), [test a shop](../../examples/test_shop.py) and [test one that is made for LND](../../examples/test_lnd_shop.py).
 """
 CLIENT = """
 ```python
@@ -110,8 +110,14 @@ def _client() -> list[str]:
         CALLS,
         table(("Call", "Description"), _members(typed, "node")),
         "### Results",
-        "Results are frozen. Fields that a later release adds are ignored, and states are strings.",
+        "Results are frozen. Fields that a later release adds are ignored.",
         _structs(_classes(results)),
+        "### States",
+        'States are string enums: `InvoiceState.OPEN == "open"`. A state that a later release adds equals its string.',
+        table(
+            ("Class", "Description", "Values"),
+            ((*_described([each])[0], ", ".join(f"`{v}`" for v in each)) for each in _classes(states)),
+        ),
         "### Events",
         EVENTS,
         _structs(_classes(events)),
@@ -146,6 +152,11 @@ def _testing() -> list[str]:
         table(("Method", "Description"), _members(vars(testing.Cluster), "cluster")),
         "### SimulatedPeer",
         inspect.getdoc(testing.SimulatedPeer),
+        table(("Member", "Description"), _members(vars(testing.SimulatedPeer), "peer")),
+        "### ExternalPeer",
+        inspect.getdoc(testing.ExternalPeer),
+        "### LndEndpoint",
+        _structs([testing.LndEndpoint]),
     ]
 
 
@@ -202,6 +213,8 @@ def _members(members, owner: str) -> list[tuple[str, str]]:
     def usage(name: str, member) -> str:
         if isinstance(member, property):
             return f"{owner}.{name}"
+        if isinstance(member, classmethod):
+            return f"{owner.title()}.{name}{_signature(member.__func__).replace('cls, ', '')}"
         return f"{'await ' * inspect.iscoroutinefunction(member)}{owner}.{name}{_signature(member)}"
 
     return [

@@ -16,6 +16,7 @@ EXAMPLES = {
     "receive_payment.py": ((), "received 21000 msat for a cup of tea\n"),
     "run_scenario.py": ((), "5 a second: "),
     "test_shop.py": (PYTEST, "1 passed"),
+    "test_lnd_shop.py": ((*PYTEST, "-p", "xdist.plugin", "-n", "2"), "2 passed"),
 }
 
 

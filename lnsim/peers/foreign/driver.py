@@ -287,6 +287,10 @@ VARIABLES = {
 }
 
 
+class ProgramMissing(Refused):
+    """Another implementation's program is not installed."""
+
+
 def find(program: str) -> str | None:
     """Its path, or None where this machine lacks it."""
     named = os.environ.get(VARIABLES[program])
@@ -299,7 +303,7 @@ def require(program: str, asked_by: str) -> str:
     if path is None:
         variable = VARIABLES[program]
         named = f"{variable}={os.environ[variable]} is no program" if os.environ.get(variable) else ""
-        raise Refused(
+        raise ProgramMissing(
             f"{asked_by}: {named or f'there is no {program} in PATH'}; install it, or say where it is: {variable}=/path/to/{program}"
         )
     return path

@@ -210,6 +210,7 @@ class NeighbourNode:
             view |= {
                 "status": "settled",
                 "payment_hash": paid.payment_hash,
+                "preimage": paid.preimage,
                 "fee_msat": paid.fee_msat or 0,
                 "parts": paid.parts,
             }

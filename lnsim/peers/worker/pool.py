@@ -41,6 +41,16 @@ class HostedNode:
         """Raises CallFailed."""
         return await self._worker.call(self.name, name, arguments)
 
+    async def stop(self) -> None:
+        await self._worker.call("", "stop_node", {"name": self.name})
+
+    async def start_again(self) -> None:
+        await self._worker.call("", "restart_node", {"name": self.name})
+
+    async def serve_api(self) -> str:
+        """The address of its HTTP API, which it serves from now on."""
+        return str(await self._worker.call("", "serve_api", {"name": self.name}))
+
 
 class Part(Struct, frozen=True):
     """So many light peers of a group, in one worker."""

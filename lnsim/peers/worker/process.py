@@ -15,6 +15,7 @@ from multiprocess.connection import Connection
 from lnsim.peers.worker.light_runtime import LightRuntime, ManyHosts, light_store
 from lnsim.peers.worker.worker import WORKER, Worker
 from lnsim.process.api_client import CallFailed
+from lnsim.process.clock import follow
 from lnsim.process.json_lines import crash, serve
 from lnsim.process.loop import run
 from lnsim.scenario.stage import RUDE
@@ -24,8 +25,10 @@ from node.runtime.files import raise_file_limit
 from node.runtime.runtime import SystemRuntime
 
 
-def main(connection: Connection, is_durable: bool) -> None:
+def main(connection: Connection, is_durable: bool, clock: Path | None = None) -> None:
     """Unless `is_durable`, its nodes sync no disk: the generator leaves that to the node that it measures."""
+    if clock is not None:
+        follow(clock)
     raise_file_limit()
     logs.configure(LogConfig(level="warning"), process="worker")
     run(_serve(connection, is_durable))

@@ -8,7 +8,7 @@ import asyncio
 import inspect
 from collections import Counter
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec import Struct
@@ -31,6 +31,9 @@ from node.runtime.config.model import BackendConfig, StandaloneConfig
 from node.runtime.runtime import Runtime
 from node.standalone import Standalone, open_store
 from node.wire.ids import NodeId
+
+if TYPE_CHECKING:
+    from node.runtime.http.server import HttpServer
 
 WORKER = ""  # the target that is the worker itself
 RUNTIME = "worker"  # the name under which the worker asks for a runtime of its own
@@ -63,6 +66,7 @@ class Worker:
     """`call` is all there is to it. Targets: the worker (""), a node's name, a group's name.
 
     The worker's own commands: `start_node {name, config}` -> {node_id, listen}; `start_swarm {group, seed, config}`;
+    `stop_node {name}`; `restart_node {name}`; `serve_api {name}` -> its address;
     `watch {hub_id}`; `stats` -> {nodes, swarms: {group: its stats}, snapshot: what was measured so far}.
     A node takes the commands of its API, `prepare`/`send`/`offer` (`lnsim.peers.worker.courier`),
     `remember`/`cheat` (`lnsim.peers.worker.cheater`), `contest` (`lnsim.peers.worker.rival`), `fall_silent`/`speak_again` and
@@ -89,6 +93,7 @@ class Worker:
         self._cheaters: dict[str, Cheater] = {}
         self._silences = Counter[str]()
         self._swarms: dict[str, Swarm] = {}
+        self._apis: dict[str, HttpServer] = {}
         self._watch: asyncio.Task[None] | None = None
 
     async def call(self, target: str, name: str, arguments: Arguments) -> Any:
@@ -110,6 +115,7 @@ class Worker:
         if self._watch is not None:
             self._watch.cancel()
         await asyncio.gather(*(swarm.stop() for swarm in self._swarms.values()))
+        await asyncio.gather(*(self._apis[name].stop() for name in self._apis.keys() & self._nodes.keys()))
         await asyncio.gather(*(node.stop() for node in self._nodes.values()))
 
     async def _call(self, target: str, name: str, arguments: Arguments) -> Any:
@@ -125,6 +131,13 @@ class Worker:
         match name:
             case "start_node":
                 return await self._start_node(msgspec.convert(arguments, StartNode))
+            case "stop_node":
+                return await self._stop_node(arguments["name"])
+            case "restart_node":
+                return await self._restart_node(arguments["name"])
+            case "serve_api":
+                name = arguments["name"]
+                return (self._apis.get(name) or await self._serve_api(name)).address
             case "start_swarm":
                 return self._start_swarm(msgspec.convert(arguments, StartSwarm))
             case "watch":
@@ -139,6 +152,25 @@ class Worker:
         node = await self._begin(start)
         self._started[start.name] = replace(start, config=replace(start.config, listen=node.listen_address))
         return {"node_id": node.node_id.hex(), "listen": node.listen_address}
+
+    async def _stop_node(self, name: str) -> None:
+        if name in self._apis:
+            await self._apis[name].stop()
+        await self._nodes.pop(name).stop()
+
+    async def _restart_node(self, name: str) -> None:
+        await self.revive(name)
+        if name in self._apis:
+            await self._serve_api(name)
+
+    async def _serve_api(self, name: str) -> "HttpServer":
+        from node.backend.api.api import Api  # noqa: PLC0415 - few runs need it
+        from node.runtime.http.server import HttpServer  # noqa: PLC0415 - likewise
+
+        address = self._started[name].config.backend.api_address
+        server = self._apis[name] = HttpServer(Api(self._nodes[name].commands, "").application, address)
+        await server.start()
+        return server
 
     async def revive(self, name: str) -> None:
         """A node whose process was killed, where it was: for whoever has given it another."""

@@ -19,9 +19,10 @@ from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, MINER, Hub, Purse, peer_confi
 from lnsim.peers.worker.fleet import Host
 from lnsim.peers.worker.pool import ClusteredPeer, groups_of
 from lnsim.process.api_client import CallFailed, NodeApi
+from lnsim.process.clock import SharedClock
 from lnsim.process.json_lines import Remote
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import Child, command
+from lnsim.process.process import Child
 from lnsim.process.waiting import all_of
 from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.clusters import BACKENDS, clustered, other_processes, process_names
@@ -42,7 +43,7 @@ from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
 from lnsim.stages.cluster.slow_backend import write_away, write_delay
 from lnsim.stages.cluster.standby import Pair, note_takeover
 from lnsim.stages.onion.needed import require_tor
-from lnsim.stages.real import RealStage
+from lnsim.stages.real import Processes, RealStage
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE
 from node.errors import Refused
@@ -89,6 +90,8 @@ class ClusterStage(RealStage):
         self._marks_told = 0
         self.cluster = Hub(self._place, topology.cluster.frontends, self._say, listen, self._supervisor)
         self.cluster.is_standalone = not topology.cluster.frontends
+        self.cluster.api_address = topology.cluster.backend.get("api") or self.cluster.api_address
+        self.cluster.api_password = topology.cluster.backend.get("api_password", "")
         self._pair = Pair(self.cluster, partial(note_takeover, recorder)) if self._postgres else None
         self._direct = self.cluster.api
         self.hub = self._api = self._pair or self._direct
@@ -137,6 +140,12 @@ class ClusterStage(RealStage):
             for port in self._admin.values():
                 port.close()
             self._leave_place()
+
+    def share_clock(self) -> SharedClock:
+        """A wall clock that can be moved, for all our nodes and the chain. Call it before `start`."""
+        clock = self.cluster.clock = SharedClock(self._place / "clock")
+        self.workers_host = Processes(self._supervisor, clock.path)
+        return clock
 
     async def _sample_node(self) -> None:
         self._tell_marks()
@@ -394,7 +403,7 @@ class OtherClusters:
             **node_settings(self._topology, name),
             "assume_channels_valid": self._topology.graph is not None,
         }
-        argv = [*command("lnnode"), "backend", hub.write(backend, config)]
+        argv = [*hub.command("lnnode"), "backend", hub.write(backend, config)]
         ready = (await hub.supervisor.start(backend, argv, restart=True)).ready
         own = {"listen": address, "backend": ready["link"], "limits_exempt": [self._listen]}
         await all_of(*(hub.start_frontend(frontend, own) for frontend in frontends))

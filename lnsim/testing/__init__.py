@@ -1,0 +1,8 @@
+"""A regtest cluster for an application's tests. docs/applications.md describes it."""
+
+from lnsim.peers.foreign.driver import ProgramMissing
+from lnsim.testing.cluster import Cluster
+from lnsim.testing.lnd_endpoint import LndEndpoint
+from lnsim.testing.peers import ExternalPeer, SimulatedPeer
+
+__all__ = ["Cluster", "ExternalPeer", "LndEndpoint", "ProgramMissing", "SimulatedPeer"]

@@ -1,0 +1,44 @@
+"""`lnd-api` in front of a test cluster."""
+
+from contextlib import ExitStack, closing
+from importlib.util import find_spec
+from pathlib import Path
+
+from msgspec import Struct
+
+from lnsim.peers.hub import Hub
+from lnsim.process.ports import LOOPBACK, ReservedPort
+
+PROCESS = "lnd-api"
+
+
+class LndEndpoint(Struct, frozen=True):
+    """What an application for LND connects with. `grpc` is None without the `lnd` extra."""
+
+    rest: str  # https://HOST:PORT
+    grpc: str | None  # HOST:PORT
+    certificate: Path
+    macaroon: Path  # admin.macaroon; invoice.macaroon and readonly.macaroon are beside it
+
+    @property
+    def macaroon_hex(self) -> str:
+        """The value of the header `Grpc-Metadata-macaroon`."""
+        return self.macaroon.read_bytes().hex()
+
+
+async def start_lnd_api(hub: Hub) -> LndEndpoint:
+    """It outlives restarts of the backend. Raises ProcessFailed."""
+    with ExitStack() as ports:
+        rest, grpc = (ports.enter_context(closing(ReservedPort(LOOPBACK))).number for _ in range(2))
+        config = {
+            "api": hub.api_address,
+            "api_password": hub.api_password,
+            "listen": f"{LOOPBACK}:{rest}",
+            "rpc_listen": f"{LOOPBACK}:{grpc}" if find_spec("grpc") else "",
+            "directory": str(hub.directory / PROCESS),
+            "log": {"level": "warning"},
+        }
+        argv = [*hub.command(PROCESS), hub.write(PROCESS, config)]
+        ready = (await hub.supervisor.start(PROCESS, argv)).ready
+    macaroon = Path(ready["macaroons"]) / "admin.macaroon"
+    return LndEndpoint(f"https://{ready['rest']}", ready["rpc"], Path(ready["certificate"]), macaroon)
