@@ -8,6 +8,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from node.backend.channels.channels import Channels
+from node.channel import model
 from node.channel.limits import free_slots, spendable_msat
 from node.errors import ErrorCode
 from node.gossip.graph import Delta, Graph
@@ -23,10 +24,13 @@ from node.pathfinding.work import Work, batches, finish
 from node.payment import send
 from node.payment.blame import Observation
 from node.payment.invoice_fields import HintHop
-from node.payment.route import Route, direction
+from node.payment.route import Route, direction, fee_msat
 from node.wire.ids import NodeId
 
 BATCH, CHANNEL_US = 50, 20  # channels of ours that are read between two pauses, and what each takes
+# For the searches that say why there is no route.
+UNLIMITED_FEE_MSAT = 100_000_000
+SMALL_MSAT = 1_000
 
 
 class Pathfinding:
@@ -83,41 +87,66 @@ class Pathfinding:
             self._first_hops(request) if source is None else self._public_channels(source)
         )
         if not local:
-            return "no usable channel"
-        found = yield from routes.finding_routes(
-            self._topology,
-            self._liquidity,
-            routes.Request(
-                source=source or self._node_id,
-                destination=request.destination,
-                amount_msat=request.amount_msat,
-                max_fee_msat=request.max_fee_msat,
-                final_expiry_delta=request.final_expiry_delta,
-                channels=tuple(local),
-                max_parts=request.max_parts,
-                route_hints=[self._hint(hint, request.destination) for hint in request.route_hints],
-                excluded_channels=frozenset(
-                    (c.short_channel_id, c.direction) for c in request.excluded_channels
-                ),
-                excluded_nodes=frozenset(request.excluded_nodes),
-                limits_msat=_limits(request.shortfalls),
-                max_expiry_delta=request.constraints.max_expiry_delta,
-                excluded_pairs=frozenset(request.constraints.excluded_pairs),
-                last_hop=request.constraints.last_hop,
-                time_preference=request.constraints.time_preference,
-                by_fee_alone=by_fee_alone,
-                pending=request.pending,
-                htlc_ranges_msat=request.htlc_ranges_msat,
-                busy_msat=self._busy_msat,
-            ),
-            self._now(),
+            return f"no usable channel{self._offline_peers()}"
+        wanted = routes.Request(
+            source=source or self._node_id,
+            destination=request.destination,
+            amount_msat=request.amount_msat,
+            max_fee_msat=request.max_fee_msat,
+            final_expiry_delta=request.final_expiry_delta,
+            channels=tuple(local),
+            max_parts=request.max_parts,
+            route_hints=[self._hint(hint, request.destination) for hint in request.route_hints],
+            excluded_channels=frozenset((c.short_channel_id, c.direction) for c in request.excluded_channels),
+            excluded_nodes=frozenset(request.excluded_nodes),
+            limits_msat=_limits(request.shortfalls),
+            max_expiry_delta=request.constraints.max_expiry_delta,
+            excluded_pairs=frozenset(request.constraints.excluded_pairs),
+            last_hop=request.constraints.last_hop,
+            time_preference=request.constraints.time_preference,
+            by_fee_alone=by_fee_alone,
+            pending=request.pending,
+            htlc_ranges_msat=request.htlc_ranges_msat,
+            busy_msat=self._busy_msat,
         )
-        if not found:
-            most_msat = sum(channel.spendable_msat for channel in local)
-            if source is None and request.amount_msat > most_msat:
-                return f"our channels can send {most_msat} msat now, reserves kept back"
-            return "no route"
-        return found
+        if found := (yield from self._routes(wanted)):
+            return found
+        most_msat = sum(channel.spendable_msat for channel in local)
+        if source is None and request.amount_msat > most_msat:
+            return f"our channels can send {most_msat} msat now, reserves kept back{self._offline_peers()}"
+        return (yield from self._why_no_route(wanted))
+
+    def _routes(self, wanted: routes.Request) -> Work[tuple[Route, ...]]:
+        return routes.finding_routes(self._topology, self._liquidity, wanted, self._now())
+
+    def _why_no_route(self, wanted: routes.Request) -> Work[str]:
+        """The limit without which there would be one, found by at most two more searches."""
+        unlimited = replace(wanted, max_fee_msat=max(wanted.amount_msat, UNLIMITED_FEE_MSAT))
+        if found := (yield from self._routes(unlimited)):
+            costs = f"one costs {sum(map(fee_msat, found))} msat"
+            return f"no route within the fee limit of {wanted.max_fee_msat} msat; {costs}"
+        if self._is_offline(NodeId(wanted.destination)):
+            return "no route: the payee is our peer, and is offline"
+        if self._is_disabled(wanted.destination):
+            return "no route: the payee's channels are disabled, so it is probably offline"
+        if wanted.limits_msat:  # a relay gives the same failure for both
+            return "no route: a channel on the way lacks liquidity, or its peer is offline"
+        small = replace(unlimited, amount_msat=min(wanted.amount_msat, SMALL_MSAT), pending=(), max_parts=1)
+        if small.amount_msat < wanted.amount_msat and (yield from self._routes(small)):
+            return "no route with enough liquidity"
+        return f"no route{self._offline_peers()}"
+
+    def _is_offline(self, peer: NodeId) -> bool:
+        return any(_waits_for_peer(record.channel) for record in self._channels.of_peer(peer))
+
+    def _is_disabled(self, node_id: bytes) -> bool:
+        """Whether the node has public channels, and none may be used towards it."""
+        towards = self._topology.target == self._topology.index.get(node_id, -1)
+        return bool(towards.any() and not self._topology.enabled[towards].any())
+
+    def _offline_peers(self) -> str:
+        count = len({each.node_id for each in self._channels.by_id.values() if _waits_for_peer(each.channel)})
+        return f"; {count} of our peers {'is' if count == 1 else 'are'} offline" if count else ""
 
     def refreshing(self) -> Work[None]:
         """Take in the channels that came or went. `along`, `believe` and `probability` do not wait for that."""
@@ -237,6 +266,10 @@ class Pathfinding:
             fee_proportional_millionths=terms.fee_proportional_millionths,
             cltv_expiry_delta=terms.cltv_expiry_delta,
         )
+
+
+def _waits_for_peer(channel: model.Channel) -> bool:
+    return channel.phase is model.Phase.NORMAL and channel.link is not model.Link.ONLINE
 
 
 def _read(channels: Iterable[routes.LocalChannel]) -> Work[list[routes.LocalChannel]]:

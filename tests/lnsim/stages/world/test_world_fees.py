@@ -104,7 +104,8 @@ def test_a_payment_to_ourselves_moves_balance_from_one_channel_to_another():
             amount_msat=100_000 * SAT,
             max_fee_msat=fee_msat - 10,
         )
-        assert (dear["status"], dear["reason"]) == ("failed", "no route")
+        assert (dear["status"], dear["failure_code"]) == ("failed", "no_route")
+        assert dear["reason"].startswith("no route within the fee limit")
 
     on_a_line(story)
 
