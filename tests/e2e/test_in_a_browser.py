@@ -54,6 +54,10 @@ async def test_the_cluster_and_its_payments(cluster, page):
     paid = await payer.call("keysend", node_id=payee.node_id, amount_msat=123_000_000, timeout_s=20)
     assert paid["status"] == "settled"
     await shows(page, "document.querySelector('#news .settled span:last-child')?.textContent", "123,000 sat")
+    await payer.call("keysend", node_id=payee.node_id, amount_msat=17_583, timeout_s=20)
+    await shows(page, "document.querySelector('#news .settled span:last-child')?.textContent", "17 sat")
+    aliases = "[...document.querySelectorAll('#channels bdi')].map((each) => each.textContent).sort().join()"
+    await shows(page, aliases, "alice,bob")
     assert await page.value("document.documentElement.scrollWidth <= innerWidth")
     await cluster.api.call("note", text="<b>an upgrade</b>")
     await shows(page, "document.querySelector('#notes span:last-child')?.textContent", "<b>an upgrade</b>")

@@ -181,6 +181,7 @@ class Demo(Run):
             paused=self.context is not None and self.context.is_paused,
             peer_address=f"{stage.hub_id}@{stage.hub_address}" if stage.hub_id else "",
             chain_url=stage.cluster.endpoint.get("rpc_url", ""),
+            page_url="" if stage.cluster.page is None else stage.cluster.page.url,
             theft=self._thieves.theft,
         )
 

@@ -141,6 +141,7 @@ class Scene(Struct, frozen=True, kw_only=True):
     tor: TorState | None = None
     theft: Theft | None = None
     progress: Progress | None = None  # None: a demo
+    page_url: str = ""  # of the node's web page
 
 
 def scene_of(run: Run, metrics: Mapping[str, float], rows: Mapping[str, str]) -> Scene:

@@ -28,7 +28,7 @@ def render(scene: Scene, width: int, height: int) -> Text:
     left = width // 2
     right = width - left
     if progress is None:
-        footer = [*_onion(scene, width, height), *_footer(scene, width)]
+        footer = [*_onion(scene, width, height), *_page(scene), *_footer(scene, width)]
         upper, lower, picture = _rows(scene, height - HEADER_ROWS - len(footer))
         head = [_header(scene, width), *topology(scene, width, picture)]
         corner = "channels: hub | peer, sat", panels.channels(scene, left - 4, lower - 2)
@@ -120,6 +120,10 @@ def _onion(scene: Scene, width: int, height: int) -> list[Text]:
         return [panels.fit(line, width)]
     address = Text.assemble((" by onion at ", style.DIM), (tor.address, style.ONION))
     return [panels.fit(line, width), panels.fit(address, width)]
+
+
+def _page(scene: Scene) -> list[Text]:
+    return [Text.assemble((" web page ", style.DIM), (scene.page_url, style.TEXT))] if scene.page_url else []
 
 
 def _footer(scene: Scene, width: int) -> list[Text]:

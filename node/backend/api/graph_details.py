@@ -61,13 +61,23 @@ def _records(raw: bytes, offset: int) -> dict[int, bytes]:
         return {}
 
 
+def _alias(announcement: bolt7.NodeAnnouncement) -> str:
+    return announcement.alias.rstrip(bytes(1)).decode(errors="replace")
+
+
+def alias_of(known: KnownNode | None) -> str:
+    if known is None or known.announcement is None:
+        return ""
+    return _alias(decode_as(bolt7.NodeAnnouncement, known.announcement))
+
+
 def node_of(known: KnownNode) -> View:
     view = views.known_node(known)
     if known.announcement is None:
         return view | {"alias": "", "color": "#000000", "updated_s": 0, "features": ""}
     made = decode_as(bolt7.NodeAnnouncement, known.announcement)
     return view | {
-        "alias": made.alias.rstrip(bytes(1)).decode(errors="replace"),
+        "alias": _alias(made),
         "color": f"#{made.rgb_color.hex()}",
         "updated_s": made.timestamp,
         "features": made.features.hex(),

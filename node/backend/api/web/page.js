@@ -11,8 +11,12 @@ const MESSAGE_TYPE = 34349334;  // the custom record of a keysend's chat message
 
 const $ = (id) => document.getElementById(id);
 const count = new Intl.NumberFormat("en-US");
-const whole = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
-const sat = (msat) => (msat < 100_000 ? count : whole).format(msat / 1000);
+// Whole sats only: beside 7,118 sat, 17.583 sat would read as more.
+const sat = (msat) => (msat > 0 && msat < 1000 ? "<1" : count.format(Math.floor(msat / 1000)));
+const exact = (msat) => (msat % 1000 ? `${count.format(msat)} msat` : `${sat(msat)} sat`);
+
+let aliases = new Map();  // of peers, by node id
+const nodeName = (id) => (aliases.get(id) ? `${aliases.get(id)} (${id.slice(0, 8)})` : id.slice(0, 16));
 
 async function ask(name, given = {}) {
   const answer = await fetch(`call/${name}`, {
@@ -113,7 +117,7 @@ function showFrontend(each, now) {
   known.card.className = `card frontend ${each.state}`;
   known.state.textContent = each.state;
   known.sessions.textContent = count.format(each.sessions);
-  known.text.textContent = `${size(known.traffic.at(-1) ?? 0)}/s, link ${each.delay_ms.toFixed(1)} ms`;
+  known.text.textContent = `Traffic, last 2 min: ${size(known.traffic.at(-1) ?? 0)}/s now. Link ${each.delay_ms.toFixed(1)} ms.`;
   curve(known.curve, known.traffic, 200, 34, SPAN_S);
   const isServing = each.state === "serving" || each.state === "syncing";
   known.button.textContent = isServing ? "Drain" : "Undrain";
@@ -215,7 +219,7 @@ async function showWallet() {
 
 // offers
 
-const price = (offer) => (offer.amount_msat === null ? "any" : count.format(offer.amount_msat / 1000));
+const price = (offer) => (offer.amount_msat === null ? "any amount" : exact(offer.amount_msat));
 let shownOffers = "";
 
 async function withOffers(work) {
@@ -232,7 +236,7 @@ async function withOffers(work) {
 async function showCode(offer) {
   $("offer-qr").src = (await ask("offerqr", { offer_id: offer.offer_id })).image;
   $("offer-title").replaceChildren(element("bdi", {}, offer.description || "Offer"), " ",
-    element("small", {}, offer.amount_msat === null ? "any amount" : `${price(offer)} sat`));
+    element("small", {}, price(offer)));
   $("offer-text").textContent = offer.bolt12;
   $("offer-copy").textContent = "Copy";
   $("offer").showModal();
@@ -262,7 +266,7 @@ async function showOffers() {
   $("offers-section").hidden = !offers.length && !controls;
   $("new-offer").hidden = !controls;
   $("offer-count").textContent = offers.length < MOST_OFFERS ? offers.length : `the newest ${MOST_OFFERS}`;
-  const numbers = ["sat", "payments", "received, sat"];
+  const numbers = ["price", "payments", "received, sat"];
   const head = ["offer", "for", ...numbers, "state", ""].map((name) => element("th", numbers.includes(name) ? { class: "number" } : {}, name));
   $("offers").replaceChildren(...(offers.length ? [element("tr", {}, ...head), ...offers.map(offerRow)] : []));
 }
@@ -285,7 +289,7 @@ $("offer-copy").onclick = async () => {
 
 // channels
 
-const BALANCE = ["local", "", "remote"];
+const BALANCE = ["local, sat", "", "remote, sat"];
 // ids of one funding transaction differ only at their end
 const channelName = (each) => each.short_channel_id ?? `${each.channel_id.slice(0, 10)}..${each.channel_id.slice(-4)}`;
 
@@ -306,14 +310,15 @@ function outputs(close) {
 }
 
 async function showChannels() {
-  const [channels, { closes }] = await Promise.all([ask("channels"), ask("closes", { mempool: true })]);
+  const [channels, { closes }, peers] = await Promise.all([ask("channels"), ask("closes", { mempool: true }), ask("peers")]);
+  aliases = new Map(peers.map((each) => [each.node_id, each.alias]));
   channels.sort((a, b) => b.capacity_sat - a.capacity_sat);
   $("channel-count").textContent = channels.length > MOST_CHANNELS ? `${count.format(channels.length)}, the largest ${MOST_CHANNELS}` : channels.length;
   const head = ["channel", "peer", "state", ...BALANCE];
   $("channels").replaceChildren(
     element("tr", {}, ...head.map((name) => element("th", BALANCE.includes(name) && name ? { class: "number" } : {}, name))),
     ...channels.slice(0, MOST_CHANNELS).map((each) => element("tr", {},
-      element("td", {}, channelName(each)), element("td", {}, element("code", {}, each.node_id.slice(0, 16))),
+      element("td", {}, channelName(each)), element("td", { title: each.node_id }, element("bdi", {}, aliases.get(each.node_id) ?? ""), " ", element("code", { class: "soft" }, each.node_id.slice(0, 16))),
       element("td", {}, each.state),
       ...balances(each))));
   $("closes-section").hidden = !closes.length;
@@ -351,7 +356,7 @@ function hear(event) {
   }
   if (event.kind === "payment" && event.status !== "running") {
     if (event.status === "settled") passed++;
-    return pass(event.status, `sent to ${event.destination.slice(0, 12)}`, event.status === "settled" ? `${sat(event.amount_msat)} sat` : event.reason);
+    return pass(event.status, `sent to ${nodeName(event.destination)}`, event.status === "settled" ? `${sat(event.amount_msat)} sat` : event.reason);
   }
   if (event.kind === "invoice" && event.paid) {
     passed++;
@@ -377,7 +382,7 @@ setInterval(() => {
   passed = 0;
   rates.splice(0, rates.length - SPAN_S);
   curve($("rate"), rates, 600, 120, SPAN_S);
-  $("rate-text").textContent = `${rates.at(-1)} per second, peak ${Math.max(...rates)}`;
+  $("rate-text").textContent = `Settled payments per second, last 2 min: ${count.format(rates.at(-1))} now, peak ${count.format(Math.max(...rates))}`;
 }, 1000);
 
 // each for ever; who serves the page may be away, and comes back
