@@ -3,6 +3,7 @@
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed
 from lndapi.handlers.paging import MAX_INDEX, US
+from lndapi.handlers.terms import channel_name
 from lndapi.node import NS, SAT, Node, View, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 
@@ -35,27 +36,19 @@ async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[Vi
     after = min(max(0, request.start_time * US - 1), MAX_INDEX)
     before = min(request.end_time * US + 1, MAX_INDEX) if request.end_time else None
     most, skip = min(request.num_max_events or DEFAULT_EVENTS, MAX_EVENTS), request.index_offset
-    incoming, outgoing = set(request.incoming_chan_ids), set(request.outgoing_chan_ids)
-    is_filtered, found = bool(incoming or outgoing), list[View]()
+    named = {"in_channels": request.incoming_chan_ids, "out_channels": request.outgoing_chan_ids}
+    filters = {name: [channel_name(each) for each in ids] for name, ids in named.items() if ids}
+    dropped, found = skip if filters else 0, list[View]()  # the node skips only without a filter
     while len(found) < most:
-        count = PAGE if is_filtered else min(PAGE, most - len(found))
+        count = min(PAGE, dropped + most - len(found))
         page = await node.ask(
-            "forwards", after=after, before=before, count=count, skip=0 if is_filtered else skip
+            "forwards", after=after, before=before, count=count, **filters or {"skip": skip}
         )
-        wanted = [
-            view
-            for view in page
-            if _is_in(view["in_channel"], incoming) and _is_in(view["out_channel"], outgoing)
-        ]
-        found += wanted[skip:] if is_filtered else wanted
+        found += page[dropped:]
         if len(page) < count:
             break
-        after, skip = page[-1]["number"], max(0, skip - len(wanted)) if is_filtered else 0
-    return found[:most]
-
-
-def _is_in(channel: str | None, wanted: set[int]) -> bool:
-    return not wanted or short_channel_id(channel) in wanted
+        after, skip, dropped = page[-1]["number"], 0, max(0, dropped - len(page))
+    return found
 
 
 async def _aliases(node: Node, channels: set[str | None]) -> dict[str | None, str]:

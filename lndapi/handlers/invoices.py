@@ -214,14 +214,18 @@ async def list_invoices(node: Node, request: ln.ListInvoiceRequest) -> ln.ListIn
     span = Span.of(request.creation_date_start, request.creation_date_end)
 
     def shown(view: View) -> ln.Invoice | None:
-        is_wanted = span.has(view["created_s"]) and (
-            not request.pending_only or invoice_state(view) in PENDING
-        )
+        is_wanted = not request.pending_only or invoice_state(view) in PENDING
         return shown_invoice(view) if is_wanted else None
 
     read = partial(_page, node, state="pending" if request.pending_only else None)
     found = await listed(
-        read, "number", request.index_offset, request.num_max_invoices, shown, newest=request.reversed
+        read,
+        "number",
+        request.index_offset,
+        request.num_max_invoices,
+        shown,
+        newest=request.reversed,
+        span=span,
     )
     return ln.ListInvoiceResponse(
         invoices=found,
@@ -289,7 +293,7 @@ async def subscribe_single_invoice(
 
 
 async def _next_event(events: Listener, seen: View) -> View | None:
-    """None once the invoice may have expired, which makes no event."""
+    """None once the invoice may have expired, for which a backend before 0.4.0 sends no event."""
     left_s = max((seen["expires_at_s"] or 0) + 1 - now_s(), EXPIRY_LOOK_S)
     with suppress(TimeoutError):
         async with asyncio.timeout(left_s if invoice_state(seen) == ln.Invoice.OPEN else None):

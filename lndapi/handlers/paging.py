@@ -28,8 +28,17 @@ class Span(NamedTuple):
             raise wrong(f"start date({since_s}) must be before end date({until_s})")
         return cls(since_s, until_s)
 
-    def has(self, time_s: float) -> bool:
-        return self.since_s <= int(time_s) <= (self.until_s or time_s)
+    @property
+    def after(self) -> int:
+        """An entry's number is the time when it was stored, so the node's index finds a span."""
+        return min(max(0, self.since_s * US - 1), MAX_INDEX)
+
+    @property
+    def before(self) -> int:
+        return min((self.until_s + 1) * US, MAX_INDEX) if self.until_s else MAX_INDEX
+
+
+ALWAYS = Span(0, 0)
 
 
 async def listed(
@@ -40,12 +49,16 @@ async def listed(
     shown: Callable[[View], T | None],
     *,
     newest: bool,
+    span: Span = ALWAYS,
 ) -> list[T]:
     """At most `count` whose `key` is above `index`, or the newest ones below it. `shown` leaves one out with None."""
     most, found, index = min(count or DEFAULT_LISTED, MAX_ANSWER), list[T](), min(index, MAX_INDEX)
     size = min(most, MAX_LISTED)
+    index = min(index or MAX_INDEX, span.before) if newest else max(index, span.after)
+    until = {"before": span.before} if span.until_s else {}
     while len(found) < most:
-        page = await read(**({"before": index or None} if newest else {"after": index}), count=size)
+        page = await read(**({"before": index} if newest else {"after": index, **until}), count=size)
+        page = [view for view in page if view[key] > span.after]
         for view in page:
             if len(found) < most and (entry := shown(view)) is not None:
                 found.append(entry)

@@ -23,16 +23,16 @@ async def list_payments(node: Node, request: ln.ListPaymentsRequest) -> ln.ListP
     span = Span.of(request.creation_date_start, request.creation_date_end)
 
     def shown(view: View) -> ln.Payment | None:
-        if not span.has(view["begun_s"]) or not (request.include_incomplete or status(view) == "settled"):
+        if not (request.include_incomplete or status(view) == "settled"):
             return None
         payment = shown_payment(view, is_live=False)
         for attempt in payment.htlcs if request.omit_hops else ():
             del attempt.route.hops[:]
         return payment
 
-    read = partial(node.ask, "paymentdetails")
+    read = partial(node.ask, "paymentdetails", **({} if request.include_incomplete else {"settled": True}))
     found = await listed(
-        read, "index", request.index_offset, request.max_payments, shown, newest=request.reversed
+        read, "index", request.index_offset, request.max_payments, shown, newest=request.reversed, span=span
     )
     return ln.ListPaymentsResponse(
         payments=found,

@@ -297,6 +297,7 @@ class Backend:
             self.invoice_network,
             BlindedInvoices(runtime, channels, self.graph, announcer, self._secret, self.node_id),
         )
+        receiving.keep_expired_s = lambda: self.config.keep_expired_invoices_s
         sending = Sending(
             runtime,
             journal,

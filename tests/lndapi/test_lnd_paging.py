@@ -35,9 +35,11 @@ def entry(second: int) -> dict:
 ENTRIES = [entry(second) for second in range(1, 31)]
 
 
-async def ask(name, *, after=None, before=None, count, skip=0):
+async def ask(name, *, after=None, before=None, count, skip=0, settled=False, in_channels=None):
     """As the node answers: the newest first, or what comes after a number, in order."""
     found = [each for each in ENTRIES if (after or 0) < each["number"] < (before or 1 << 62)]
+    found = [each for each in found if not settled or each["status"] == "settled"]
+    found = [each for each in found if not in_channels or each["in_channel"] in in_channels]
     return found[skip:][:count] if after is not None else found[::-1][:count]
 
 
@@ -63,6 +65,19 @@ async def test_payments_forwards_and_backwards(node):
     assert (await times(node, max_payments=3, reversed=True, index_offset=before))[0] == [25, 26, 27]
     settled = await list_payments(node, ListPaymentsRequest(max_payments=4, creation_date_start=9))
     assert [payment.creation_date for payment in settled.payments] == [10, 12, 14, 16]
+
+
+@pytest.mark.parametrize(("newest", "expected"), [(False, [9, 10, 11]), (True, [12, 13, 14])])
+async def test_a_span_of_time_is_asked_of_the_node(newest, expected):
+    answers = []
+
+    async def counting(name, **arguments):
+        answers.append(await ask(name, **arguments))
+        return answers[-1]
+
+    span = {"creation_date_start": 9, "creation_date_end": 14}
+    assert (await times(Node(counting, None), max_payments=3, reversed=newest, **span))[0] == expected
+    assert list(map(len, answers)) == [3]
 
 
 async def test_forwards_of_a_time_in_several_answers(node):

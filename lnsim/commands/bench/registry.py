@@ -14,6 +14,7 @@ from lnsim.commands.bench import (
     forwards,
     frontend,
     link,
+    lists,
     onion_flood,
     onion_replay,
     primitives,
@@ -186,6 +187,12 @@ BENCHMARKS = {
             "a backend after ten million HTLCs and a million forwards",
             scale.history,
             (Goal(("full", "day_ms"), at_most=100.0),),
+        ),
+        Benchmark(
+            "lists",
+            "filtered pages of 100 among a million invoices, payments and forwards",
+            lists.run,
+            (Goal(("slowest_ms",), at_most=100.0),),
         ),
     )
 }

@@ -28,9 +28,7 @@ START_TIMEOUT_S = 900.0
 IN_FLIGHT = 50
 
 
-async def _unchecked(
-    plan: Plan, name: str, measure: Callable[[Context, Figures], Awaitable[None]]
-) -> Figures:
+async def unchecked(plan: Plan, name: str, measure: Callable[[Context, Figures], Awaitable[None]]) -> Figures:
     """The figures that `measure` fills in, on a cluster as `forwards` has it. Raises Refused."""
     found = Figures()
 
@@ -98,7 +96,7 @@ async def channels(plan: Plan) -> Figures:
             await cluster.supervisor.stop([BACKEND])
             found[str(count)] = await _with_channels(context, plan.seconds)
 
-    return await _unchecked(plan, "channels", grow)
+    return await unchecked(plan, "channels", grow)
 
 
 async def _with_channels(context: Context, seconds: float) -> Figures:
@@ -148,7 +146,7 @@ async def history(plan: Plan) -> Figures:
         found["empty"] = await _with_history(context, plan.seconds, 0, 0)
         found["full"] = await _with_history(context, plan.seconds, plan.past_htlcs, plan.past_forwards)
 
-    return await _unchecked(plan, "history", age)
+    return await unchecked(plan, "history", age)
 
 
 async def _with_history(context: Context, seconds: float, htlcs: int, ended: int) -> Figures:

@@ -154,7 +154,7 @@ def frontend(link: FrontendLink) -> View:
 
 
 def received(row: Received, now_s: float = 0.0) -> View:
-    """`now_s`: a time at which the row was current, or before; without it, nothing counts as expired."""
+    """`now_s`: a time at which the row was current, or before; without it, only what is marked counts as expired."""
     state, promise = row.state, row.state.promise
     return {
         "payment_hash": row.payment_hash.hex(),
@@ -162,7 +162,7 @@ def received(row: Received, now_s: float = 0.0) -> View:
         "description": row.description,
         "amount_msat": promise.amount_msat if promise else None,
         "received_msat": row.received_msat,
-        "state": state.status,
+        "state": "expired" if row.has_expired(now_s) else state.status,
         "paid": row.is_paid,
         "hold": promise is not None and promise.hold,
         "held_msat": state.amount_msat if state.status == Phase.HELD.value else 0,
@@ -176,7 +176,7 @@ def received(row: Received, now_s: float = 0.0) -> View:
         "received_s": row.received_s,
         "preimage": state.preimage.hex() if state.preimage else None,  # once claimed, the payer has it too
         "expires_at_s": promise.expires_at_s if promise else None,
-        "expired": promise is not None and state.status == Phase.OPEN.value and promise.expires_at_s < now_s,
+        "expired": row.has_expired(now_s),
         "lost_msat": state.lost_msat,
         "custom_records": _records(row.custom_records),
         "htlcs": [_invoice_htlc(each, row) for each in row.htlcs],

@@ -9,6 +9,7 @@ from node.backend.store.tables import INVOICE_OF_HASH, INVOICES, InvoiceRow
 from node.runtime.runtime import Runtime
 
 Found = dict[bytes, InvoiceRow]
+Changes = dict[bytes, InvoiceRow | None]  # None: deleted
 
 
 class InvoiceRows:
@@ -16,18 +17,25 @@ class InvoiceRows:
         self._runtime = runtime
         self._journal = journal
         self._store = store
-        self._uncommitted: Found = {}
-        self._overlays: dict[int, Found] = {}  # of each read under way: the rows that it may miss
+        self._uncommitted: Changes = {}
+        self._overlays: dict[int, Changes] = {}  # of each read under way: the rows that it may miss
 
     def write(self, row: InvoiceRow) -> None:
         self._journal.write(INVOICES.put, *row)
-        for rows in (self._uncommitted, *self._overlays.values()):
-            rows[row.payment_hash] = row
-        self._journal.reply(partial(self._committed, row))
+        self._changed(row.payment_hash, row)
 
-    def _committed(self, row: InvoiceRow) -> None:
-        if self._uncommitted.get(row.payment_hash) is row:
-            del self._uncommitted[row.payment_hash]
+    def delete(self, payment_hash: bytes) -> None:
+        self._journal.write(INVOICES.delete, payment_hash)
+        self._changed(payment_hash, None)
+
+    def _changed(self, payment_hash: bytes, row: InvoiceRow | None) -> None:
+        for rows in (self._uncommitted, *self._overlays.values()):
+            rows[payment_hash] = row
+        self._journal.reply(partial(self._committed, payment_hash, row))
+
+    def _committed(self, payment_hash: bytes, row: InvoiceRow | None) -> None:
+        if self._uncommitted.get(payment_hash) is row:
+            self._uncommitted.pop(payment_hash, None)
 
     async def read(self, hashes: Collection[bytes]) -> Found:
         """The rows that exist at the moment when this returns. Raises what `Store.rows` raises."""
@@ -37,7 +45,7 @@ class InvoiceRows:
             stored = await self._runtime.run_blocking("store", partial(self._stored, hashes))
         finally:
             del self._overlays[id(overlay)]
-        return stored | {each: overlay[each] for each in hashes if each in overlay}
+        return {each: row for each in hashes if (row := overlay.get(each, stored.get(each))) is not None}
 
     def _stored(self, hashes: Collection[bytes]) -> Found:
         return {each: row for each in hashes for row in INVOICE_OF_HASH.read(self._store, each)}

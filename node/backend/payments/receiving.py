@@ -10,11 +10,12 @@ from node.backend.books.books import Books
 from node.backend.books.htlc_events import HtlcEvent, why_not_received
 from node.backend.channels.channels import Record
 from node.backend.payments.blinded_invoices import BlindedInvoices
+from node.backend.payments.invoice_expiry import InvoiceExpiry
 from node.backend.payments.invoice_rows import InvoiceRows
 from node.backend.relay.htlcs import Htlcs
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import INVOICES, OPEN_INVOICES, InvoiceRow, secret_tag
+from node.backend.store.tables import OPEN_INVOICES, InvoiceRow, secret_tag
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.channel.model import ENDED, Channel
 from node.channel.onchain.received import outcomes
@@ -66,9 +67,9 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     is_in_doubt: bool = False  # held in stale channels only: it may have been settled or cancelled since
     htlcs: tuple[InvoiceHtlc, ...] = ()
     origin: bytes = b""  # of a blinded invoice: what it was issued for
-    is_beside_invoice: bool = (
-        False  # a keysend with the hash of a blinded offer's invoice, which has a row of its own
-    )
+    # a keysend with the hash of a blinded offer's invoice, which has a row of its own
+    is_beside_invoice: bool = False
+    is_expired: bool = False  # unpaid, and marked so within seconds of its expiry
 
     @property
     def key(self) -> bytes:
@@ -78,6 +79,12 @@ class Received(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def is_paid(self) -> bool:
         return self.state.status == "settled"
+
+    def has_expired(self, now_s: float) -> bool:
+        """Whether it is unpaid after its expiry, also if it is not marked yet."""
+        promise = self.state.promise
+        is_open = self.state.status == receive.Phase.OPEN.value
+        return promise is not None and is_open and (self.is_expired or promise.expires_at_s < now_s)
 
     @property
     def is_unstored(self) -> bool:
@@ -131,10 +138,11 @@ class Receiving:
         # and what to write in the transaction that stores one as paid.
         self.describe: Callable[[bytes], str | None] = lambda _: ""
         self.on_paid: Callable[[Received], None] = lambda _: None
-        self.hides_us: Callable[[bytes], bool] = lambda _: (
-            False
-        )  # whether its payer must not learn who we are
+        # whether its payer must not learn who we are
+        self.hides_us: Callable[[bytes], bool] = lambda _: False
+        self.keep_expired_s: Callable[[], int] = lambda: 0
         self._rows: InvoiceRows
+        self._expiry: InvoiceExpiry
         self._open: dict[bytes, Received] = {}  # those that may still be paid
         self._waiting: dict[bytes, None] = {}  # sets of parts that are not complete
         self._on_chain: dict[HtlcKey, bytes] = {}  # stranded parts of claimed payments, and their hashes
@@ -144,6 +152,9 @@ class Receiving:
     def load(self, store: Store) -> None:
         """Take up what may still be paid or is held; paid ones need nothing: a claim was stored with its HTLCs."""
         self._rows = InvoiceRows(self._runtime, self._journal, store)
+        self._expiry = InvoiceExpiry(
+            self._runtime, self._journal, store, self._rows, self._expire, self.keep_expired_s
+        )
         now_s = int(self._runtime.now())
         for stored in OPEN_INVOICES.read(store, now_s):
             row = msgspec.msgpack.decode(stored.data, type=Received)
@@ -301,7 +312,19 @@ class Receiving:
         """An expired invoice that a stranger had us make, and that was never settled."""
         if payment_hash not in self._waiting:
             self._open.pop(payment_hash, None)
-            self._journal.write(INVOICES.delete, payment_hash)
+            self._rows.delete(payment_hash)
+
+    async def _expire(self, hashes: Sequence[bytes]) -> int:
+        """Mark them as expired, but for those with HTLCs, which settle or time out first. Returns how many."""
+        expired = 0
+        for payment_hash, stored in (await self._rows.read(hashes)).items():
+            row = self._open.get(payment_hash) or msgspec.msgpack.decode(stored.data, type=Received)
+            is_due = stored.open_until_s and row.has_expired(self._runtime.now())
+            if is_due and payment_hash not in self._waiting and not self._htlcs.resting:
+                self._open.pop(payment_hash, None)
+                self._write(msgspec.structs.replace(row, is_expired=True))
+                expired += 1
+        return expired
 
     def _forget_expired(self) -> None:
         """Nothing is accepted for them any more; the database still has them."""
@@ -504,6 +527,7 @@ class Receiving:
 
     def sweep(self) -> None:
         """Once a second: sets whose missing parts did not come in time, or that can be held no longer."""
+        self._expiry.sweep()
         tick = receive.Tick(self._runtime.now(), self._htlcs.late_height)
         for payment_hash in list(self._waiting):
             row = self._doubted(self._stranded(self._open[payment_hash]))
@@ -576,7 +600,7 @@ class Receiving:
             self._waiting.pop(row.payment_hash, None)
         if state.awaits_chain:
             self._on_chain |= {part.key: row.payment_hash for part in state.parts if part.is_stranded}
-        is_open = state.promise is not None and state.status in OPEN_STATES
+        is_open = state.promise is not None and state.status in OPEN_STATES and not row.is_expired
         if state.awaits_chain or (is_open and (state.parts or not row.is_unstored)):
             self._open[row.payment_hash] = row
         else:
@@ -600,16 +624,22 @@ class Receiving:
         self._write(row)
 
     def _write(self, row: Received) -> None:
-        promise = row.state.promise
-        open_until_s = 0
-        if row.state.status == receive.Phase.HELD.value or row.state.awaits_chain:
-            open_until_s = HELD_UNTIL_S
-        elif promise is not None and row.state.status == receive.Phase.OPEN.value:
-            open_until_s = promise.expires_at_s
-        data = msgspec.msgpack.encode(row)
-        tag = 0 if promise is None else secret_tag(promise.payment_secret)
-        self._rows.write(InvoiceRow(row.key, open_until_s, data, row.made, row.paid, tag))
+        stored = invoice_row(row)
+        self._rows.write(stored)
+        self._expiry.written(stored)
         self._books.events.tell("invoice", row)
+
+
+def invoice_row(row: Received) -> InvoiceRow:
+    promise = row.state.promise
+    open_until_s = expired_s = 0
+    if row.state.status == receive.Phase.HELD.value or row.state.awaits_chain:
+        open_until_s = HELD_UNTIL_S
+    elif promise is not None and row.state.status == receive.Phase.OPEN.value:
+        open_until_s, expired_s = (0, promise.expires_at_s) if row.is_expired else (promise.expires_at_s, 0)
+    data = msgspec.msgpack.encode(row)
+    tag = 0 if promise is None else secret_tag(promise.payment_secret)
+    return InvoiceRow(row.key, open_until_s, data, row.made, row.paid, tag, expired_s)
 
 
 def _beside(payment_hash: bytes) -> bytes:

@@ -23,6 +23,7 @@ from node.backend.store.tables import (
     PAYMENTS_AS_MADE,
     PAYMENTS_IN_TURN,
     RUNNING_PAYMENTS,
+    SETTLED_PAYMENTS,
     Page,
     PartRow,
     PaymentRow,
@@ -97,9 +98,14 @@ class Outgoing:
 
 
 def _put(payment: send.Payment, turn: int) -> tuple[str, PaymentRow]:
+    return PAYMENTS.put, payment_row(payment, turn)
+
+
+def payment_row(payment: send.Payment, turn: int) -> PaymentRow:
     data = msgspec.msgpack.encode(payment)
     made = 0 if payment.is_deleted else payment.index
-    return PAYMENTS.put, PaymentRow(payment.payment_hash, int(payment.is_running), data, turn, made)
+    is_settled = payment.phase is send.Phase.SETTLED
+    return PaymentRow(payment.payment_hash, int(payment.is_running), data, turn, made, int(is_settled))
 
 
 def _decode(row: PaymentRow) -> send.Payment:
@@ -342,10 +348,15 @@ class Sending:
     def pending(self) -> int:
         return len(self._running)
 
-    async def payments(self, page: Page, *, by_index: bool = False) -> list[tuple[int, send.Payment]]:
-        """Each with the number of its last change, and paged by that; or by its index, without the deleted ones."""
+    async def payments(
+        self, page: Page, *, by_index: bool = False, settled: bool = False
+    ) -> list[tuple[int, send.Payment]]:
+        """Each with the number of its last change, and paged by that; or by its index, without the deleted ones.
+
+        `settled` leaves out all others, and pages by index.
+        """
         await self._journal.stored()
-        pages = PAYMENTS_AS_MADE if by_index else PAYMENTS_IN_TURN
+        pages = SETTLED_PAYMENTS if settled else PAYMENTS_AS_MADE if by_index else PAYMENTS_IN_TURN
         rows = await self._runtime.run_blocking("store", partial(pages.read, self._store, page))
         return [(row.turn, _decode(row)) for row in rows]
 

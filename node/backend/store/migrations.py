@@ -71,6 +71,31 @@ def _code_payments(run: Run) -> None:
         after = rows[-1][0]
 
 
+_HASHES_AT_ONCE = 500  # in one statement
+
+
+class _PaymentPhase(msgspec.Struct):
+    phase: str = ""
+
+
+def _mark_settled_payments(run: Run) -> None:
+    after: object = b""
+    while rows := run(_PAYMENTS_AFTER, (after,)):
+        settled = [payment_hash for payment_hash, data in rows if _is_settled(data)]
+        for start in range(0, len(settled), _HASHES_AT_ONCE):
+            some = tuple(settled[start : start + _HASHES_AT_ONCE])
+            run(f"UPDATE payments SET settled = 1 WHERE payment_hash IN ({', '.join('?' * len(some))})", some)  # noqa: S608 - placeholders
+        after = rows[-1][0]
+
+
+def _is_settled(data: object) -> bool:
+    assert isinstance(data, bytes)
+    try:
+        return msgspec.msgpack.decode(data, type=_PaymentPhase).phase == "settled"
+    except msgspec.ValidationError:  # not a payment: whoever reads it reports the damage
+        return False
+
+
 _INVOICES_AFTER = (
     "SELECT payment_hash, data FROM invoices WHERE payment_hash > ? ORDER BY payment_hash LIMIT 10000"
 )
@@ -191,6 +216,15 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         ),
     ),
     5: (  # release 0.3.0
+        "ALTER TABLE invoices ADD COLUMN expired_s INTEGER NOT NULL DEFAULT 0",
+        "ALTER TABLE payments ADD COLUMN settled INTEGER NOT NULL DEFAULT 0",
+        _mark_settled_payments,
+        "CREATE INDEX invoices_expired ON invoices (made) WHERE expired_s > 0",
+        "CREATE INDEX invoices_expired_s ON invoices (expired_s) WHERE expired_s > 0",
+        "CREATE INDEX invoices_cancelled ON invoices (made) WHERE open_until_s = 0 AND paid = 0 AND expired_s = 0",
+        "CREATE INDEX payments_settled ON payments (made) WHERE settled = 1",
+        "CREATE INDEX forwarded_in ON forwarded (in_channel, number)",
+        "CREATE INDEX forwarded_out ON forwarded (out_channel, number)",
     ),
 }
 

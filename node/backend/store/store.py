@@ -40,6 +40,8 @@ CREATE TABLE forwarded (
     ended_us INTEGER NOT NULL DEFAULT 0,
     in_htlc_id INTEGER NOT NULL DEFAULT -1, out_htlc_id INTEGER NOT NULL DEFAULT -1
 );
+CREATE INDEX forwarded_in ON forwarded (in_channel, number);
+CREATE INDEX forwarded_out ON forwarded (out_channel, number);
 CREATE TABLE not_forwarded (
     slot INTEGER PRIMARY KEY, number INTEGER NOT NULL, in_channel INTEGER NOT NULL, out_channel INTEGER NOT NULL,
     in_msat INTEGER NOT NULL, out_msat INTEGER NOT NULL, took_ms INTEGER NOT NULL, failure TEXT NOT NULL,
@@ -57,19 +59,24 @@ CREATE TABLE days (
 CREATE TABLE asked (key TEXT PRIMARY KEY, begun_s INTEGER NOT NULL, call TEXT NOT NULL, answer BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE invoices (
     payment_hash BLOB PRIMARY KEY, open_until_s INTEGER NOT NULL, data BLOB NOT NULL,
-    made INTEGER NOT NULL DEFAULT 0, paid INTEGER NOT NULL DEFAULT 0, secret_tag INTEGER NOT NULL DEFAULT 0
+    made INTEGER NOT NULL DEFAULT 0, paid INTEGER NOT NULL DEFAULT 0, secret_tag INTEGER NOT NULL DEFAULT 0,
+    expired_s INTEGER NOT NULL DEFAULT 0
 ) WITHOUT ROWID;
 CREATE INDEX invoices_open ON invoices (open_until_s) WHERE open_until_s > 0;
 CREATE INDEX invoices_made ON invoices (made);
 CREATE INDEX invoices_paid ON invoices (paid) WHERE paid > 0;
 CREATE INDEX invoices_secret ON invoices (secret_tag) WHERE secret_tag > 0;
+CREATE INDEX invoices_expired ON invoices (made) WHERE expired_s > 0;
+CREATE INDEX invoices_expired_s ON invoices (expired_s) WHERE expired_s > 0;
+CREATE INDEX invoices_cancelled ON invoices (made) WHERE open_until_s = 0 AND paid = 0 AND expired_s = 0;
 CREATE TABLE payments (
     payment_hash BLOB PRIMARY KEY, running INTEGER NOT NULL, data BLOB NOT NULL, turn INTEGER NOT NULL DEFAULT 0,
-    made INTEGER NOT NULL DEFAULT 0
+    made INTEGER NOT NULL DEFAULT 0, settled INTEGER NOT NULL DEFAULT 0
 );
 CREATE INDEX payments_running ON payments (running) WHERE running = 1;
 CREATE INDEX payments_turn ON payments (turn);
 CREATE INDEX payments_made ON payments (made);
+CREATE INDEX payments_settled ON payments (made) WHERE settled = 1;
 CREATE TABLE payment_parts (
     out_channel BLOB NOT NULL, out_id INTEGER NOT NULL, payment_hash BLOB NOT NULL, part_id INTEGER NOT NULL,
     PRIMARY KEY (out_channel, out_id)

@@ -118,6 +118,7 @@ class InvoiceRow(NamedTuple):
     made: int  # when it was made: books.numbers
     paid: int  # when it was paid; 0 until then
     secret_tag: int = 0  # 0 for a keysend
+    expired_s: int = 0  # its expiry, once that has passed without a payment
 
 
 def secret_tag(payment_secret: bytes) -> int:
@@ -140,6 +141,7 @@ class PaymentRow(NamedTuple):
     data: bytes  # send.Payment
     turn: int  # when it was written last: books.numbers
     made: int = 0  # when it began; 0 once it is deleted
+    settled: int = 0
 
 
 class PartRow(NamedTuple):
@@ -341,15 +343,19 @@ LAST = (1 << 63) - 1  # beyond every number
 class Pages(Generic[Row]):
     """Rows by their numbers (books.numbers): the newest first, or on from where a reader stopped."""
 
-    def __init__(self, table: Table[Row], number: str) -> None:
-        self._newest = table.query(f"WHERE {number} > 0 AND {number} < ? ORDER BY {number} DESC LIMIT ?")
-        self._on = table.query(f"WHERE {number} > ? AND {number} < ? ORDER BY {number} LIMIT ?")
+    def __init__(self, table: Table[Row], number: str, condition: str = "") -> None:
+        """A `condition` needs an index that also has the number. `> 0` lets SQLite use a partial index."""
+        where = f"WHERE {condition} AND" if condition else "WHERE"
+        self._newest = table.query(f"{where} {number} > 0 AND {number} < ? ORDER BY {number} DESC LIMIT ?")
+        self._on = table.query(
+            f"{where} {number} > ? AND {number} < ? AND {number} > 0 ORDER BY {number} LIMIT ?"
+        )
 
-    def read(self, store: Rows, page: "Page") -> list[Row]:
-        """Raises what `Store.rows` raises."""
+    def read(self, store: Rows, page: "Page", *parameters: object) -> list[Row]:
+        """`parameters` are those of the condition. Raises what `Store.rows` raises."""
         if page.after is None:
-            return self._newest.read(store, page.before, page.most)
-        return self._on.read(store, page.after, page.before, page.most)
+            return self._newest.read(store, *parameters, page.before, page.most)
+        return self._on.read(store, *parameters, page.after, page.before, page.most)
 
 
 class Page(NamedTuple):
@@ -430,14 +436,23 @@ REVOKED_OF_NUMBER = REVOKED.query("WHERE channel_id = ? AND commitment_number = 
 GONE_HTLCS_OF_NUMBER = GONE_HTLCS.query("WHERE channel_id = ? AND last_number >= ? AND first_number <= ?")
 ASKED_OF_KEY = ASKED.query("WHERE key = ?")
 INVOICE_OF_HASH = INVOICES.query("WHERE payment_hash = ?")
-OPEN_INVOICES = INVOICES.query("WHERE open_until_s > ?")
+OPEN_INVOICES = INVOICES.query(
+    "WHERE open_until_s > ? AND open_until_s > 0"
+)  # so that its partial index fits
+EXPIRING_FIRST = INVOICES.query("WHERE open_until_s > 0 ORDER BY open_until_s LIMIT ?")
+EXPIRED_FIRST = INVOICES.query("WHERE expired_s > 0 ORDER BY expired_s LIMIT ?")
 PAYMENT_OF_HASH = PAYMENTS.query("WHERE payment_hash = ?")
 RUNNING_PAYMENTS = PAYMENTS.query("WHERE running = 1")
 PAYMENTS_IN_TURN = Pages(PAYMENTS, "turn")
 PAYMENTS_AS_MADE = Pages(PAYMENTS, "made")
+SETTLED_PAYMENTS = Pages(PAYMENTS, "made", "settled = 1")
 INVOICES_OF_TAG = INVOICES.query("WHERE secret_tag = ? AND secret_tag > 0")
 INVOICES_AS_MADE = Pages(INVOICES, "made")
 INVOICES_AS_PAID = Pages(INVOICES, "paid")
+EXPIRED_INVOICES = Pages(INVOICES, "made", "expired_s > 0")
+CANCELLED_INVOICES = Pages(INVOICES, "made", "open_until_s = 0 AND paid = 0 AND expired_s = 0")
+FORWARDED_FROM = Pages(FORWARDED, "number", "in_channel = ?")
+FORWARDED_TO = Pages(FORWARDED, "number", "out_channel = ?")
 FORWARDED_IN_ORDER = Pages(FORWARDED, "number")
 NOT_FORWARDED_IN_ORDER = Pages(NOT_FORWARDED, "number")
 GOSSIP_IN_ORDER = GOSSIP.query("ORDER BY kind, key")

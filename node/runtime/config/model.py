@@ -210,6 +210,9 @@ class BackendConfig(Section, frozen=True):
         500
     )
     flush_interval_s: Annotated[float, about("Interval at which gossip is relayed to peers.", gt=0)] = 60.0
+    keep_expired_invoices_s: Annotated[
+        int, about("Delete unpaid invoices so long after they have expired. 0: keep them.", ge=0)
+    ] = 0
     reconnect: Annotated[bool, about("Reconnect automatically to peers with channels.")] = True
     assume_channels_valid: Annotated[
         bool,

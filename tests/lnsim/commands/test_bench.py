@@ -140,6 +140,13 @@ def test_more_and_more_channels(plan):
 
 
 @pytest.mark.e2e
+def test_filtered_pages(plan):
+    figures = BENCHMARKS["lists"].run(replace(plan, past_forwards=400))
+    assert len(figures) == 9
+    assert figures["slowest_ms"] == max(figures.values()) > 0
+
+
+@pytest.mark.e2e
 def test_a_long_life(plan):
     figures = BENCHMARKS["history"].run(plan)
     assert figures.keys() == {"empty", "full"}
@@ -263,6 +270,7 @@ def test_every_benchmark_is_tested():
         "crowd",
         "forwards",
         "history",
+        "lists",
         "onion_flood",
         "onion_replay",
         "payments",  # in test_bench_payments.py

@@ -121,19 +121,22 @@ class AttemptCalls(Calls):
         before: int | None = None,
         count: int = MAX_LISTED,
         running: bool = False,
+        settled: bool = False,
     ) -> list[View]:
         """List payments with the route and outcome of each HTLC attempt; or only that of `payment_hash`, or all `running` ones.
 
         `after` and `before` refer to `index`, which a payment gets when it begins, and keeps. Of failed attempts,
-        the last 20 are stored.
+        the last 20 are stored. `settled` lists only the payments that have settled.
         """
+        if settled and (running or payment_hash is not None):
+            raise Invalid("settled: cannot be combined with running or payment_hash; leave it out")
         if payment_hash is not None:
             found = [await self._sent(payment_hash)]
         elif running:
             found = await self._node.sending.running()
         else:
             found = await self._node.sending.payments(
-                given.page(after, before, count, MAX_LISTED), by_index=True
+                given.page(after, before, count, MAX_LISTED), by_index=True, settled=settled
             )
         return await listed(payment_details(payment, number) for number, payment in found)
 

@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from node.backend.api import given, views
+from node.backend.api import given, graph_details, views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
 from node.backend.api.wanted import Options, Wanted, checked_label, purse_of
@@ -36,11 +36,12 @@ MAX_AT_ONCE = 50  # channels of one transaction: the slowest peer decides when a
 
 class ChannelCalls(Calls):
     async def peers(self) -> list[View]:
-        """List peers that are connected or have channels with this node."""
+        """List peers that are connected or have channels with this node. `alias` is what each calls itself in gossip."""
         node = self._node
         known = dict.fromkeys((*node.switchboard.peers, *node.channels.by_peer))
         return [
             views.peer(node.switchboard.peer(node_id), len(node.channels.of_peer(node_id)))
+            | {"alias": graph_details.alias_of(node.graph.nodes.get(node_id))}
             for node_id in known
         ]
 

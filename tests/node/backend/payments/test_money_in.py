@@ -1,14 +1,17 @@
 """Invoices over time, and hashes that come twice."""
 
 import pytest
-from backend_bench import Bench
+from backend_bench import Bench, ask
 from incoming_payments import AMOUNT_MSAT, PREIMAGE, invoice, pay
 
-from node.backend.payments import receiving
+from node.backend.payments import invoice_expiry, receiving
+from node.backend.store.tables import INVOICES
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.payment import invoice as bolt11
+
+EXPIRIES_S = {"soon": 10, "void": 10, "late": 500}
 
 
 @pytest.fixture
@@ -55,3 +58,54 @@ async def test_an_invoice_is_paid_once_and_its_record_stays(bench):
     await pay(bench, alice)
     record = await bench.backend.commands.received(payment_hash=made["payment_hash"])
     assert (record["description"], record["paid"], record["keysend"]) == ("tea", True, False)
+
+
+async def listed(bench, state):
+    return [each["description"] for each in await ask(bench, "invoices", state=state)]
+
+
+async def swept(bench, condition):
+    def is_so():
+        bench.backend.receiving.sweep()
+        return condition()
+
+    await bench.until(is_so)
+    await bench.settle()
+
+
+async def test_an_expired_invoice_changes_state_sends_an_event_and_leaves_memory(bench):
+    made = {name: await invoice(bench, description=name, expiry_s=s) for name, s in EXPIRIES_S.items()}
+    await ask(bench, "cancel", payment_hash=made["void"]["payment_hash"])
+    events = await bench.backend.commands.events(kinds=["invoice"])
+    await anext(events)
+    bench.runtime.time_s += 11
+    assert await listed(bench, "open") == ["late"]
+    await swept(bench, lambda: len(bench.backend.receiving.unsettled()) == 1)
+    event = await anext(events)
+    assert (event["description"], event["state"], event["expired"]) == ("soon", "expired", True)
+    assert [await listed(bench, state) for state in ("expired", "cancelled")] == [["soon"], ["void"]]
+    await events.aclose()
+
+    await ask(bench, "cancel", payment_hash=made["soon"]["payment_hash"])
+    assert [await listed(bench, state) for state in ("expired", "cancelled")] == [[], ["void", "soon"]]
+
+
+async def test_invoices_from_before_a_restart_expire_and_are_deleted_in_time(chain, tmp_path, monkeypatch):
+    monkeypatch.setattr(invoice_expiry, "MAX_AT_ONCE", 2)
+    first = await Bench(tmp_path / "node", chain).start()
+    for number in range(5):
+        await invoice(first, description=str(number), expiry_s=10 + 100 * (number > 2))
+    await invoice(first, description="open", expiry_s=9_000)
+    await first.drop()
+    bench = await Bench(tmp_path / "node", chain, keep_expired_invoices_s=300).start()
+    bench.runtime.time_s += 200
+
+    def stored():
+        return sorted(bool(row.expired_s) for row in INVOICES.all.read(bench.backend.store))
+
+    await swept(bench, lambda: stored() == [False, *[True] * 5])
+    bench.runtime.time_s += 150
+    await swept(bench, lambda: len(stored()) == 3)
+    assert await listed(bench, None) == ["open", "4", "3"]
+    assert not bench.runtime.failures
+    await bench.drop()

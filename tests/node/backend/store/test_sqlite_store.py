@@ -61,7 +61,7 @@ def test_an_older_schema_is_migrated_with_all_that_is_in_it(tmp_path):
     assert store.rows("SELECT data FROM payments ORDER BY turn DESC") == [(b"2",), (b"1",)]
     dated = store.rows("SELECT made, paid FROM invoices ORDER BY payment_hash")
     assert dated == [(5_000_000, 0), (5_000_001, 7_500_000)]
-    store.commit([(TABLES["payments"].put, [(b"first", 0, b"3", 9, 1)])])
+    store.commit([(TABLES["payments"].put, [(b"first", 0, b"3", 9, 1, 0)])])
     store.close()
     store = SqliteStore(path)
     assert store.rows("SELECT data FROM payments ORDER BY turn DESC") == [(b"3",), (b"2",)]

@@ -1,0 +1,24 @@
+"""The `forwards` call with channels."""
+
+import pytest
+from backend_bench import Bench, ask
+
+from node.backend.api.calls import book_calls
+from node.errors import Invalid
+
+
+async def test_forwards_of_several_channels_come_in_order(chain, tmp_path, monkeypatch):
+    monkeypatch.setattr(book_calls, "ROWS_AT_ONCE", 2)
+    bench = await Bench(tmp_path / "node", chain).start()
+    for number in range(1, 25):
+        bench.backend.books.forwarded(1 + number % 3, 7 + number % 2, number + 1, number, bench.runtime.now())
+
+    async def amounts(**filters):
+        return [each["out_msat"] for each in await ask(bench, "forwards", count=5, **filters)]
+
+    assert await amounts(in_channels=["0x0x1", "0x0x3"]) == [24, 23, 21, 20, 18]
+    assert await amounts(out_channels=["0x0x8"], after=0) == [1, 3, 5, 7, 9]
+    assert await amounts(in_channels=["0x0x1"], out_channels=["0x0x7"], after=0) == [6, 12, 18, 24]
+    with pytest.raises(Invalid, match="cannot be combined"):
+        await amounts(in_channels=["0x0x1"], failed=True)
+    await bench.drop()
