@@ -32,7 +32,7 @@ class BuiltinFunds:
     async def payments(self, coins: int, coin_sat: int) -> dict[str, str]:
         """What `sendmany` takes to give the node these coins."""
         found = {(await self._node("newaddress"))["address"]: in_coins(coin_sat) for _ in range(coins)}
-        await self._look_ahead()
+        await self.look_ahead()
         return found
 
     async def checked_sat(self) -> int:
@@ -41,7 +41,7 @@ class BuiltinFunds:
 
         async def agree() -> bool:
             nonlocal found_sat, shown_sat
-            await self._look_ahead()
+            await self.look_ahead()
             found_sat, shown = await self._scanned_sat(), await self._node("wallet")
             shown_sat = int(shown["confirmed_sat"] + shown["unconfirmed_sat"] + shown["immature_sat"])
             return found_sat == shown_sat
@@ -56,7 +56,8 @@ class BuiltinFunds:
             )
         return found_sat
 
-    async def _look_ahead(self) -> None:
+    async def look_ahead(self) -> None:
+        """Bring `scripts` up to date."""
         for account in await self._node("accounts"):
             for branch, field in enumerate(("receive_keys", "change_keys")):
                 text = f"{FUNCTIONS[account['address_type']]}({account['xpub']}/{branch}/*)"

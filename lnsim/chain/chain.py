@@ -10,8 +10,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pbk
+from msgspec import Struct
 
 from lnsim.chain.accept import Candidate, Gate
+from lnsim.chain.fee_market import Fees, cheapest
 from lnsim.chain.ledger import Ledger
 from lnsim.chain.mempool import Entry, Mempool
 from lnsim.chain.model import (
@@ -35,6 +37,13 @@ BLOCK_INTERVAL_S = 600
 DEFAULT_FEE_SAT_PER_KVB = 1_000
 
 
+class _Market(Struct, frozen=True):
+    first_height: int
+    schedule: Sequence[Fees]
+    before: Fees
+    on_end: Callable[[], None]
+
+
 class Chain:
     """A regtest chain with its mempool. `now` gives seconds since 1970; header times follow it."""
 
@@ -48,6 +57,7 @@ class Chain:
         self.gate = Gate(self.ledger, self.mempool, now)
         self.fee_estimates: dict[int, int] = {}  # confirmation target -> sat per kvB
         self.block_min_sat_per_kvb = MIN_FEE_SAT_PER_KVB  # what blocks take: more where others fill them
+        self._market: _Market | None = None
         self._listeners: list[Callable[[Event], None]] = []
 
     def close(self) -> None:
@@ -95,6 +105,37 @@ class Chain:
             return max(DEFAULT_FEE_SAT_PER_KVB, self.mempool.min_sat_per_kvb)
         known = max((t for t in self.fee_estimates if t <= target), default=min(self.fee_estimates))
         return max(self.fee_estimates[known], self.mempool.min_sat_per_kvb)
+
+    # The fee market
+
+    def follow_fees(self, schedule: Sequence[Fees], on_end: Callable[[], None] = lambda: None) -> None:
+        """One entry for each block from the next on; then fees are as before. It ends a market that is under way."""
+        self._end_market()
+        if schedule:
+            before = Fees(self.block_min_sat_per_kvb, self.mempool.min_sat_per_kvb, self.fee_estimates)
+            self._market = _Market(self.height, schedule, before, on_end)
+            self._move_market()
+
+    def _move_market(self) -> None:
+        if (market := self._market) is None:
+            return
+        if (passed := max(0, self.height - market.first_height)) >= len(market.schedule):
+            self._end_market()
+            return
+        self._set_fees(market.schedule[passed])
+        while (txid := cheapest(self.mempool)) is not None:
+            evicted = sorted(self.mempool.with_descendants([txid]))
+            self._tell_removed([entry for each in evicted if (entry := self.mempool.remove(each))])
+
+    def _end_market(self) -> None:
+        market, self._market = self._market, None
+        if market is not None:
+            self._set_fees(market.before)
+            market.on_end()
+
+    def _set_fees(self, fees: Fees) -> None:
+        self.block_min_sat_per_kvb, self.mempool.min_sat_per_kvb = fees.block_min, fees.mempool_min
+        self.fee_estimates = dict(fees.estimates)
 
     # Transactions
 
@@ -201,6 +242,7 @@ class Chain:
             self._refill(returning)
         if self.tip.hash != before:
             self._tell(TipChanged(self.tip))
+            self._move_market()
 
     def _clear(self, transactions: Sequence[ChainTransaction]) -> None:
         """Take out what a block confirmed, and what can never be valid beside it."""

@@ -11,8 +11,11 @@ from hashlib import sha256
 from typing import Any
 from urllib.parse import quote
 
+import msgspec
+
 from lnsim.chain.builtin_funds import BuiltinFunds
 from lnsim.chain.embedded import EmbeddedNode
+from lnsim.chain.fee_market import Fees
 from lnsim.chain.keys import address_of
 from lnsim.chain.left_on_chain import Remains, remains
 from lnsim.chain.model import COIN
@@ -48,6 +51,7 @@ class ChainControl:
     def __init__(self, call: Call) -> None:
         self._call = call
         self.builtin: dict[str, BuiltinFunds] = {}  # by name: the nodes whose wallet is not the chain's
+        self.migrated: set[str] = set()  # those of them that had the chain's before
         self._first_estimates: dict[int, Any] | None = None  # before any change of ours
 
     async def height(self) -> int:
@@ -83,20 +87,32 @@ class ChainControl:
         for target in ESTIMATE_TARGETS:
             await self._set_estimate(target, _per_kvb(2 * feerate_per_kw))
 
+    async def follow_fees(self, schedule: Sequence[Fees]) -> None:
+        await self._call(None, "setfeemarket", msgspec.to_builtins(list(schedule), str_keys=True))
+
+    def track_builtin(self, name: str, node: Call, complain: Callable[[str], None]) -> BuiltinFunds:
+        """From now on the node has the built-in wallet."""
+        self.builtin[name] = BuiltinFunds(
+            partial(self._call, None), node, lambda why: complain(f"{name}: {why}")
+        )
+        return self.builtin[name]
+
     async def endow_builtin(
         self, name: str, node: Call, purse: tuple[int, int], payer: str, complain: Callable[[str], None]
     ) -> None:
         """Give a running node with the built-in wallet so many coins of so many sat, in the next block."""
-        funds = self.builtin[name] = BuiltinFunds(
-            partial(self._call, None), node, lambda why: complain(f"{name}: {why}")
-        )
+        funds = self.track_builtin(name, node, complain)
         await self._call(payer, "sendmany", "", await funds.payments(*purse))
         await self.mine(1)
 
     async def wallet_msat(self, wallet: str) -> int:
         """Immature coins included; "" is the wallet without a name."""
-        if wallet in self.builtin:
-            return 1_000 * await self.builtin[wallet].checked_sat()
+        if wallet not in self.builtin:
+            return await self._bitcoinds_msat(wallet)
+        left_msat = await self._bitcoinds_msat(wallet) if wallet in self.migrated else 0
+        return 1_000 * await self.builtin[wallet].checked_sat() + left_msat
+
+    async def _bitcoinds_msat(self, wallet: str) -> int:
         mine = (await self._call(wallet, "getbalances"))["mine"]
         return sum(1_000 * round(mine.get(kind, 0) * COIN) for kind in BALANCES)
 

@@ -47,6 +47,11 @@ class WalletBook:
     def unload(self, name: str) -> None:
         self.loaded.pop(name).close()
 
+    def rebroadcast(self) -> None:
+        """What Core's wallets do about once a day."""
+        for wallet in self.loaded.values() if self.broadcasts else ():
+            wallet.resubmit()
+
     def restart(self) -> None:
         for name in list(self.loaded):
             self.unload(name)

@@ -5,6 +5,7 @@ from contextlib import AbstractContextManager
 from typing import Any, Protocol, runtime_checkable
 
 from lnsim.process.api_client import CallFailed
+from lnsim.run.checks.oracle import Verdict
 from lnsim.scenario.stage import Stage
 
 
@@ -46,6 +47,28 @@ class Host(Protocol):
 
     def mine_commitment(self, peer: str, channel_id: str) -> None:
         """A block with the peer's commitment alone, unless a block has closed the channel already."""
+        ...
+
+    def rpc(self, wallet: str | None, method: str, *params: Any) -> Any:
+        """A call of the network's bitcoind, which has the peers' wallets; no time passes. Raises CallFailed."""
+        ...
+
+    def is_confirmed(self, txid: str) -> bool: ...
+
+    def was_sent(self, txid: str) -> bool:
+        """Whether the hub has broadcast it."""
+        ...
+
+    def double_spender(self, txid: str) -> str | None:
+        """The confirmed transaction that keeps this one from ever confirming."""
+        ...
+
+    def has_builtin_wallet(self) -> None:
+        """The hub has migrated: from now on both of its wallets count."""
+        ...
+
+    def judge_claims(self) -> Verdict:
+        """At the end of a run with a fee market."""
         ...
 
     def forfeited_msat(self) -> int:

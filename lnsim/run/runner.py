@@ -15,9 +15,9 @@ from lnsim.process.process import ProcessFailed
 from lnsim.report.result import Check, RunResult
 from lnsim.run.builder import Builder, Say
 from lnsim.run.caveats import caveats
-from lnsim.run.checks import books
+from lnsim.run.checks import books, on_chain
 from lnsim.run.checks.afterwards import leaks, pay_all, within_policies
-from lnsim.run.checks.burial import RELAYED_PER_KW, bury, wait_for_others
+from lnsim.run.checks.burial import BURIED_BLOCKS, RELAYED_PER_KW, Funded, bury, wait_for_others
 from lnsim.run.checks.claim_reorgs import ClaimReorgs
 from lnsim.run.checks.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
 from lnsim.run.checks.ledger import Ledger
@@ -25,12 +25,12 @@ from lnsim.run.checks.offers import OFFERS, reconcile_offers
 from lnsim.run.checks.reports import attribute_fees, false_reports, false_totals, read_totals
 from lnsim.run.context import Context, Tasks
 from lnsim.run.figures import SAMPLE_S, Rates, count_forwards
-from lnsim.run.host import Hosted
+from lnsim.run.host import Hosted, host_of
 from lnsim.run.judge import EndedEarly, Judge
 from lnsim.run.payment_log import PaymentLog
 from lnsim.run.script import Scripted, ScriptFailed
 from lnsim.run.timing import Clock
-from lnsim.run.workloads.blocks import ChainEvent, mine_every
+from lnsim.run.workloads.blocks import ChainEvent, Market, mine_every
 from lnsim.run.workloads.channel_churn import Churn
 from lnsim.run.workloads.faults import Fault, Offline, OnionFault, Rolling
 from lnsim.run.workloads.force_closes import ByForce
@@ -39,9 +39,11 @@ from lnsim.run.workloads.host_faults import BitcoindFault, Recovering
 from lnsim.run.workloads.invalid_htlcs import InvalidOffers
 from lnsim.run.workloads.light import Crowd
 from lnsim.run.workloads.payments import Workload as Paying
+from lnsim.run.workloads.wallet_users import Depositing, Migrating, Opening
 from lnsim.run.workloads.wallets import Coming
 from lnsim.run.workloads.withdrawals import Withdrawing
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import TAKEOVERS
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.network import edges
@@ -53,6 +55,7 @@ from lnsim.scenario.workloads import HUB
 DRAIN_TIMEOUT_S = 90.0  # for payments in flight: above any patience of a payer that is not held up
 STOPPED = "stopped by hand"
 BURY_BLOCKS = 7  # so that what was opened or closed last is deep enough
+REBROADCAST_S = 1.0  # after a block, for what a full mempool had evicted
 PACKAGES = ("lnsim", "msgspec", "coincurve", "wallycore", "cryptography", "uvloop")
 
 Timeline = Callable[[Context], Awaitable[None]]
@@ -149,15 +152,16 @@ class Run:
         self.context = Context(stage, ledger, self._clock, rates, Tasks(), self._origin.payment_log)
         self.phase = "running"
         given_up = await self._workloads(self.context, timeline)
-        if stage.chain is not None and ledger.touched_the_chain:
-            if stage.scenario.topology.chain.min_feerate_per_kw is not None:
-                await stage.chain.fill_blocks(RELAYED_PER_KW)  # the books know no fee that is in no block
-            await stage.chain.mine(BURY_BLOCKS)
+        await self._confirm_all(ledger)
         after = await books.read(nodes, stage.chain, ledger)
         after, probed = await self._afterwards(ledger, opened, before, after)
         if learnt := await ledger.learn_unknown():
             stage.recorder.count("payments.settled_unseen", learnt)
         await ledger.learn_withdrawals()
+        if isinstance(stage, Hosted):
+            on_chain.learn_deposits(ledger, stage.host)
+            if needs(stage.scenario, wl.FeeMarket):
+                on_chain.ask_oracle(ledger, stage.host, stage.recorder)
         if ledger.offers:
             ledger.violations[OFFERS] = await reconcile_offers(ledger)
         await self._count_losses(ledger, before, after)
@@ -169,6 +173,30 @@ class Run:
         counted = [("every node's totals are those of its payments", odd)] if is_whole else []
         more = (*probed, *counted, *ledger.violations.items(), *await self._seen_inside(ledger, after))
         await self._check(ledger, before, after, given_up, *more)
+
+    async def _confirm_all(self, ledger: Ledger) -> None:
+        """The books know no fee that is in no block."""
+        stage, chain = self.stage, self.stage.chain
+        if chain is None:
+            return
+        if needs(stage.scenario, wl.FeeMarket):
+            await chain.follow_fees(())
+            await chain.mine(1)
+            await asyncio.sleep(REBROADCAST_S)
+        if not ledger.touched_the_chain:
+            return
+        if stage.scenario.topology.chain.min_feerate_per_kw is not None:
+            await chain.fill_blocks(RELAYED_PER_KW)
+        await chain.mine(BURY_BLOCKS)
+        await self._learn_dead_fundings(ledger)
+        if ledger.unfunded and not ledger.forced:  # a reorg could still bring them back
+            await chain.mine(BURIED_BLOCKS)
+        if ledger.has_migrated:
+            await on_chain.finish_migration(ledger, host_of(stage), chain)
+
+    async def _learn_dead_fundings(self, ledger: Ledger) -> None:
+        if ledger.has_funded:
+            await on_chain.learn_dead_fundings(ledger, host_of(self.stage), self.stage.recorder)
 
     async def _afterwards(
         self, ledger: Ledger, opened: Mapping[tuple[str, str], End], before: books.Books, after: books.Books
@@ -254,7 +282,11 @@ class Run:
         reorgs = ClaimReorgs(chain, spec.claim_reorgs, self.stage.recorder) if spec.claim_reorgs else None
         # a block of the interval would confirm a claim again before its node is asked
         context.block_stalls += reorgs is not None
-        await bury(ledger.nodes, chain, ledger.forced, spec.min_feerate_per_kw, reorgs)
+        await self._learn_dead_fundings(ledger)
+        nodes = ledger.nodes
+        if ledger.unfunded:
+            nodes = {name: Funded(node, ledger.unfunded) for name, node in nodes.items()}
+        await bury(nodes, chain, ledger.forced, spec.min_feerate_per_kw, reorgs)
         context.block_stalls -= reorgs is not None
         if self.stage.versions and ledger.first_block is not None:
             await wait_for_others(ledger.nodes, chain, ledger.first_block, ledger.forced)
@@ -351,6 +383,14 @@ def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[A
             return Offline(context, workload, number).run()
         case wl.Withdraw():
             return Withdrawing(context, workload, number).run()
+        case wl.Deposit():
+            return Depositing(context, workload, number).run()
+        case wl.Open():
+            return Opening(context, workload, number).run()
+        case wl.MigrateWallet():
+            return Migrating(context, workload, number).run()
+        case wl.FeeMarket():
+            return Market(context, workload, number).run()
         case wl.InvalidHtlcs():
             return InvalidOffers(context, workload, number).run()
         case wl.RollingRestart():

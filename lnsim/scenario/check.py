@@ -2,12 +2,13 @@
 
 from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from pathlib import Path
 from typing import Any, assert_never
 
 import msgspec
 
+from lnsim.chain.fee_market import MAX_BLOCKS
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import (
     cluster_complaints,
@@ -31,7 +32,7 @@ from lnsim.scenario.model import (
     Scenario,
     Topology,
 )
-from lnsim.scenario.network import SHAPES, edges, mortals, pairs_of, wallets
+from lnsim.scenario.network import SHAPES, edges, mortals, pairs_of, wallet_kind, wallets
 from lnsim.scenario.policies import policy_complaints
 from lnsim.scenario.scopes import WARMUP, end_s, name_of
 from lnsim.scenario.script import load_script
@@ -55,6 +56,7 @@ ARRIVALS = ("poisson", "fixed")
 CLOSERS = ("any", wl.HUB, "peer")
 STUCK_CLOSERS = ("deadline", wl.HUB, "peer", "race")
 DIRECTIONS = ("incoming", "outgoing")
+FUNDS = ("wallet", "every_utxo", "psbt")
 WALLET_KINDS = ("builtin", "bitcoind")
 WALLET_FAULTS = ("locked", "unloaded", "missing")
 RESTORES = ("static_backup", "database", "snapshot")
@@ -228,8 +230,9 @@ def _bitcoind(scenario: Scenario) -> Complaints:
     if scenario.topology.chain.min_feerate_per_kw is not None:
         yield "topology.chain.min_feerate_per_kw", "a real bitcoind fills its blocks by itself"
     for number, workload in enumerate(scenario.workloads):
-        if isinstance(workload, wl.FeeSpike):
-            yield f"workloads[{number}].run", "a real bitcoind estimates fees by itself; leave fee_spike out"
+        if isinstance(workload, wl.FeeSpike | wl.FeeMarket):
+            tag = workload.__struct_config__.tag
+            yield f"workloads[{number}].run", f"a real bitcoind estimates fees by itself; leave {tag} out"
 
 
 def _between(spec: BetweenSpec, scenario: Scenario) -> Complaints:
@@ -309,6 +312,8 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
             yield from _host_fault(workload, scenario)
         case wl.InvalidHtlcs() | wl.PeerOffline() | wl.Withdraw():
             yield from _of_peers(workload, scenario)
+        case wl.FeeMarket() | wl.Deposit() | wl.Open() | wl.MigrateWallet():
+            yield from _on_chain(workload, scenario)
         case (
             wl.RollingRestart()
             | wl.SlowDisk()
@@ -361,6 +366,36 @@ def _of_peers(workload: wl.InvalidHtlcs | wl.PeerOffline | wl.Withdraw, scenario
     yield from _simulated("group", (workload.group,), scenario)
     if isinstance(workload, wl.InvalidHtlcs):
         yield from _ways(workload.ways, wl.InvalidHtlcs(group="").ways)
+    if isinstance(workload, wl.Withdraw) and workload.rbf_less_fee and workload.rbf_feerate_per_kw is None:
+        yield "rbf_less_fee", "there is no replacement; set rbf_feerate_per_kw"
+    if isinstance(workload, wl.Withdraw) and workload.amount_sat and not workload.subtract_fee:
+        yield "subtract_fee", "the fee always comes on top of amount_sat; leave one of the two out"
+
+
+def _on_chain(
+    workload: wl.FeeMarket | wl.Deposit | wl.Open | wl.MigrateWallet, scenario: Scenario
+) -> Complaints:
+    if isinstance(workload, wl.FeeMarket):
+        yield from _fee_market(workload, scenario)
+        return
+    yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
+    if not isinstance(workload, wl.MigrateWallet):
+        yield from _group(workload.group, scenario, light=False)
+        yield from _simulated("group", (workload.group,), scenario)
+    elif wallet_kind(scenario) != "bitcoind":
+        yield "run", "the hub has the built-in wallet already; set topology.cluster.wallet_kind: bitcoind"
+    if isinstance(workload, wl.Open):
+        yield from _one_of("funds", workload.funds, FUNDS)
+        if workload.funds == "psbt" and workload.capacity_sat is None:
+            yield "capacity_sat", "an external wallet has to be told an amount; name one"
+
+
+def _fee_market(workload: wl.FeeMarket, scenario: Scenario) -> Complaints:
+    blocks = [block for block, _ in workload.trace]
+    if blocks[:1] != [0] or blocks[-1] > MAX_BLOCKS or any(a >= b for a, b in pairwise(blocks)):
+        yield "trace", f"has the blocks {blocks}; begin with 0, and let them rise to at most {MAX_BLOCKS:,}"
+    if needs(scenario, wl.FeeSpike):
+        yield "run", "fee_market and fee_spike both set the fees; put the spike into the trace"
 
 
 def _wallets(workload: wl.Wallets, scenario: Scenario) -> Complaints:

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 
+from lnsim.chain.fee_market import Fees
 from lnsim.chain.left_on_chain import Remains
 from lnsim.metrics.recorder import Recorder
 from lnsim.process.api_client import CallFailed, Node
@@ -67,6 +68,10 @@ class Chain(Protocol):
 
     async def fill_blocks(self, feerate_per_kw: int) -> None:
         """From now on blocks take nothing that pays less, and estimates say twice that."""
+        ...
+
+    async def follow_fees(self, schedule: Sequence[Fees]) -> None:
+        """A fee market with one entry for each block from the next on. An empty one ends it."""
         ...
 
     async def wallet_msat(self, wallet: str) -> int:

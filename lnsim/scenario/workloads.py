@@ -11,6 +11,7 @@ Seconds = Annotated[float, Meta(ge=0)]
 Positive = Annotated[int, Meta(gt=0)]
 Rate = Annotated[float, Meta(gt=0)]
 Share = Annotated[float, Meta(ge=0, le=1)]
+Feerate = Annotated[int, Meta(ge=253, le=2_500_000)]  # sat/kw
 AmountRange = tuple[Positive, Positive]
 
 MAX_USERS = 10_000  # of a Python file: each is a task
@@ -322,11 +323,49 @@ class PeerOffline(Fault, frozen=True, kw_only=True, tag="peer_offline"):
 
 
 class Withdraw(Fault, frozen=True, kw_only=True, tag="withdraw"):
-    """The hub sends all that it reports as free on-chain to a peer of the group, and must keep its anchor reserve."""
+    """The hub sends on-chain funds to a peer of the group, by default all that it reports as free. It must keep its
+    anchor reserve, and a withdrawal that it reports as replaced must not pay.
+    """
 
     group: str
     subtract_fee: bool = True  # false: it names the free amount, so that the fee would come on top
     feerate_per_kw: Annotated[int, Meta(ge=253)] | None = None  # None: the estimate
+    amount_sat: Positive | None = None  # in place of all that is free
+    to_self: bool = False  # to an address of the hub's own wallet: a consolidation
+    rbf_feerate_per_kw: Feerate | None = None  # it is replaced at this feerate, after `rbf_after_s`
+    rbf_after_s: Seconds = 0.5
+    rbf_less_fee: bool = False  # the payee pays for the replacement, and not the change
+
+
+class Deposit(Fault, frozen=True, kw_only=True, tag="deposit"):
+    """The wallet of a peer of the group pays the hub on-chain, in a block of its own."""
+
+    group: str
+    amount_sat: Annotated[int, Meta(ge=1_000, le=5_000_000)] = 1_000_000
+    unused_addresses: Annotated[int, Meta(ge=0, le=40)] = (
+        0  # that the hub hands out before the one that is paid
+    )
+    # it waits so long in the mempool, and then the block has a version with another txid
+    replaced_after_s: Rate | None = None
+
+
+class Open(Fault, frozen=True, kw_only=True, tag="open"):
+    """The hub opens a channel with a peer of the group. `funds` says with what.
+
+    wallet: UTXOs of its own choice. every_utxo: all that its wallet lists, also unconfirmed deposits. psbt: two opens
+    side by side, for which an external wallet signs the same UTXO; the second pays a higher fee.
+    """
+
+    group: str
+    funds: str = "wallet"
+    capacity_sat: Annotated[int, Meta(ge=20_000, le=5_000_000)] | None = 200_000  # None: all that is free
+    feerate_per_kw: Feerate | None = None  # None: the estimate
+
+
+class MigrateWallet(Timed, frozen=True, kw_only=True, tag="migrate_wallet"):
+    """The hub moves from bitcoind's wallet to the built-in one."""
+
+    feerate_per_kw: Feerate | None = None  # None: the estimate
 
 
 class TorRestart(Fault, frozen=True, kw_only=True, tag="tor_restart"):
@@ -354,6 +393,7 @@ class ForceClose(Fault, frozen=True, kw_only=True, tag="force_close"):
 
     group: str
     by: str = "any"  # hub, peer, or any of the two, drawn each time
+    channels: Positive = 1  # so many at once, as far as the group has them
 
 
 class Cheat(Fault, frozen=True, kw_only=True, tag="cheat"):
@@ -405,6 +445,7 @@ class StuckHtlcs(Fault, frozen=True, kw_only=True, tag="stuck_htlcs"):
     by: str = "deadline"
     expiry_blocks: Annotated[int, Meta(ge=45, le=1_000)] = 50  # from when they are offered
     amount_msat: AmountRange = (20_000_000, 40_000_000)
+    dust_htlcs: Annotated[int, Meta(ge=0, le=100)] = 0  # further ones, too small for an output
 
 
 class Mine(Fault, frozen=True, kw_only=True, tag="mine"):
@@ -424,6 +465,23 @@ class FeeSpike(Fault, frozen=True, kw_only=True, tag="fee_spike"):
     for_s: Rate = 10.0
     # meanwhile blocks leave unconfirmed whatever pays less; None: they take what they took before
     min_feerate_per_kw: Annotated[int, Meta(ge=253)] | None = None
+
+
+class FeeMarket(Timed, frozen=True, kw_only=True, tag="fee_market"):
+    """Fees follow a trace, block by block: blocks take only what pays, the mempool evicts, and estimates lag and err.
+
+    `trace` has pairs of a block, counted from 0 at `start_s`, and the sat/kw that it takes. Between two pairs the
+    feerate changes by the same factor with each block. After the last, fees are as they were before.
+    """
+
+    trace: tuple[tuple[Annotated[int, Meta(ge=0)], Feerate], ...]
+    mempool_share: Share = 0.3  # of what blocks take: the mempool evicts and rejects what pays less
+    estimate_lag_blocks: Annotated[int, Meta(ge=0, le=144)] = 2
+    # each block's estimates are up to 1 + this times too high, or as many times too low
+    estimate_error: Annotated[float, Meta(ge=0, le=10)] = 0.3
+    long_estimate_share: Annotated[float, Meta(gt=0, le=1)] = (
+        0.5  # the one for 144 blocks, over the next block's
+    )
 
 
 class BlockStall(Fault, frozen=True, kw_only=True, tag="block_stall"):
@@ -458,6 +516,9 @@ Workload = (
     | DataLoss
     | PeerOffline
     | Withdraw
+    | Deposit
+    | Open
+    | MigrateWallet
     | TorRestart
     | TorKill
     | TorControlCut
@@ -470,6 +531,7 @@ Workload = (
     | Mine
     | Reorg
     | FeeSpike
+    | FeeMarket
     | BlockStall
 )
 

@@ -3,7 +3,10 @@
 from decimal import Decimal
 from typing import Any
 
+import msgspec
+
 from lnsim.chain.accept import INPUTS_MISSING, MIN_RELAY_SAT_PER_KVB, Candidate
+from lnsim.chain.fee_market import MAX_BLOCKS, Fees
 from lnsim.chain.mempool import MAX_MEMPOOL_VSIZE, Entry
 from lnsim.chain.model import Rejected
 from lnsim.chain.package import PackageResult
@@ -184,6 +187,18 @@ def setblockmintxfee(session: Session, feerate: Decimal | str) -> Any:
 def setmempoolminfee(session: Session, feerate: Decimal | str) -> Any:
     """Ours, not Core's, where a full mempool raises it: what a transaction must pay to enter, in BTC/kvB."""
     session.chain.mempool.min_sat_per_kvb = sat_of(feerate)
+
+
+@method
+def setfeemarket(session: Session, schedule: list[Any]) -> Any:
+    """Ours, not Core's: the `Fees` of each block to come. When they are over, wallets rebroadcast what was evicted."""
+    try:
+        fees = msgspec.convert(schedule, list[Fees], str_keys=True)
+    except msgspec.ValidationError as error:
+        raise RpcError(PARAMETER, f"schedule: {error}") from None
+    if len(fees) > MAX_BLOCKS + 1:
+        raise RpcError(PARAMETER, f"schedule: has {len(fees)} blocks; use at most {MAX_BLOCKS + 1}")
+    session.chain.follow_fees(fees, session.wallets.rebroadcast)
 
 
 def _check_burn(tx: ChainTransaction, most_sat: int) -> None:

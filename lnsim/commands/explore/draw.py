@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
+from lnsim.commands.explore import markets
 from lnsim.commands.explore.emergencies import (
     BURST_S,
     FAULTS_END_S,
@@ -16,7 +17,7 @@ from lnsim.commands.explore.emergencies import (
     rpc_errors,
 )
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.check import MIN_FULL_PER_KW, frontends
+from lnsim.scenario.check import MIN_FULL_PER_KW, frontends, needs
 from lnsim.scenario.clusters import other_processes
 from lnsim.scenario.model import (
     BetweenSpec,
@@ -66,6 +67,8 @@ PATIENCE_S = (1.0, 20.0)  # of payers: the first ends while parts are out
 EXPIRY_SHARE = 0.08  # of seeds in which nothing breaks, and blocks race past the expiry of held payments
 RACE_BLOCKS, RACE_EVERY_S = 5, 0.25  # in ten seconds more than an HTLC has, in a round trip next to none
 EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.commands.explore.emergencies`
+MARKET_SHARE = 0.0  # of all seeds: they are drawn by `lnsim.commands.explore.markets` instead
+DEPOSIT_SHARE = 0.0  # of seeds that restore an older database
 INVALID_SHARE = 0.35  # of everyday networks whose peers also offer invalid HTLCs
 BITCOIND_WALLET_SHARE = 0.3  # of seeds; those with a wallet fault have bitcoind's wallet too
 BITCOIND_SHARE = 0.3  # of seeds with mixed faults, in which the hub's bitcoind or wallet fails too
@@ -82,9 +85,12 @@ Draw = random.Random
 
 
 def scenario_of(seed: int) -> Scenario:
-    """What is explored where no file is named: a small network of this seed, in everyday use or in an emergency."""
-    draw = random.Random(f"emergency {seed}")
-    topology, workloads = emergency(draw) if draw.random() < EMERGENCY_SHARE else _everyday(seed)
+    """What is explored where no file is named: a small network of this seed, in everyday use, an emergency or a fee market."""
+    draw, of_market = random.Random(f"emergency {seed}"), random.Random(f"{seed} fee markets")
+    if has_market := of_market.random() < MARKET_SHARE:
+        topology, workloads = markets.market(of_market)
+    else:
+        topology, workloads = emergency(draw) if draw.random() < EMERGENCY_SHARE else _everyday(seed)
     if random.Random(f"wallet kind {seed}").random() < BITCOIND_WALLET_SHARE:
         cluster = msgspec.structs.replace(topology.cluster, wallet_kind="bitcoind")
         topology = msgspec.structs.replace(topology, cluster=cluster)
@@ -96,16 +102,28 @@ def scenario_of(seed: int) -> Scenario:
         name="explore",
         claim="Whatever breaks, no msat is lost.",
         modes=("world",),
-        duration_s=DURATION_S,
+        duration_s=markets.DURATION_S if has_market else DURATION_S,
         topology=_asymmetric(seed, topology),
-        workloads=workloads,
+        workloads=(*workloads, *_forgotten_deposit(seed, workloads)),
     )
 
 
+def _forgotten_deposit(seed: int, workloads: Sequence[wl.Workload]) -> Iterator[wl.Workload]:
+    """To an address that an older database has never handed out, and that is beyond the usual gap limit."""
+    for loss in (each for each in workloads if isinstance(each, wl.DataLoss)):
+        if loss.restore != "static_backup" and random.Random(f"deposit {seed}").random() < DEPOSIT_SHARE:
+            start_s = round(loss.start_s - loss.age_s + 0.01, 2)
+            yield wl.Deposit(group="payers", unused_addresses=25, start_s=start_s)
+
+
 def with_wallet(scenario: Scenario, kind: str) -> Scenario:
-    """The hub has this kind of wallet. The built-in one cannot be locked or unloaded, so those faults go."""
+    """The hub has this kind of wallet. The built-in one cannot be locked, unloaded or migrated, so those workloads go."""
     cluster = msgspec.structs.replace(scenario.topology.cluster, wallet_kind=kind)
-    kept = (w for w in scenario.workloads if not (kind == "builtin" and isinstance(w, wl.WalletFault)))
+    kept = (
+        w
+        for w in scenario.workloads
+        if not (kind == "builtin" and isinstance(w, wl.WalletFault | wl.MigrateWallet))
+    )
     topology = msgspec.structs.replace(scenario.topology, cluster=cluster)
     return msgspec.structs.replace(scenario, topology=topology, workloads=tuple(kept))
 
@@ -318,7 +336,10 @@ def _bitcoind(seed: int, end_s: float) -> Iterator[wl.Workload]:
 def _failover(
     scenario: Scenario, seed: int, end_s: float, *, is_bounded: bool = False
 ) -> Iterator[wl.Workload]:
-    """With bitcoind's wallet it is brief in an emergency: the first bitcoind pays for the fee bumps."""
+    """With bitcoind's wallet it is brief in an emergency: the first bitcoind pays for the fee bumps.
+
+    So it is in a fee market, where the fallback's mempool takes what no miner has.
+    """
     if scenario.topology.cluster.bitcoinds == 1:
         return
     draw, start_s, for_s = random.Random(f"failover {seed}"), FIRST_FAULT_S, 10.0
@@ -326,7 +347,7 @@ def _failover(
         start_s, for_s = _seconds(draw, start_s, end_s), _seconds(draw, 1.0, for_s)
         yield wl.BitcoindRestart(start_s=start_s, for_s=for_s, freezes=draw.random() < 0.4)
     else:
-        for_s = for_s if wallet_kind(scenario) == "builtin" else 1.0
+        for_s = for_s if wallet_kind(scenario) == "builtin" and not needs(scenario, wl.FeeMarket) else 1.0
         yield wl.BitcoindRestart(start_s=_seconds(draw, BURST_S - 0.5, FAULTS_END_S), for_s=for_s)
 
 

@@ -46,7 +46,9 @@ def emergency(draw: Draw) -> tuple[Topology, tuple[wl.Workload, ...]]:
 
 def is_emergency(workloads: tuple[wl.Workload, ...]) -> bool:
     """Whether they leave room for bounded faults only."""
-    return any(isinstance(each, wl.StuckHtlcs | wl.DataLoss | wl.WalletFault) for each in workloads)
+    return any(
+        isinstance(each, wl.StuckHtlcs | wl.DataLoss | wl.WalletFault | wl.FeeMarket) for each in workloads
+    )
 
 
 def bounded_faults(draw: Draw, workloads: tuple[wl.Workload, ...]) -> Iterator[wl.Workload]:

@@ -200,6 +200,10 @@ def _milder(workload: wl.Workload) -> Iterator[wl.Workload]:
             yield replace(workload, offers=0.0)
     if isinstance(workload, wl.StuckHtlcs) and workload.htlcs > 1:
         yield replace(workload, htlcs=workload.htlcs // 2)
+    if isinstance(workload, wl.StuckHtlcs) and workload.dust_htlcs:
+        yield replace(workload, dust_htlcs=0)
+    if isinstance(workload, wl.FeeMarket) and (workload.estimate_lag_blocks or workload.estimate_error):
+        yield replace(workload, estimate_lag_blocks=0, estimate_error=0.0)
     if isinstance(workload, wl.DataLoss) and (workload.kills or workload.again_after_s):
         yield replace(workload, kills=0, again_after_s=None)
     if isinstance(workload, wl.InvalidHtlcs | wl.OnionFlood) and (half := len(workload.ways) // 2):

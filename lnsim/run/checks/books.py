@@ -71,7 +71,10 @@ async def read(nodes: Mapping[str, Node], chain: Chain | None, ledger: Ledger) -
             answers = await asyncio.gather(*(node.call("channels") for node in nodes.values()))
         except CallFailed:
             return False  # a backend that was killed at the last moment is on its way back
-        answers = [[c for c in own if c["node_id"] in known] for own in answers]
+        answers = [
+            [c for c in own if c["node_id"] in known and c["channel_id"] not in ledger.unfunded]
+            for own in answers
+        ]
         found.update(zip(nodes, answers, strict=True))
         at_rest = all(_at_rest(channel, closed) for channels in answers for channel in channels)
         if chain is not None and not at_rest and any(c["phase"] in ENDING for own in answers for c in own):

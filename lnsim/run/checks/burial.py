@@ -28,6 +28,23 @@ DECISION_TIMEOUT_S = 90.0  # more than a payee waits for the parts of a payment
 PAYEE = "our decision"  # what an HTLC waits for, in the words of `htlcs`
 
 
+class Funded:
+    """A node without its channels whose funding was double-spent: no block opens or closes these."""
+
+    def __init__(self, node: Node, unfunded: Collection[str]) -> None:
+        self._node = node
+        self._unfunded = unfunded
+
+    async def call(self, name: str, **arguments: Any) -> Any:
+        answer = await self._node.call(name, **arguments)
+        if name == "closes":
+            return answer | {"closes": self._without(answer["closes"])}
+        return self._without(answer) if name == "channels" else answer
+
+    def _without(self, views: Views) -> Views:
+        return [each for each in views if each["channel_id"] not in self._unfunded]
+
+
 async def bury(
     nodes: Mapping[str, Node],
     chain: Chain,

@@ -10,6 +10,7 @@ from lnsim.process.api_client import CallFailed, Node
 from lnsim.scenario.workloads import HUB
 from node.crypto.hashes import ripemd160
 
+PAID_ONCE = "no payee of a withdrawal is paid twice"
 TOTALS = ("sent_msat", "sent_fees_msat", "received_msat", "forward_fees_msat")
 
 
@@ -42,6 +43,11 @@ class Ledger:
         self.offer_payments: dict[str, tuple[str, int]] = {}  # offer id and msat of the settled, by hash
         self.unclaimed: list[tuple[str, int]] = []  # payer and msat of what was paid downstream alone
         self.withdrawals: dict[str, str] = {}  # the peer that the hub paid on-chain, by address
+        self.replaced_withdrawals: set[str] = set()  # addresses that the hub reported as unpaid for good
+        self.deposits: dict[str, tuple[str, int]] = {}  # payer and sat, by txid; each counts if it confirms
+        self.has_funded = self.has_migrated = False  # the hub was told to
+        self.unfunded: set[str] = set()  # channels whose funding was double-spent
+        self.judged: set[str] = set()  # payment hashes of HTLCs that the oracle found claimed late, or never
         self.recoverable_msat: int | None = None  # after a data loss: the least that the hub must end with
         self.cancelled_blindly: set[str] = set()  # hold invoices that a restored database has as open
         self.violations: dict[str, list[str]] = {}  # by invariant: what workloads found as they ran
@@ -52,7 +58,8 @@ class Ledger:
 
     @property
     def touched_the_chain(self) -> bool:
-        return bool(self.opened or self.closed or self.withdrawals or self.withheld_msat)
+        by_wallet = self.withdrawals or self.deposits or self.has_funded or self.has_migrated
+        return bool(self.opened or self.closed or by_wallet or self.withheld_msat)
 
     def settled(self, payer: str, payee: str, amount_msat: int, fee_msat: int, payment_hash: str) -> None:
         self._known[payer].add(payment_hash)
@@ -106,7 +113,7 @@ class Ledger:
         self._unknown.add(payer)
 
     def pushed(self, opener: str, msat: int) -> None:
-        """What the opener of a channel gave the node under test with it."""
+        """What a peer gave the node under test with a channel, or on-chain."""
         self.moved_msat[opener] -= msat
         self.moved_msat[HUB] += msat
 
@@ -146,14 +153,23 @@ class Ledger:
     async def learn_withdrawals(self) -> None:
         """The receiving wallet tells what arrived: a call that failed may have been executed."""
         for address, peer in self.withdrawals.items():
-            for entry in await self.nodes[peer].call("transactions"):
-                if address in entry["addresses"] and entry["confirmations"] > 0:
-                    self.moved_msat[HUB] -= 1_000 * entry["sat"]
-                    self.moved_msat[peer] += 1_000 * entry["sat"]
+            shown = await self.nodes[peer].call("transactions")
+            paid = [each for each in shown if address in each["addresses"] and each["confirmations"] > 0]
+            self.pushed(peer, -1_000 * sum(each["sat"] for each in paid))
+            violations = self.violations.setdefault(PAID_ONCE, [])
+            if len(paid) > 1:
+                violations.append(f"{HUB}: {len(paid)} versions of one withdrawal have confirmed")
+            elif paid and address in self.replaced_withdrawals:
+                violations.append(
+                    f"{HUB}: reported a withdrawal as replaced, and then its version {paid[0]['txid'][:8]} "
+                    "confirmed: whoever pays again pays twice"
+                )
 
     async def learn_unclaimed(self, taken: Collection[Taken] = ()) -> None:
         """Whose channel ended by force may take a payment for failed that arrived: its payee knows, or the chain does."""
         for payment_hash, (payer, payee) in self._failed.items() if self.forced else ():
+            if payee == HUB and payment_hash in self.judged:
+                continue
             # the hub decides by what it learns downstream, and has no excuse but what the chain shows
             if payer == HUB:
                 amount_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=True)

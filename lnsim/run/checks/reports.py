@@ -92,7 +92,10 @@ def _disagreements(
             continue
         if not ledger.forced:
             yield f"{told}, and {payee} its invoice as settled"
-        elif _timed_out_msat(ledger, payment_hash, payee, taken) > dust_msat:
+        elif (
+            payment_hash not in ledger.judged
+            and _timed_out_msat(ledger, payment_hash, payee, taken) > dust_msat
+        ):
             yield f"{told}; {payee} reports it as settled, and lost its HTLC to a timeout on-chain"
 
 

@@ -3,7 +3,8 @@
 import asyncio
 from typing import assert_never
 
-from lnsim.run.context import Context, Repeated
+from lnsim.chain.fee_market import Estimator, schedule
+from lnsim.run.context import Context, Entry, Repeated
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.stage import chain_of
 
@@ -18,6 +19,21 @@ async def mine_every(context: Context, interval_s: float) -> None:
         await asyncio.sleep(interval_s)
         if not context.block_stalls:
             await chain_of(context.stage).mine(1)
+
+
+class Market(Entry[wl.FeeMarket]):
+    """Runs one `fee_market` entry; the chain follows it from then on."""
+
+    chance = "estimates"
+
+    async def run(self) -> None:
+        spec = self._spec
+        await self._context.clock.until(spec.start_s)
+        self._mark(f"fee market, up to {max(feerate for _, feerate in spec.trace):,} sat/kw")
+        estimator = Estimator(spec.estimate_lag_blocks, spec.estimate_error, spec.long_estimate_share)
+        await chain_of(self._stage).follow_fees(
+            schedule(spec.trace, spec.mempool_share, estimator, self._draw)
+        )
 
 
 class ChainEvent(Repeated[OnChain]):

@@ -29,6 +29,7 @@ LATE_ALARM = "a commitment that stays unconfirmed raises an alarm"
 ALARM_BLOCKS = 15  # before the expiry of its HTLCs
 RACE_S = 1.0  # for the hub to broadcast its commitment and a CPFP child, before a block takes the peer's
 INVOICE_EXPIRY_S = 3_600
+DUST_MSAT = 100_000
 REASON = "lnsim closes it on purpose"
 FIGURES = ("forced", "cheated", "withheld", "contested", "given_way", "nothing_to_steal", "stuck_htlcs")
 OVER = (ErrorCode.CHANNEL_NOT_FOUND, ErrorCode.CHANNEL_CLOSED)  # somebody else has closed it
@@ -79,17 +80,22 @@ class ByForce(Repeated[wl.ByForce]):
     # closes
 
     async def _force(self, spec: wl.ForceClose) -> None:
-        peer = await self._with_channel(may_be_offline=spec.by == "peer")
-        if peer is None:
-            return
-        node, channel_id = peer
-        by_hub = spec.by == "hub" or (spec.by == "any" and self._draw.random() < 1 / 2)
-        await self._close(node, channel_id, by_hub=by_hub)
+        closed: list[str] = []
+        while len(closed) < spec.channels:
+            peer = await self._with_channel(may_be_offline=spec.by == "peer", but=closed)
+            if peer is None:
+                return
+            node, channel_id = peer
+            by_hub = spec.by == "hub" or (spec.by == "any" and self._draw.random() < 1 / 2)
+            await self._close(node, channel_id, by_hub=by_hub)
+            closed.append(channel_id)
 
-    async def _with_channel(self, *, may_be_offline: bool = False) -> tuple[PeerNode, str] | None:
+    async def _with_channel(
+        self, *, may_be_offline: bool = False, but: Collection[str] = ()
+    ) -> tuple[PeerNode, str] | None:
         """Any peer of the group that has a usable channel, or an open one while the hub is away, and one of these."""
         for node in self._draw.sample(self._peers, len(self._peers)):
-            channels = await node.call("channels")
+            channels = [c for c in await node.call("channels") if c["channel_id"] not in but]
             if found := [c for c in channels if c["usable"] or (may_be_offline and c["phase"] == PHASE_OPEN)]:
                 return node, self._draw.choice(found)["channel_id"]
         return None
@@ -221,6 +227,7 @@ class ByForce(Repeated[wl.ByForce]):
         orders = [
             (self._draw.randbytes(32), self._draw.randint(*spec.amount_msat)) for _ in range(spec.htlcs)
         ]
+        orders += [(self._draw.randbytes(32), DUST_MSAT) for _ in range(spec.dust_htlcs)]
         are_held = await asyncio.gather(
             *(self._hold(payer, payee, preimage, hop | {"amount_msat": msat}) for preimage, msat in orders)
         )

@@ -1,38 +1,75 @@
 """On-chain withdrawals as a workload: they may take everything but the anchor reserve."""
 
+import asyncio
+from contextlib import suppress
+from typing import Any
+
 from lnsim.process.api_client import CallFailed
 from lnsim.run.context import Repeated
-from lnsim.scenario.workloads import HUB, Withdraw
+from lnsim.run.host import Hosted
+from lnsim.scenario.check import needs
+from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.workloads import HUB, FeeMarket, Withdraw
 
 RESERVE_KEPT = "withdrawals keep the anchor reserve"
+POLL_S = 1.0
 
 
 class Withdrawing(Repeated[Withdraw]):
     """Runs one `withdraw` entry."""
 
     chance = "who is paid"
-    counters = ("withdrawals.sent", "withdrawals.refused")
+    counters = tuple(f"withdrawals.{figure}" for figure in COUNTS["withdrawals"])
 
     async def _act(self) -> None:
-        spec, ledger, hub = self._spec, self._ledger, self._context.node(HUB)
-        violations = ledger.violations.setdefault(RESERVE_KEPT, [])
+        spec, hub = self._spec, self._context.node(HUB)
         peer = self._draw.choice(self._context.whole(spec.group))
         try:
-            address = (await peer.call("newaddress"))["address"]
+            address = (await (hub if spec.to_self else peer).call("newaddress"))["address"]
             before = await hub.call("wallet")
-            ledger.withdrawals[address] = peer.name
-            amount_sat = None if spec.subtract_fee else before["free_sat"]
-            await hub.call(
-                "withdraw", address=address, amount_sat=amount_sat, feerate_per_kw=spec.feerate_per_kw
-            )
-            after = await hub.call("wallet")
+            self._ledger.withdrawals[address] = HUB if spec.to_self else peer.name
+            amount_sat = spec.amount_sat or (None if spec.subtract_fee else before["free_sat"])
+            order = {"address": address, "amount_sat": amount_sat, "feerate_per_kw": spec.feerate_per_kw}
+            txid = await self._spend("withdraw", before, order)
         except CallFailed:
             self._recorder.count("withdrawals.refused")
             return
         self._recorder.count("withdrawals.sent")
-        left_sat = after["confirmed_sat"] + after["unconfirmed_sat"]
-        reserve_sat = min(before["kept_for_closes_sat"], after["kept_for_closes_sat"])
-        if left_sat < reserve_sat and not ledger.forced:  # force closes are what the reserve is spent on
-            violations.append(
-                f"{HUB}: a withdrawal left {left_sat:,} sat of an anchor reserve of {reserve_sat:,} sat"
-            )
+        if spec.rbf_feerate_per_kw is not None:
+            await asyncio.sleep(spec.rbf_after_s)
+            order = {"txid": txid, "feerate_per_kw": spec.rbf_feerate_per_kw, "less_fee": spec.rbf_less_fee}
+            with suppress(CallFailed):
+                txid = await self._spend("rbf", await hub.call("wallet"), order)
+                self._recorder.count("withdrawals.bumped")
+        if needs(self._stage.scenario, FeeMarket):
+            self._context.background.begin(self._watch(txid, address), "withdrawal")
+
+    async def _spend(self, command: str, before: dict[str, Any], order: dict[str, Any]) -> str:
+        """Returns the txid. Raises CallFailed."""
+        hub, violations = self._context.node(HUB), self._ledger.violations.setdefault(RESERVE_KEPT, [])
+        txid: str = (await hub.call(command, **order))["txid"]
+        with suppress(CallFailed):
+            after = await hub.call("wallet")
+            had_sat, left_sat = (each["confirmed_sat"] + each["unconfirmed_sat"] for each in (before, after))
+            reserve_sat = min(before["kept_for_closes_sat"], after["kept_for_closes_sat"])
+            # force closes are what the reserve is spent on
+            if left_sat < min(reserve_sat, had_sat) and not (await hub.call("closes"))["closes"]:
+                violations.append(
+                    f"{HUB}: `{command}` left {left_sat:,} sat of an anchor reserve of {reserve_sat:,} sat"
+                )
+        return txid
+
+    async def _watch(self, txid: str, address: str) -> None:
+        """As an operator does, who pays again once a confirmed fee bump has replaced the last version."""
+        stage, context = self._stage, self._context
+        while isinstance(stage, Hosted) and context.clock.now_s() < stage.scenario.duration_s:
+            await asyncio.sleep(POLL_S)
+            if stage.host.double_spender(txid) is None:
+                continue
+            with suppress(CallFailed):
+                shown = await context.node(HUB).call("transactions")
+                if any(address in each["addresses"] and each["confirmations"] > 0 for each in shown):
+                    return
+                if any(each["txid"] == txid and each["replaced"] for each in shown):
+                    self._ledger.replaced_withdrawals.add(address)
+                    return

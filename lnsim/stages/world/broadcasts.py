@@ -80,7 +80,7 @@ class Broadcasts:
                     self.forfeited_msat[channel.channel_id] = theirs.channel.remote_msat
 
     def _overpaid(self, hub: Backend, tx: ChainTransaction) -> Iterator[str]:
-        closed = _by_parent(hub)
+        closed = by_parent(hub)
         claimed = [each for each in tx.inputs if each.txid in closed and self._is_channels(each.outpoint)]
         entry = self._chain.mempool.entries.get(tx.txid)
         if not claimed or entry is None or (len(tx.inputs), len(claimed[0].witness)) == (1, HTLC_TX_ITEMS):
@@ -99,13 +99,17 @@ class Broadcasts:
                 weight += parent[0].weight
                 outpoints.add(parent[0].inputs[0].outpoint)
         name, feerate = tx.txid[::-1].hex()[:8], fee_sat * 1_000 // weight
+        mempool = self._chain.mempool
+        package = [entry, *(mempool.entries[txid] for txid in mempool.ancestors(tx))]
+        # a miner takes the parent of a fee input too
+        feerate = min(feerate, sum(e.fee_sat for e in package) * 1_000 // sum(e.tx.weight for e in package))
         if fee_sat > stake_sat:
             yield f"{HUB}: transaction {name} pays {fee_sat:,} sat of fees for {stake_sat:,} sat at stake"
-        deadlines = [height for channel in channels for height in _deadlines(hub, channel)]
-        left = min(deadlines) - self._chain.height if deadlines else URGENT_BLOCKS
+        heights = [height for channel in channels for height in deadlines(hub, channel)]
+        left = min(heights) - self._chain.height if heights else URGENT_BLOCKS
         most = int(SLACK * self._highest_per_kw * GROWTH ** min(max(0, URGENT_BLOCKS - left), URGENT_BLOCKS))
         if feerate > most + ROUNDING_PER_KW and not outpoints & self._contested:
-            deadline = f"a deadline in {left} blocks" if deadlines else "no deadline"
+            deadline = f"a deadline in {left} blocks" if heights else "no deadline"
             yield (
                 f"{HUB}: transaction {name} pays {feerate:,} sat/kw with {deadline}, no competing spend, and "
                 f"estimates of at most {self._highest_per_kw:,} sat/kw"
@@ -117,7 +121,7 @@ class Broadcasts:
         return coin is not None and coin.script[:2] == b"\0\x20"
 
 
-def _by_parent(hub: Backend) -> dict[bytes, Channel]:
+def by_parent(hub: Backend) -> dict[bytes, Channel]:
     """Closed channels, by the txids of their commitments and HTLC transactions."""
     found = {}
     for record in hub.channels.closing.values():
@@ -129,7 +133,7 @@ def _by_parent(hub: Backend) -> dict[bytes, Channel]:
     return found
 
 
-def _deadlines(hub: Backend, channel: Channel) -> Iterator[int]:
+def deadlines(hub: Backend, channel: Channel) -> Iterator[int]:
     """Heights at which the hub loses money by waiting. Timing out a payment of its own has none."""
     if channel.spent is not None and channel.spent.kind == "revoked":
         yield 0  # the cheater's HTLC transactions may come at any time

@@ -11,10 +11,13 @@ from functools import partial
 from urllib.parse import unquote
 
 import msgspec
+from msgspec.structs import replace
 
+from lnsim.chain.chain import Chain
 from lnsim.chain.embedded import EmbeddedNode, LocalHints
+from lnsim.chain.larger_mempool import LargerMempool
 from lnsim.chain.model import COIN
-from lnsim.chain.rpc import answer
+from lnsim.chain.rpc import Session, answer
 from lnsim.chain.rpc.errors import MISC, WALLET_NOT_FOUND
 from lnsim.chain.rpc.protocol import call
 from lnsim.chain.wallet import Wallet
@@ -40,7 +43,11 @@ PASSPHRASE = "lnsim"  # noqa: S105 - of a simulated wallet
 class FaultyBitcoind:
     """Mutable. Faults may overlap: each lasts until the last of its kind ends."""
 
-    def __init__(self, node: EmbeddedNode, wallet: str, chance: random.Random) -> None:
+    def __init__(
+        self, node: EmbeddedNode, wallet: str, chance: random.Random, chain: Chain | None = None
+    ) -> None:
+        """`chain`: where it has a mempool of its own."""
+        self.chain = chain or node.chain
         self.failures = 0  # calls that a fault has failed
         self._node = node
         self._wallet = wallet
@@ -97,7 +104,7 @@ class FaultyBitcoind:
     def answer(self, body: bytes, wallet: str | None) -> tuple[int, bytes]:
         """As `lnsim.chain.rpc.answer`. Raises ConnectionError."""
         if not self.is_faulty:
-            return answer(body, self._node.session(wallet, disablewallet=self._wallet == NO_WALLET))
+            return answer(body, self._session(wallet, disablewallet=self._wallet == NO_WALLET))
         if self.is_down:
             self.failures += 1
             raise ConnectionRefusedError("connection refused")
@@ -109,7 +116,7 @@ class FaultyBitcoind:
             wallet = NO_WALLET
         shares = [share for share, only in self._errors if not only or methods.intersection(only)]
         if self._chance.random() >= max(shares, default=0.0):
-            return answer(body, self._node.session(wallet))
+            return answer(body, self._session(wallet))
         self.failures += 1
         match self._chance.choice(("error", "error", "busy", "unanswered")):
             case "error":
@@ -117,8 +124,11 @@ class FaultyBitcoind:
             case "busy":
                 return WORK_QUEUE_FULL, b"Work queue depth exceeded"
             case _:
-                answer(body, self._node.session(wallet))
+                answer(body, self._session(wallet))
                 raise ConnectionResetError("connection reset")
+
+    def _session(self, wallet: str | None, *, disablewallet: bool = False) -> Session:
+        return replace(self._node.session(wallet, disablewallet=disablewallet), chain=self.chain)
 
     def _unload(self) -> None:
         if self._wallet in self._node.wallets.loaded:
@@ -152,13 +162,18 @@ PUBLISHED = re.compile(rb'"(?:sendrawtransaction|submitpackage)", ?"params": ?\[
 class WorldChain:
     """Coins for wallets, and clients for processes."""
 
-    def __init__(self, world: World, blocks: int, bitcoinds: int = 1) -> None:
-        """`blocks` beyond the first hundred are coins of 50 BTC that can be given away."""
+    def __init__(self, world: World, blocks: int, bitcoinds: int = 1, *, evicts: bool = False) -> None:
+        """`blocks` beyond the first hundred are coins of 50 BTC that can be given away.
+
+        Where the network's mempool `evicts`, the hub's fallbacks have a larger one.
+        """
         self.node = EmbeddedNode(world.now, datadir=world.directory, blocks=blocks)
         self.on_publish: Callable[[str, bytes], None] = lambda *_: None  # whose wallet, and the transaction
         self.bitcoind = FaultyBitcoind(self.node, HUB, world.random("bitcoind faults"))  # of the hub
+        larger = LargerMempool(self.node.chain) if evicts and bitcoinds > 1 else None
         fallbacks = (
-            FaultyBitcoind(self.node, NO_WALLET, world.random(f"fallback {n}")) for n in range(1, bitcoinds)
+            FaultyBitcoind(self.node, NO_WALLET, world.random(f"fallback {n}"), larger)
+            for n in range(1, bitcoinds)
         )
         self.bitcoinds = [self.bitcoind, *fallbacks]
         self.sender: str | None = None  # whose call is being answered
@@ -204,7 +219,7 @@ class WorldChain:
             partial(self.on_publish, wallet),
             bitcoind,
         )
-        hints = self.node.hints()
+        hints = self.node.hints() if bitcoind is None else LocalHints(bitcoind.chain)
         runtime.process.detach.append(hints.close)
         client = Bitcoind(BitcoindRpc(line, lambda: ("", ""), wallet=wallet))
         return client, hints if bitcoind is None else _Notices(hints, bitcoind)

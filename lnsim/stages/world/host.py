@@ -9,9 +9,13 @@ from typing import Any
 from lnsim.chain.builtin_funds import BuiltinFunds
 from lnsim.chain.chain_control import FIRST_TIP, nobody
 from lnsim.chain.rpc.protocol import call
+from lnsim.process.api_client import CallFailed
+from lnsim.run.checks.oracle import Verdict, judge
 from lnsim.scenario.workloads import HUB
 from lnsim.stages.world.broadcasts import Broadcasts
 from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.checks.chain_record import ChainRecord
+from lnsim.stages.world.checks.fee_caps import FeeCaps
 from lnsim.stages.world.checks.sizes import place
 from lnsim.stages.world.cluster import WorldCluster
 from lnsim.stages.world.runtime import WorldRuntime
@@ -19,6 +23,7 @@ from node.backend.backend import Backend
 from node.backend.recovery.static_backups import FILE as STATIC_BACKUP
 from node.backend.store.identity import SEED_FILE
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
+from node.bitcoin.block import parse_transaction
 from node.channel.commitments import published
 from node.crypto.failures import unwrap_failure
 from node.errors import MalformedMessage, Refused
@@ -32,13 +37,22 @@ class WorldHost:
     """Implements `lnsim.run.host.Host`. Mutable."""
 
     def __init__(
-        self, hub: WorldCluster, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]
+        self,
+        hub: WorldCluster,
+        chain: WorldChain,
+        backends: Callable[[], Mapping[str, Backend]],
+        track_builtin: Callable[[], BuiltinFunds],
+        *,
+        has_market: bool,
     ) -> None:
         self.reports: list[Mapping[str, Any]] = []
         self.has_lost_data = False
         self.bypassed: set[str] = set()  # peers whose commitment was mined without their knowing
         self.broadcasts = Broadcasts(chain, backends)
         self.builtin: BuiltinFunds | None = None  # where the hub has the built-in wallet
+        self._chain_record = ChainRecord(chain, backends, of_htlcs=has_market)
+        self._caps = FeeCaps(chain, backends) if has_market else None
+        self._track_builtin = track_builtin
         self._hub = hub
         self._node = chain.node
         self._bitcoind, self._bitcoinds = chain.bitcoind, chain.bitcoinds
@@ -80,12 +94,45 @@ class WorldHost:
         with suppress(Refused):  # the funding output is spent
             call(self._node.session(), "generateblock", [nobody(FIRST_TIP), [tx.hex()]])
 
+    # the chain
+
+    def rpc(self, wallet: str | None, method: str, *params: Any) -> Any:
+        try:
+            return call(self._node.session(wallet), method, list(params))
+        except Refused as error:
+            raise CallFailed(f"{method}: {error}") from error
+
+    def published(self, raw: bytes) -> None:
+        """The hub hands bitcoind a transaction."""
+        tx = parse_transaction(raw)
+        self._chain_record.sent(tx)
+        if self.has_lost_data:
+            self.broadcasts.offered(tx.txid)
+
+    def is_confirmed(self, txid: str) -> bool:
+        return bytes.fromhex(txid)[::-1] in self._node.chain.ledger.index
+
+    def was_sent(self, txid: str) -> bool:
+        return self._chain_record.was_sent(bytes.fromhex(txid)[::-1])
+
+    def double_spender(self, txid: str) -> str | None:
+        found = self._chain_record.double_spender(bytes.fromhex(txid)[::-1])
+        return None if found is None else found[::-1].hex()
+
+    def has_builtin_wallet(self) -> None:
+        self.builtin = self.builtin or self._track_builtin()
+
+    def judge_claims(self) -> Verdict:
+        return judge(self._chain_record.history(self._owns))
+
+    def _owns(self, script: bytes) -> bool:
+        return self._wallet.owns(script) or (self.builtin is not None and script in self.builtin.scripts)
+
     def _utxos(self) -> dict[tuple[bytes, int], int]:
         chain = self._node.chain
         unconfirmed = ((e.tx.txid, index) for e in chain.mempool for index in range(len(e.tx.outputs)))
         coins = ((outpoint, chain.coin(outpoint)) for outpoint in (*chain.ledger.coins, *unconfirmed))
-        owns = self._wallet.owns if self.builtin is None else self.builtin.scripts.__contains__
-        return {outpoint: coin.sat for outpoint, coin in coins if coin and owns(coin.script)}
+        return {outpoint: coin.sat for outpoint, coin in coins if coin and self._owns(coin.script)}
 
     # the disk
 
@@ -138,6 +185,8 @@ class WorldHost:
             ("no wallet UTXO stays locked or lost", list(self._unspendable())),
             ("on-chain fees are justified by stake, estimates and deadlines", self.broadcasts.overpaid),
         ]
+        if self._caps is not None:
+            found.append(("no claim pays more than its documented cap", self._caps.exceeded))
         if self.has_lost_data:
             found.append(
                 ("no revoked commitment once the database is known to be stale", self.broadcasts.revoked)

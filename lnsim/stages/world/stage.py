@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from lnsim.chain import chain_control
+from lnsim.chain.builtin_funds import BuiltinFunds
 from lnsim.metrics.recorder import Recorder
 from lnsim.peers.gauges import Gauges, answered
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
@@ -22,7 +23,7 @@ from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, peer_settings, wallet_kind, wallet_settings, wallets
 from lnsim.scenario.policies import ends
 from lnsim.scenario.stage import Chain, LinkState, Stage, fill_blocks
-from lnsim.scenario.workloads import STANDBY, InvalidHtlcs
+from lnsim.scenario.workloads import STANDBY, FeeMarket, InvalidHtlcs
 from lnsim.stages.cluster.standby import note_takeover
 from lnsim.stages.world.chain import MINER, WorldChain
 from lnsim.stages.world.checks.audit import Audit
@@ -43,7 +44,6 @@ from lnsim.stages.world.world import World
 from node.backend.backend import Backend
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.store import Store
-from node.bitcoin.transaction import txid
 from node.frontend.frontend import Frontend
 from node.gossip.graph import Delta
 from node.runtime.config.model import (
@@ -82,7 +82,8 @@ class WorldStage(Stage):
         self._specs = hosted(scenario)
         purses = wallets(scenario.topology)
         blocks = MINED + sum(coins * sat for coins, sat in purses.values()) // COINBASE_SAT
-        self._chain = WorldChain(self.world, blocks, scenario.topology.cluster.bitcoinds)
+        has_market = needs(scenario, FeeMarket)
+        self._chain = WorldChain(self.world, blocks, scenario.topology.cluster.bitcoinds, evicts=has_market)
         self._purse = purses[HUB] if wallet_kind(scenario) == "builtin" else None
         self._chain.endow(purses | {HUB: (0, 0)} if self._purse else purses)
         self.chain = self._control = chain_control.embedded(self._chain.node)
@@ -98,7 +99,9 @@ class WorldStage(Stage):
         self._peers = Peers(self.world, self._chain, self._plant)
         self.overheard = Overheard(self.world.complain, self._honest, self._has_lost_data)
         self.audit = Audit(self._backends, self.world.reader, self.world.complain, self._has_lost_data)
-        self.host = WorldHost(self._hub, self._chain, self._backends)
+        self.host = WorldHost(
+            self._hub, self._chain, self._backends, self._track_builtin, has_market=has_market
+        )
         self.overheard.bypassed = self.host.bypassed
         self._chain.on_publish = self._published
         self._auditing: asyncio.Task[None] | None = None
@@ -185,13 +188,18 @@ class WorldStage(Stage):
         own = {name: backend for name, each in self._clusters.items() if (backend := each.api.backend)}
         return own | self._peers.backends()
 
+    def _track_builtin(self) -> BuiltinFunds:
+        """After a migration."""
+        self._control.migrated.add(HUB)
+        return self._control.track_builtin(HUB, self._hub.api.call, self.world.complain)
+
     def _has_lost_data(self) -> bool:
         return self.host.has_lost_data
 
     def _published(self, name: str, tx: bytes) -> None:
         self.audit.published(name, tx)
-        if name == HUB and self.host.has_lost_data:
-            self.host.broadcasts.offered(txid(tx))
+        if name == HUB:
+            self.host.published(tx)
 
     def _honest(self) -> set[str]:
         return {self.hub_id, *(node.node_id for group in self.groups.values() for node in group.nodes)}

@@ -181,6 +181,9 @@ BEHIND = (
     wl.InvalidHtlcs,
     wl.PeerOffline,
     wl.Withdraw,
+    wl.Deposit,
+    wl.Open,
+    wl.MigrateWallet,
     wl.RpcErrors,
     wl.BitcoindRestart,
     wl.WalletFault,
@@ -189,6 +192,7 @@ BEHIND = (
     wl.Mine,
     wl.Reorg,
     wl.FeeSpike,
+    wl.FeeMarket,
     wl.BlockStall,
 )
 

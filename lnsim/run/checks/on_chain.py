@@ -1,0 +1,69 @@
+"""The end of a world's on-chain workloads: which fundings died, what was deposited, and what the oracle says."""
+
+from lnsim.metrics.recorder import Recorder
+from lnsim.process.api_client import CallFailed
+from lnsim.process.waiting import wait_until
+from lnsim.run.checks.ledger import Ledger
+from lnsim.run.host import Host
+from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.stage import Chain
+from lnsim.scenario.workloads import HUB
+
+AFFORDABLE = "no HTLC is lost that the wallet could have paid for"
+OWN_FUNDINGS = "the hub never double-spends a funding of its own"
+MIGRATION_TIMEOUT_S = 60.0
+ANSWER_TIMEOUT_S = 60.0  # for a backend to be back
+POLL_S = 0.5
+
+
+async def learn_dead_fundings(ledger: Ledger, host: Host, recorder: Recorder) -> None:
+    """Channels that can never open, because a block has spent an input of their funding. Raises CallFailed."""
+    violations = ledger.violations.setdefault(OWN_FUNDINGS, [])
+    fundings: dict[str, str] = {}
+
+    async def have_answered() -> bool:
+        try:
+            for node in ledger.nodes.values():
+                fundings.update({c["channel_id"]: c["funding_txid"] for c in await node.call("channels")})
+        except CallFailed:
+            return False
+        return True
+
+    await wait_until(have_answered, ANSWER_TIMEOUT_S, "all nodes list their channels", POLL_S)
+    for channel_id, txid in fundings.items():
+        if channel_id not in ledger.unfunded and txid and (spender := host.double_spender(txid)):
+            ledger.unfunded.add(channel_id)
+            recorder.count("fundings.double_spent")
+            if host.was_sent(spender):
+                violations.append(f"{HUB}: its transaction {spender[:8]} replaced its funding {txid[:8]}")
+
+
+async def finish_migration(ledger: Ledger, host: Host, chain: Chain) -> None:
+    """Blocks until the coins have moved. Raises CallFailed."""
+
+    async def is_over() -> bool:
+        await chain.mine(1)
+        try:
+            status = await ledger.nodes[HUB].call("walletstatus")
+        except CallFailed:
+            return False
+        if status["kind"] == "builtin":
+            host.has_builtin_wallet()
+        return status["migration"] is None or status["migration"]["state"] == "watching"
+
+    await wait_until(is_over, MIGRATION_TIMEOUT_S, "the wallet migration is over", POLL_S)
+
+
+def learn_deposits(ledger: Ledger, host: Host) -> None:
+    for txid, (payer, sat) in ledger.deposits.items():
+        if host.is_confirmed(txid):
+            ledger.pushed(payer, 1_000 * sat)
+
+
+def ask_oracle(ledger: Ledger, host: Host, recorder: Recorder) -> None:
+    """In a fee market an HTLC may cost more than the wallet has, so the oracle alone judges those that were late."""
+    verdict = host.judge_claims()
+    ledger.violations[AFFORDABLE] = [f"{HUB}: {each}" for each in verdict.complaints]
+    ledger.judged = {htlc.payment_hash.hex() for htlc in verdict.late}
+    for figure in COUNTS["claims"]:
+        recorder.count(f"claims.{figure}", getattr(verdict, figure))

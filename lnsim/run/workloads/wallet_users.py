@@ -1,0 +1,134 @@
+"""Deposits, channel opens and a wallet migration as workloads. A peer's wallet stands for the world outside."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from lnsim.chain.chain_control import FIRST_TIP, nobody
+from lnsim.chain.model import COIN, in_coins
+from lnsim.process.api_client import CallFailed
+from lnsim.run.context import Entry, Repeated
+from lnsim.run.host import Host, host_of
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.stage import PeerNode
+from lnsim.scenario.workloads import HUB
+from node.bitcoin.transaction import txid as txid_of
+
+REPLACEMENT_FACTOR = 5  # times the feerate of what it replaces
+
+
+class Depositing(Repeated[wl.Deposit]):
+    """Runs one `deposit` entry."""
+
+    chance = "who pays"
+    counters = tuple(f"deposits.{figure}" for figure in COUNTS["deposits"])
+
+    async def _act(self) -> None:
+        try:
+            await self._deposit(self._draw.choice(self._context.whole(self._spec.group)).name)
+        except CallFailed as error:
+            self._recorder.fail(f"deposit: {error}")
+
+    async def _deposit(self, payer: str) -> None:
+        spec, host, hub = self._spec, host_of(self._stage), self._context.node(HUB)
+        for _ in range(spec.unused_addresses + 1):
+            address = (await hub.call("newaddress"))["address"]
+        sat_per_vbyte = _lowest_sat_per_vbyte(host)
+        txid, raw = _signed(host, payer, [], address, spec.amount_sat, sat_per_vbyte)
+        self._ledger.deposits[txid] = payer, spec.amount_sat
+        if spec.replaced_after_s is not None:
+            host.rpc(None, "sendrawtransaction", raw)
+            await asyncio.sleep(spec.replaced_after_s)
+            if host.is_confirmed(txid):
+                self._recorder.count("deposits.confirmed")
+                return
+            inputs = host.rpc(None, "decoderawtransaction", raw)["vin"]
+            txid, raw = _signed(
+                host, payer, inputs, address, spec.amount_sat, REPLACEMENT_FACTOR * sat_per_vbyte
+            )
+            self._ledger.deposits[txid] = payer, spec.amount_sat
+            self._recorder.count("deposits.replaced")
+        host.rpc(None, "generateblock", nobody(FIRST_TIP), [raw])
+        self._recorder.count("deposits.confirmed")
+
+
+class Opening(Repeated[wl.Open]):
+    """Runs one `open` entry."""
+
+    chance = "with whom"
+    counters = tuple(f"fundings.{figure}" for figure in COUNTS["fundings"])
+
+    async def _act(self) -> None:
+        spec, peer = self._spec, self._draw.choice(self._context.whole(self._spec.group))
+        self._ledger.has_funded = True
+        try:
+            await (self._by_psbt(peer) if spec.funds == "psbt" else self._by_wallet(peer))
+        except CallFailed:
+            self._recorder.count("fundings.refused")
+
+    async def _by_wallet(self, peer: PeerNode) -> None:
+        spec, hub = self._spec, self._context.node(HUB)
+        coins = await hub.call("coins") if spec.funds == "every_utxo" else []
+        await hub.call(
+            "open",
+            node_id=peer.node_id,
+            funding_sat=spec.capacity_sat,
+            announce=False,
+            feerate_per_kw=spec.feerate_per_kw,
+            coins=[f"{coin['txid']}:{coin['output']}" for coin in coins] or None,
+        )
+        self._recorder.count("fundings.sent")
+
+    async def _by_psbt(self, peer: PeerNode) -> None:
+        spec, hub, host = self._spec, self._context.node(HUB), host_of(self._stage)
+        assert spec.capacity_sat is not None, "the file's check lets no other through"
+        wanted = [{"node_id": peer.node_id, "funding_sat": spec.capacity_sat, "announce": False}]
+        utxo = max(host.rpc(peer.name, "listunspent"), key=lambda each: each["amount"])
+        first = max(_lowest_sat_per_vbyte(host), (spec.feerate_per_kw or 0) // 250)
+        opens: list[tuple[str, str]] = []
+        try:
+            for sat_per_vbyte in (first, REPLACEMENT_FACTOR * first):
+                opened = await hub.call("openpsbt", channels=wanted)
+                address = opened["outputs"][0]["address"]
+                txid, raw = _signed(host, peer.name, [utxo], address, spec.capacity_sat, sat_per_vbyte)
+                self._ledger.deposits[txid] = peer.name, spec.capacity_sat
+                opens.append((opened["open_id"], raw))
+            while opens:
+                await hub.call("fundpsbt", open_id=opens[0][0], psbt=opens[0][1])
+                del opens[0]
+                self._recorder.count("fundings.sent")
+        finally:
+            for open_id, _ in opens:
+                with suppress(CallFailed):  # it has ended by itself
+                    await hub.call("cancelpsbt", open_id=open_id)
+
+
+class Migrating(Entry[wl.MigrateWallet]):
+    """Runs one `migrate_wallet` entry."""
+
+    async def run(self) -> None:
+        await self._context.clock.until(self._spec.start_s)
+        self._mark("wallet migration")
+        self._ledger.has_migrated = True
+        try:
+            await self._context.node(HUB).call("migratewallet", feerate_per_kw=self._spec.feerate_per_kw)
+        except CallFailed as error:
+            self._recorder.fail(f"migrate_wallet: {error}")
+
+
+def _lowest_sat_per_vbyte(host: Host) -> int:
+    """That the mempool takes."""
+    return int(host.rpc(None, "getmempoolinfo")["mempoolminfee"] * COIN // 1_000) + 1
+
+
+def _signed(
+    host: Host, wallet: str, utxos: Sequence[dict[str, Any]], address: str, sat: int, sat_per_vbyte: int
+) -> tuple[str, str]:
+    """The txid and the hex of a payment from these UTXOs, or from any confirmed ones. Raises CallFailed."""
+    inputs = [{"txid": each["txid"], "vout": each["vout"]} for each in utxos]
+    bare = host.rpc(None, "createrawtransaction", inputs, {address: in_coins(sat)})
+    funded = host.rpc(wallet, "fundrawtransaction", bare, {"fee_rate": sat_per_vbyte, "minconf": 1})
+    raw: str = host.rpc(wallet, "signrawtransactionwithwallet", funded["hex"])["hex"]
+    return txid_of(bytes.fromhex(raw))[::-1].hex(), raw

@@ -1,0 +1,131 @@
+"""The fee caps of docs/operate/force-closes.md, held against each claim of the hub that enters the mempool.
+
+The figures are written out here, and not imported: a change of the node's has to be made on purpose, in both places.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+
+from msgspec import Struct
+
+from lnsim.chain.left_on_chain import HTLC_HASH
+from lnsim.chain.mempool import Entry
+from lnsim.chain.model import Event, Outpoint, TransactionAdded, TransactionRemoved
+from lnsim.scenario.workloads import HUB
+from lnsim.stages.world.broadcasts import ANCHOR_SAT, FALLBACK_PER_KW, HTLC_TX_ITEMS, by_parent, deadlines
+from lnsim.stages.world.chain import WorldChain
+from lnsim.stages.world.checks.chain_record import htlcs_with_deadlines
+from node.backend.backend import Backend
+from node.channel.model import Channel
+
+SHARE, LAST_SHARE, LAST_BLOCKS = 0.5, 0.95, 6  # of the value
+IDLE_SHARE, MAX_IDLE_SAT = 0.05, 10_000  # of the balance, for a CPFP without HTLCs
+MAX_SWEEP_PER_KW = 2_500  # without a deadline
+FIRST_BID_FACTOR, STEP_FACTOR = 5, 4
+RELAY_PER_KW = 260  # what RBF adds
+TOLERANCE, DUST_SAT = 1.03, 550  # signatures may be shorter than assumed, and change too small for an output
+ESTIMATE_BLOCKS = 3  # for so long the hub may go by an estimate that has fallen
+MAX_STEPS = 16  # beyond them the value is the only cap
+
+
+class _Claimed(Struct, frozen=True):
+    outpoint: Outpoint
+    sat: int
+    channel: Channel
+    is_htlc: bool
+
+
+class FeeCaps:
+    """Mutable."""
+
+    def __init__(self, chain: WorldChain, backends: Callable[[], Mapping[str, Backend]]) -> None:
+        self.exceeded: list[str] = []
+        self._chain = chain.node.chain
+        self._lines = chain
+        self._backends = backends
+        self._estimates_per_kw: dict[int, int] = {}  # for the next block, by height
+        self._bids: dict[Outpoint, tuple[float, int]] = {}  # the highest package feerate, and its height
+        self._contested: set[Outpoint] = set()
+        self._fees_sat: dict[bytes, int] = {}  # of all that the mempool has had
+        self._replaced_sat = 0  # by the transaction that enters next
+        self._chain.subscribe(self._receive)
+
+    def _receive(self, event: Event) -> None:
+        height = self._chain.height
+        if isinstance(event, TransactionRemoved):
+            self._replaced_sat += self._fees_sat.get(event.tx.txid, 0) if self._lines.sender == HUB else 0
+            return
+        self._estimates_per_kw[height] = max(
+            self._estimates_per_kw.get(height, 0), self._chain.fee_estimate(1) // 4
+        )
+        entry = (
+            self._chain.mempool.entries.get(event.tx.txid) if isinstance(event, TransactionAdded) else None
+        )
+        if entry is not None and entry.tx.txid not in self._fees_sat:
+            self._fees_sat[entry.tx.txid] = entry.fee_sat
+            if self._lines.sender != HUB:
+                self._contested.update(each.outpoint for each in entry.tx.inputs)
+            elif (hub := self._backends().get(HUB)) is not None:
+                name = f"{HUB}: transaction {entry.tx.txid[::-1].hex()[:8]} pays {entry.fee_sat:,} sat"
+                self.exceeded += (f"{name}, {why}" for why in self._excesses(hub, entry))
+        self._replaced_sat = 0
+
+    def _excesses(self, hub: Backend, entry: Entry) -> Iterator[str]:
+        tx, claimed = entry.tx, list(self._claimed(hub, entry))
+        if not claimed or (len(tx.inputs), len(tx.inputs[0].witness)) == (1, HTLC_TX_ITEMS):
+            return  # the fee of an HTLC transaction without anchors was agreed with the peer
+        if entry.fee_sat > (cap_sat := sum(self._cap_sat(hub, each) for each in claimed)) + DUST_SAT:
+            yield f"and the cap for what it claims is {cap_sat:,.0f} sat"
+        ancestors = [self._chain.mempool.entries[txid] for txid in self._chain.mempool.ancestors(tx)]
+        per_kw = min(_feerate_per_kw([entry]), _feerate_per_kw([entry, *ancestors]))
+        most_per_kw = self._most_per_kw(claimed)
+        for each in claimed:
+            if per_kw > self._bids.get(each.outpoint, (0, 0))[0]:
+                self._bids[each.outpoint] = per_kw, self._chain.height
+        least_sat = self._replaced_sat + RELAY_PER_KW * tx.weight / 1_000
+        is_forced = entry.fee_sat <= TOLERANCE * least_sat + DUST_SAT
+        if is_forced or any(each.outpoint in self._contested for each in claimed):
+            return
+        if per_kw - 1_000 * DUST_SAT / tx.weight > TOLERANCE * most_per_kw:
+            yield f"which is {per_kw:,.0f} sat/kw with its ancestors, and the cap is {most_per_kw:,.0f} sat/kw"
+
+    def _claimed(self, hub: Backend, entry: Entry) -> Iterator[_Claimed]:
+        closed = by_parent(hub)
+        for each in entry.tx.inputs:
+            coin = self._chain.gate.coin(each.outpoint)
+            if each.txid in closed and coin is not None and coin.script.startswith(b"\0\x20"):
+                is_htlc = HTLC_HASH.search(each.witness[-1]) is not None
+                yield _Claimed(each.outpoint, coin.sat, closed[each.txid], is_htlc)
+
+    def _cap_sat(self, hub: Backend, claimed: _Claimed) -> float:
+        channel, height = claimed.channel, self._chain.height
+        if claimed.sat != ANCHOR_SAT:
+            is_last = any(each - height <= LAST_BLOCKS for each in deadlines(hub, channel))
+            return claimed.sat * (LAST_SHARE if is_last else SHARE)
+        funding = channel.funded.funding.txid, channel.funded.funding.output_index
+        htlcs_sat = sum(htlc.sat for _, htlc in htlcs_with_deadlines(hub, height) if htlc.funding == funding)
+        balance_sat = (channel.local_msat + channel.local_view.offered_msat) / 1_000
+        return ANCHOR_SAT + max(SHARE * htlcs_sat, min(IDLE_SHARE * balance_sat, MAX_IDLE_SAT))
+
+    def _most_per_kw(self, claimed: Sequence[_Claimed]) -> float:
+        height = self._chain.height
+        if not any(map(_may_have_deadline, claimed)):
+            return MAX_SWEEP_PER_KW
+        recent = (self._estimates_per_kw.get(height - back, 0) for back in range(ESTIMATE_BLOCKS + 1))
+        estimate_per_kw = max(*recent, FALLBACK_PER_KW if self._lines.failures else 0)
+        bids = [self._bids[each.outpoint] for each in claimed if each.outpoint in self._bids]
+        # a commitment is the first bid for its anchor
+        parents = (self._chain.mempool.entries.get(each.outpoint[0]) for each in claimed)
+        bids += ((_feerate_per_kw([parent]), parent.height) for parent in parents if parent is not None)
+        grown = (per_kw * STEP_FACTOR ** min(max(0, height - then), MAX_STEPS) for per_kw, then in bids)
+        # a bid that a failing bitcoind dropped was never seen here, and counts for the hub
+        unseen = STEP_FACTOR**MAX_STEPS if self._lines.failures else 1
+        return float(max([FIRST_BID_FACTOR * estimate_per_kw * unseen, *grown]))
+
+
+def _may_have_deadline(claimed: _Claimed) -> bool:
+    spent = claimed.channel.spent
+    return claimed.is_htlc or claimed.sat == ANCHOR_SAT or (spent is not None and spent.kind == "revoked")
+
+
+def _feerate_per_kw(entries: Sequence[Entry]) -> float:
+    return 1_000 * sum(each.fee_sat for each in entries) / sum(each.tx.weight for each in entries)
