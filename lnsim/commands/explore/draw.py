@@ -69,6 +69,7 @@ RACE_BLOCKS, RACE_EVERY_S = 5, 0.25  # in ten seconds more than an HTLC has, in 
 EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.commands.explore.emergencies`
 MARKET_SHARE = 0.0  # of all seeds: they are drawn by `lnsim.commands.explore.markets` instead
 DEPOSIT_SHARE = 0.0  # of seeds that restore an older database
+MARKET_ALONE_SHARE = 0.5  # of these: no process fails, so that each command comes about
 INVALID_SHARE = 0.35  # of everyday networks whose peers also offer invalid HTLCs
 BITCOIND_WALLET_SHARE = 0.3  # of seeds; those with a wallet fault have bitcoind's wallet too
 BITCOIND_SHARE = 0.3  # of seeds with mixed faults, in which the hub's bitcoind or wallet fails too
@@ -284,12 +285,7 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
         scenario = with_wallet(scenario, wallet)
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
     if is_bounded:
-        drawn = bounded_faults(random.Random(f"bounded {seed}"), scenario.workloads)
-        faults = [
-            fault
-            for fault in (*drawn, *_failover(scenario, seed, end_s, is_bounded=True))
-            if fault.start_s < scenario.duration_s
-        ]
+        faults = [each for each in _bounded(scenario, seed, end_s) if each.start_s < scenario.duration_s]
     else:
         faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))
     chain = scenario.topology.chain
@@ -303,6 +299,13 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
     return msgspec.structs.replace(
         scenario, topology=topology, workloads=(*scenario.workloads, *faults), seed=seed, modes=("world",)
     )
+
+
+def _bounded(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:
+    draw = random.Random(f"bounded {seed}")
+    if not (needs(scenario, wl.FeeMarket) and draw.random() < MARKET_ALONE_SHARE):
+        yield from bounded_faults(draw, scenario.workloads)
+        yield from _failover(scenario, seed, end_s, is_bounded=True)
 
 
 def _faults(scenario: Scenario, seed: int, end_s: float) -> Iterator[wl.Workload]:

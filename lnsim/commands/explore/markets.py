@@ -1,85 +1,106 @@
 """Scenarios drawn around a fee market: HTLCs come due while blocks are full, and others want the wallet too.
 
-Blocks come twice a second. The HTLCs are offered first, the market begins 6 blocks before the hub closes for them, and
-it lasts until they have expired. A wallet may be too poor for them: the oracle says what it had to save.
+Blocks come twice a second. The HTLCs are offered first, fees rise around the block in which the hub closes for them,
+and the market lasts until they have expired. A wallet may be too poor for them: the oracle says what it had to save.
 """
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from msgspec import Struct
 
-from lnsim.commands.explore.emergencies import BLOCK_S, CAPACITY_SAT, GROUP, OFFER_S, SLOTS
+from lnsim.commands.explore.emergencies import BLOCK_S, CAPACITY_SAT, GROUP, SLOTS
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChainSpec, ChannelsSpec, ClusterSpec, PeersSpec, Topology, WalletSpec
 
 OTHERS = "others"  # one peer, whose channels have no HTLCs, and whose wallet makes deposits
-BURST_S, BURST_BLOCKS = 1.6, 11
-MARKET_S, CLOSE_S, DURATION_S = 1.7, 4.5, 22.0
-MARKET_BLOCKS = 38
+# The HTLCs are offered at block 1 of the trace with 50 blocks. A burst leads to block 15, and the hub closes at 21.
+OFFER_S, BURST_S, BURST_BLOCKS, CLOSE_S, DURATION_S = 0.7, 1.6, 12, 4.5, 21.5
+CALM_BLOCK, CLOSE_BLOCK, LAST_BLOCK = 15, 21, 53
+CALM_PER_KW = 1_250  # while the operator acts: a cheaper transaction waits
 MIN_PER_KW = 253
-CALM_PER_KW = (1_250, 1_250, 2_500)  # at the start: a transaction at 1 to 4 sat/vB waits
-PEAKS_PER_KW = (2_500, 4_000, 6_250, 10_000, 10_000, 20_000, 30_000)
 MAX_IDLE = 12  # closes; from 11 on, their children fill a mempool chain
-WALLETS = (
-    *(WalletSpec(utxo_sat=100_000_000), WalletSpec(utxo_sat=5_000_000)),
-    *(WalletSpec(utxos=2, utxo_sat=1_000_000),) * 2,
-    *(WalletSpec(utxos=30, utxo_sat=300_000), WalletSpec(utxos=100, utxo_sat=100_000)),
-    *(WalletSpec(utxos=4, utxo_sat=25_000), WalletSpec(utxos=2, utxo_sat=50_000)),
+TYPICAL_SHARE = 0.8  # of seeds whose conditions are those that make their first user dangerous
+
+RICH, ONE, TWO = (
+    WalletSpec(utxo_sat=100_000_000),
+    WalletSpec(utxo_sat=5_000_000),
+    WalletSpec(utxos=2, utxo_sat=1_000_000),
 )
+FRAGMENTED = WalletSpec(utxos=30, utxo_sat=300_000), WalletSpec(utxos=100, utxo_sat=100_000)
+SMALL, BARE = WalletSpec(utxos=4, utxo_sat=25_000), WalletSpec(utxo_sat=30_000)
 
 Draw = random.Random
+
+
+class Conditions(Struct, frozen=True):
+    """One of each is drawn."""
+
+    wallets: tuple[WalletSpec, ...] = (RICH, ONE, TWO, *FRAGMENTED, SMALL, BARE)
+    peaks_per_kw: tuple[int, ...] = (2_500, 4_000, 6_250, 10_000, 20_000, 30_000)
+    rises: tuple[int, ...] = (-3, -2, -1, 2, 3)  # blocks after the hub's close
+    mempool_shares: tuple[float, ...] = (0.0, 0.1, 0.5)
+    lags_blocks: tuple[int, ...] = (0, 0, 1, 3, 6)
+    long_shares: tuple[float, ...] = (1.0, 0.5, 0.2)
+    first_per_kw: tuple[int, ...] = (MIN_PER_KW, 2_500)  # before the burst: it is what commitments pay
 
 
 class Plan(Struct):
     """Mutable while the users of the wallet are drawn."""
 
     wallet: WalletSpec
-    workloads: list[wl.Workload]
+    cheap_per_kw: int  # the mempool takes it at first, and no block does
     idle_channels: int = 1
     wallet_kind: str | None = None
+    bitcoinds: int = 1
+
+
+User = Callable[[Draw, Plan], Iterator[wl.Workload]]
 
 
 def market(draw: Draw) -> tuple[Topology, tuple[wl.Workload, ...]]:
     """One or two urgent closes, and up to three other users of the wallet."""
-    urgent = draw.choice((1, 1, 2))
-    plan = Plan(draw.choice(WALLETS), [_fees(draw), wl.Mine(blocks=BURST_BLOCKS, start_s=BURST_S)])
-    plan.workloads += [_urgent(draw, OFFER_S + 0.5 * n) for n in range(urgent)]
-    for user in dict.fromkeys(draw.choices(USERS, k=draw.choice((1, 2, 2, 3)))):
-        user(draw, plan)
-    channels = {"max_accepted_htlcs": SLOTS, "to_self_delay": 12, "max_pending_per_peer": MAX_IDLE}
-    cluster = ClusterSpec(frontends=1, channels=channels, wallet=plan.wallet, wallet_kind=plan.wallet_kind)
+    users = draw.sample(USERS, draw.choice((1, 2, 2, 3)))
+    conditions = users[0][1] if draw.random() < TYPICAL_SHARE else Conditions()
+    fees, urgent = _fees(draw, conditions), draw.choice((1, 1, 2))
+    plan = Plan(draw.choice(conditions.wallets), MIN_PER_KW + int(CALM_PER_KW * fees.mempool_share))
+    workloads = [fees, wl.Mine(blocks=BURST_BLOCKS, start_s=BURST_S)]
+    workloads += [_urgent(draw, OFFER_S + BLOCK_S * n) for n in range(urgent)]
+    others = [each for user in dict(users) for each in user(draw, plan)]
+    cluster = ClusterSpec(
+        frontends=1,
+        channels={"max_accepted_htlcs": SLOTS, "to_self_delay": 12, "max_pending_per_peer": MAX_IDLE},
+        wallet=plan.wallet,
+        wallet_kind=plan.wallet_kind,
+        bitcoinds=plan.bitcoinds,
+    )
+    channels = ChannelsSpec(capacity_sat=CAPACITY_SAT)
     peers = {
-        GROUP: PeersSpec(
-            count=urgent,
-            channels=ChannelsSpec(capacity_sat=CAPACITY_SAT),
-            channel_config={"to_self_delay": 12},
-        ),
+        GROUP: PeersSpec(count=urgent, channels=channels, channel_config={"to_self_delay": 12}),
         OTHERS: PeersSpec(count=1, channels=ChannelsSpec(each=plan.idle_channels, announce=False)),
     }
     topology = Topology(cluster=cluster, peers=peers, chain=ChainSpec(block_interval_s=BLOCK_S))
-    return topology, tuple(plan.workloads)
+    return topology, (*workloads, *others)
 
 
-def _fees(draw: Draw) -> wl.FeeMarket:
+def _fees(draw: Draw, conditions: Conditions) -> wl.FeeMarket:
     """A rise that stays, one that ebbs, or two waves."""
-    calm, peak = draw.choice(CALM_PER_KW), draw.choice(PEAKS_PER_KW)
-    begins = draw.choice((3, 4, 5, 8, 9))
-    top = begins + draw.choice((1, 1, 4, 10))
+    first, peak = draw.choice(conditions.first_per_kw), draw.choice(conditions.peaks_per_kw)
+    rise = CLOSE_BLOCK + draw.choice(conditions.rises)
+    top = rise + draw.choice((1, 1, 1, 4, 10))
     later = draw.choice(
         (
-            *(((MARKET_BLOCKS, peak),),) * 3,
-            ((top + 6, peak), (MARKET_BLOCKS, calm)),
-            ((top + 5, calm), (top + 8, peak), (MARKET_BLOCKS, peak)),
+            *(((LAST_BLOCK, peak),),) * 4,
+            ((top + 6, peak), (LAST_BLOCK, CALM_PER_KW)),
+            ((top + 5, CALM_PER_KW), (top + 8, peak), (LAST_BLOCK, peak)),
         )
     )
     return wl.FeeMarket(
-        start_s=MARKET_S,
-        trace=((0, calm), (begins, calm), (top, peak), *later),
-        mempool_share=draw.choice((0.0, 0.0, 0.1, 0.2)) if draw.random() < 0.7 else 0.5,
-        estimate_lag_blocks=draw.choice((0, 0, 1, 3, 6)),
-        estimate_error=draw.choice((0.0, 0.1, 0.3, 1.0)),
-        long_estimate_share=draw.choice((1.0, 1.0, 0.5, 0.2)),
+        trace=((0, first), (3, first), (CALM_BLOCK, CALM_PER_KW), (rise, CALM_PER_KW), (top, peak), *later),
+        mempool_share=draw.choice(conditions.mempool_shares),
+        estimate_lag_blocks=draw.choice(conditions.lags_blocks),
+        estimate_error=draw.choice((0.0, 0.1, 0.1, 0.3, 1.0)),
+        long_estimate_share=draw.choice(conditions.long_shares),
     )
 
 
@@ -93,86 +114,111 @@ def _urgent(draw: Draw, start_s: float) -> wl.StuckHtlcs:
     )
 
 
-def _before_the_close(draw: Draw) -> float:
-    return round(draw.uniform(MARKET_S + 0.1, CLOSE_S - 1.5), 2)
+def _while_calm(draw: Draw) -> float:
+    return round(draw.uniform(BURST_S + 0.2, CLOSE_S - 2.0), 2)
 
 
-def _idle_closes(draw: Draw, plan: Plan) -> None:
-    plan.idle_channels = draw.choice((3, 8, MAX_IDLE, MAX_IDLE))
-    start_s = round(draw.uniform(CLOSE_S - 1.5, CLOSE_S + 0.5), 2)
-    by = draw.choice(("peer", "peer", "hub"))
-    plan.workloads.append(wl.ForceClose(group=OTHERS, by=by, channels=plan.idle_channels, start_s=start_s))
+def _around_the_close(draw: Draw, before_s: float, after_s: float) -> float:
+    return round(CLOSE_S + draw.uniform(-before_s, after_s), 2)
 
 
-def _withdraw_all(draw: Draw, plan: Plan) -> None:
-    """Cheaply. It may be bumped at the payee's cost, or a deposit may come to the rescue."""
-    rbf_per_kw = draw.choice((None, None, None, 1_000, 40_000, 120_000))
-    plan.workloads.append(
-        wl.Withdraw(
-            group=OTHERS,
-            start_s=_before_the_close(draw),
-            feerate_per_kw=draw.choice((MIN_PER_KW, MIN_PER_KW, 750)),
-            rbf_feerate_per_kw=rbf_per_kw,
-            rbf_less_fee=rbf_per_kw is not None,
-        )
-    )
-    if draw.random() < 0.5:
-        plan.workloads.append(wl.Deposit(group=OTHERS, start_s=round(CLOSE_S + draw.uniform(1.0, 5.0), 2)))
+# The other users of the wallet
 
 
-def _consolidate(draw: Draw, plan: Plan) -> None:
-    start_s = _before_the_close(draw)
-    plan.workloads.append(wl.Withdraw(group=OTHERS, start_s=start_s, feerate_per_kw=MIN_PER_KW, to_self=True))
+def _idle_closes(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    plan.idle_channels = draw.choice((3, 8, MAX_IDLE, MAX_IDLE, MAX_IDLE))
+    by, start_s = draw.choice(("peer", "peer", "hub")), _around_the_close(draw, 1.0, 0.2)
+    yield wl.ForceClose(group=OTHERS, by=by, channels=plan.idle_channels, start_s=start_s)
 
 
-def _withdraw_some(draw: Draw, plan: Plan) -> None:
-    """Part of a UTXO, or all of one: then its replacement needs another."""
-    amount_sat = draw.choice((plan.wallet.utxo_sat // 10, *(plan.wallet.utxo_sat - 300,) * 2))
-    plan.workloads.append(
-        wl.Withdraw(
-            group=OTHERS,
-            start_s=_before_the_close(draw),
-            amount_sat=amount_sat,
-            feerate_per_kw=MIN_PER_KW,
-            rbf_feerate_per_kw=draw.choice((None, 1_000, 1_000)),
-        )
+def _withdraw_all(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    yield wl.Withdraw(group=OTHERS, start_s=_while_calm(draw), feerate_per_kw=plan.cheap_per_kw)
+
+
+def _withdraw_all_and_deposit(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    """As an operator does who sees the alarm."""
+    yield from _withdraw_all(draw, plan)
+    yield wl.Deposit(group=OTHERS, start_s=_around_the_close(draw, -1.0, 5.0))
+
+
+def _withdraw_all_and_bump(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    yield wl.Withdraw(
+        group=OTHERS,
+        start_s=_while_calm(draw),
+        feerate_per_kw=plan.cheap_per_kw,
+        rbf_feerate_per_kw=draw.choice((1_200, 40_000, 120_000, 120_000)),
+        rbf_less_fee=True,
     )
 
 
-def _open(draw: Draw, plan: Plan) -> None:
-    plan.workloads.append(
-        wl.Open(
-            group=OTHERS,
-            start_s=round(draw.uniform(MARKET_S + 0.1, CLOSE_S + 4.0), 2),
-            capacity_sat=draw.choice((20_000, 200_000, None)),
-            feerate_per_kw=draw.choice((None, MIN_PER_KW, 750)),
-        )
+def _withdraw_part(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    """With a second bitcoind, which keeps it when the first one evicts it."""
+    plan.bitcoinds, amount_sat = draw.choice((1, 2, 2, 2)), plan.wallet.utxo_sat // 10
+    yield wl.Withdraw(
+        group=OTHERS, start_s=_while_calm(draw), amount_sat=amount_sat, feerate_per_kw=plan.cheap_per_kw
     )
 
 
-def _open_on_a_deposit(draw: Draw, plan: Plan) -> None:
+def _withdraw_a_utxo(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    """It has no change, so its replacement needs another UTXO."""
+    yield wl.Withdraw(
+        group=OTHERS,
+        start_s=_while_calm(draw),
+        amount_sat=plan.wallet.utxo_sat - plan.cheap_per_kw // 2 - 100,
+        feerate_per_kw=plan.cheap_per_kw,
+        rbf_feerate_per_kw=plan.cheap_per_kw + 300,
+        rbf_after_s=0.2,
+    )
+
+
+def _consolidate(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    yield wl.Withdraw(group=OTHERS, start_s=_while_calm(draw), feerate_per_kw=plan.cheap_per_kw, to_self=True)
+
+
+def _open(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    yield wl.Open(
+        group=OTHERS,
+        start_s=draw.choice((_while_calm(draw), _around_the_close(draw, 1.0, 4.0))),
+        capacity_sat=draw.choice((20_000, 200_000, None)),
+        feerate_per_kw=draw.choice((None, plan.cheap_per_kw)),
+    )
+
+
+def _open_on_a_deposit(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
     """Whose sender replaces it."""
-    start_s = _before_the_close(draw)
-    plan.workloads += [
-        wl.Deposit(group=OTHERS, start_s=start_s, replaced_after_s=draw.choice((0.7, 3.0))),
-        wl.Open(group=OTHERS, start_s=round(start_s + 0.3, 2), funds="every_utxo", feerate_per_kw=750),
-    ]
+    start_s = _while_calm(draw)
+    yield wl.Deposit(group=OTHERS, start_s=start_s, replaced_after_s=draw.choice((1.0, 3.0)))
+    yield wl.Open(
+        group=OTHERS, start_s=round(start_s + 0.6, 2), funds="every_utxo", feerate_per_kw=plan.cheap_per_kw
+    )
 
 
-def _open_by_psbt(draw: Draw, plan: Plan) -> None:
-    plan.workloads.append(wl.Open(group=OTHERS, start_s=_before_the_close(draw), funds="psbt"))
+def _open_by_psbt(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    yield wl.Open(group=OTHERS, start_s=_while_calm(draw), funds="psbt")
 
 
-def _migrate(draw: Draw, plan: Plan) -> None:
-    plan.wallet_kind = "bitcoind"
-    start_s = round(CLOSE_S + draw.uniform(-1.5, 1.0), 2)
-    plan.workloads.append(wl.MigrateWallet(start_s=start_s, feerate_per_kw=draw.choice((None, 750, 25_000))))
+def _migrate(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
+    """After a deposit, so that the UTXO that goes ahead may be most of the wallet."""
+    plan.wallet_kind, feerate_per_kw = "bitcoind", draw.choice((None, plan.cheap_per_kw, 30_000, 30_000))
+    yield wl.Deposit(group=OTHERS, start_s=0.1, amount_sat=5_000_000)
+    yield wl.MigrateWallet(start_s=_around_the_close(draw, 0.7, 0.2), feerate_per_kw=feerate_per_kw)
 
 
-USERS: tuple[Callable[[Draw, Plan], None], ...] = (
-    *(_idle_closes, _withdraw_all, _withdraw_some) * 3,
-    *(_consolidate, _migrate) * 2,
-    _open,
-    _open_on_a_deposit,
-    _open_by_psbt,
+HIGH, EARLY, NOTHING_EVICTED, EVICTING = (10_000, 20_000), (-3, -2), (0.0,), (0.5,)
+CROWDED = Conditions((RICH, SMALL), (10_000, 12_500), (-3,), NOTHING_EVICTED, (0,), (1.0,))
+USERS: tuple[tuple[User, Conditions], ...] = (
+    *((_idle_closes, CROWDED),) * 3,
+    (_withdraw_all, Conditions(FRAGMENTED, (2_500, 3_000), EARLY, NOTHING_EVICTED)),
+    (_withdraw_all_and_deposit, Conditions(FRAGMENTED, HIGH, EARLY, NOTHING_EVICTED)),
+    (_withdraw_all_and_bump, Conditions((RICH, ONE))),
+    (_withdraw_part, Conditions((RICH, ONE), HIGH, EARLY, EVICTING)),
+    (_withdraw_a_utxo, Conditions((TWO,), HIGH, EARLY, EVICTING)),
+    (
+        _consolidate,
+        Conditions(FRAGMENTED, (5_000, 6_250), (1, 2), NOTHING_EVICTED, (0,), first_per_kw=(2_500,)),
+    ),
+    (_migrate, Conditions((BARE,), (20_000,), EARLY)),
+    (_open, Conditions()),
+    (_open_on_a_deposit, Conditions((RICH, ONE, TWO))),
+    (_open_by_psbt, Conditions()),
 )
