@@ -50,6 +50,7 @@ class Plan(Struct, frozen=True, kw_only=True):
     idle_peers: int = 2_000
     routes: int = 300
     closes: int = 1_000
+    market_seeds: int = 3  # for each trace of `fee_market`
     stored_channels: tuple[int, ...] = (10, 1_000, 10_000, 50_000)  # of one backend, ascending
     crowd: int = 20_000
     past_htlcs: int = 10_000_000
@@ -88,6 +89,7 @@ def quick(directory: Path) -> Plan:
         seeds=2,
         payments=5,
         closes=100,
+        market_seeds=1,
         stored_channels=(10, 1_000),
         crowd=1_000,
         active_channels=100,

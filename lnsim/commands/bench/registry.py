@@ -11,6 +11,7 @@ from lnsim.commands.bench import (
     busy,
     closes,
     crowd,
+    fee_market,
     forwards,
     frontend,
     link,
@@ -160,6 +161,9 @@ BENCHMARKS = {
             "1,000 channels closed in one block",
             closes.run,
             (Goal(("urgent_s",), at_most=600.0), Goal(("blocked_ms",), at_most=50.0)),
+        ),
+        Benchmark(
+            "fee_market", "fees paid and HTLCs lost in three fee markets, beside an oracle's", fee_market.run
         ),
         Benchmark(
             "channels",

@@ -65,8 +65,9 @@ class Opening(Repeated[wl.Open]):
         self._ledger.has_funded = True
         try:
             await (self._by_psbt(peer) if spec.funds == "psbt" else self._by_wallet(peer))
-        except CallFailed:
+        except CallFailed as error:
             self._recorder.count("fundings.refused")
+            self._recorder.fail(f"open: {error}")
 
     async def _by_wallet(self, peer: PeerNode) -> None:
         spec, hub = self._spec, self._context.node(HUB)

@@ -31,15 +31,19 @@ class Withdrawing(Repeated[Withdraw]):
             amount_sat = spec.amount_sat or (None if spec.subtract_fee else before["free_sat"])
             order = {"address": address, "amount_sat": amount_sat, "feerate_per_kw": spec.feerate_per_kw}
             txid = await self._spend("withdraw", before, order)
-        except CallFailed:
+        except CallFailed as error:
             self._recorder.count("withdrawals.refused")
+            self._recorder.fail(f"withdraw: {error}")
             return
         self._recorder.count("withdrawals.sent")
         if spec.rbf_feerate_per_kw is not None:
             await asyncio.sleep(spec.rbf_after_s)
             order = {"txid": txid, "feerate_per_kw": spec.rbf_feerate_per_kw, "less_fee": spec.rbf_less_fee}
-            with suppress(CallFailed):
+            try:
                 txid = await self._spend("rbf", await hub.call("wallet"), order)
+            except CallFailed as error:
+                self._recorder.fail(f"rbf: {error}")
+            else:
                 self._recorder.count("withdrawals.bumped")
         if needs(self._stage.scenario, FeeMarket):
             self._context.background.begin(self._watch(txid, address), "withdrawal")
