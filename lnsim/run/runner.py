@@ -160,6 +160,7 @@ class Run:
         await ledger.learn_withdrawals()
         if isinstance(stage, Hosted):
             on_chain.learn_deposits(ledger, stage.host)
+            await on_chain.find_frozen_utxos(ledger)
             if needs(stage.scenario, wl.FeeMarket):
                 on_chain.ask_oracle(ledger, stage.host, stage.recorder)
         if ledger.offers:

@@ -20,6 +20,7 @@ CALM_BLOCK, CLOSE_BLOCK, LAST_BLOCK = 15, 21, 53
 CALM_PER_KW = 1_250  # while the operator acts: a cheaper transaction waits
 MIN_PER_KW = 253
 MAX_IDLE = 12  # closes; from 11 on, their children fill a mempool chain
+ONE_INPUT_WEIGHT = 445  # and one output, with a little to spare
 TYPICAL_SHARE = 0.8  # of seeds whose conditions are those that make their first user dangerous
 
 RICH, ONE, TWO = (
@@ -64,7 +65,7 @@ def market(draw: Draw) -> tuple[Topology, tuple[wl.Workload, ...]]:
     conditions = users[0][1] if draw.random() < TYPICAL_SHARE else Conditions()
     fees, urgent = _fees(draw, conditions), draw.choice((1, 1, 2))
     plan = Plan(draw.choice(conditions.wallets), MIN_PER_KW + int(CALM_PER_KW * fees.mempool_share))
-    workloads = [fees, wl.Mine(blocks=BURST_BLOCKS, start_s=BURST_S)]
+    workloads: list[wl.Workload] = [fees, wl.Mine(blocks=BURST_BLOCKS, start_s=BURST_S)]
     workloads += [_urgent(draw, OFFER_S + BLOCK_S * n) for n in range(urgent)]
     others = [each for user in dict(users) for each in user(draw, plan)]
     cluster = ClusterSpec(
@@ -164,7 +165,7 @@ def _withdraw_a_utxo(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
     yield wl.Withdraw(
         group=OTHERS,
         start_s=_while_calm(draw),
-        amount_sat=plan.wallet.utxo_sat - plan.cheap_per_kw // 2 - 100,
+        amount_sat=plan.wallet.utxo_sat - plan.cheap_per_kw * ONE_INPUT_WEIGHT // 1_000,
         feerate_per_kw=plan.cheap_per_kw,
         rbf_feerate_per_kw=plan.cheap_per_kw + 300,
         rbf_after_s=0.2,

@@ -11,6 +11,7 @@ from lnsim.scenario.workloads import HUB
 
 AFFORDABLE = "no HTLC is lost that the wallet could have paid for"
 OWN_FUNDINGS = "the hub never double-spends a funding of its own"
+NOT_FROZEN = "a funding that can never confirm frees its other inputs"
 MIGRATION_TIMEOUT_S = 60.0
 ANSWER_TIMEOUT_S = 60.0  # for a backend to be back
 POLL_S = 0.5
@@ -36,6 +37,18 @@ async def learn_dead_fundings(ledger: Ledger, host: Host, recorder: Recorder) ->
             recorder.count("fundings.double_spent")
             if host.was_sent(spender):
                 violations.append(f"{HUB}: its transaction {spender[:8]} replaced its funding {txid[:8]}")
+
+
+async def find_frozen_utxos(ledger: Ledger) -> None:
+    """At the end every funding has confirmed, or is long dead, so none may hold on to a UTXO. A lease shows that."""
+    if not ledger.unfunded:
+        return
+    hub, violations = ledger.nodes[HUB], ledger.violations.setdefault(NOT_FROZEN, [])
+    for coin in await hub.call("coins"):
+        try:
+            await hub.call("lease", coin=f"{coin['txid']}:{coin['output']}", holder="lnsim", for_s=1)
+        except CallFailed as error:
+            violations.append(f"{HUB}: a UTXO of {coin['sat']:,} sat is frozen after a funding died: {error}")
 
 
 async def finish_migration(ledger: Ledger, host: Host, chain: Chain) -> None:
