@@ -154,7 +154,7 @@ class Hub:
         self._link_port: ReservedPort | None = None  # of TLS
         self.api_address = f"unix:{directory / HUB / 'api.sock'}"
         self.api_password = ""
-        self.clock: SharedClock | None = None  # of the processes that start from now on
+        self.clock: SharedClock | None = None  # not the chain's: Core's engine refuses blocks from the future
 
     def command(self, name: str) -> list[str]:
         """How to run a command of this distribution on the run's clock."""
@@ -214,7 +214,7 @@ class Hub:
         total_sat = more_sat + sum(purse.coins * purse.coin_sat for purse in purses.values())
         blocks = MATURITY + SPARE_BLOCKS + total_sat // COINBASE_SAT
         if self.chain_program is None:
-            argv = [*self.command("lnsim"), "chain", "--datadir", str(directory), "--blocks", str(blocks)]
+            argv = [*command("lnsim"), "chain", "--datadir", str(directory), "--blocks", str(blocks)]
             argv += ["--host", self._listen]
             self.endpoint = (await self.supervisor.start("chain", argv)).ready
         else:

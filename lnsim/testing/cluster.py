@@ -156,23 +156,18 @@ class Cluster:
             raise InvalidArgument(f"name: {name!r} is not a peer; those are: {list(known)}")
         return known[name]
 
-    def advance_time(self, seconds: float) -> int:
-        """Move the wall clock of the nodes and the chain forward, so that invoices and offers expire.
+    def advance_time(self, seconds: float) -> None:
+        """Move the wall clock of the nodes forward, so that invoices and offers expire.
 
-        It mines one block, since a node distrusts an old tip, and returns the height. Your process keeps its clock.
+        The chain and your own process keep their clock, and no block is mined.
         """
         if not 0 < seconds <= MAX_ADVANCE_S:
             raise InvalidArgument(
                 f"seconds: {seconds} is out of range; use more than 0, up to {MAX_ADVANCE_S}"
             )
-        if self._scenario.topology.chain.bitcoind or any(
-            isinstance(each, ExternalPeer) for each in self.peers
-        ):
-            raise Refused(
-                "advance_time: the clock of a real peer or bitcoind cannot be moved; leave those out"
-            )
+        if any(isinstance(each, ExternalPeer) for each in self.peers):
+            raise Refused("advance_time: the clock of a real peer cannot be moved; leave it out")
         self._clock.advance(seconds)
-        return self.mine()
 
     def stop_backend(self, *, kill: bool = False) -> None:
         """Shut the backend down, or with `kill` SIGKILL it. The frontends keep the peers' connections."""

@@ -142,7 +142,7 @@ class ClusterStage(RealStage):
             self._leave_place()
 
     def share_clock(self) -> SharedClock:
-        """A wall clock that can be moved, for all our nodes and the chain. Call it before `start`."""
+        """A wall clock that can be moved, for all our nodes. Call it before `start`."""
         clock = self.cluster.clock = SharedClock(self._place / "clock")
         self.workers_host = Processes(self._supervisor, clock.path)
         return clock
