@@ -43,6 +43,9 @@ def test_an_example_runs(name, tmp_path):
         )
         assert (done.returncode, done.stderr) == (0, ""), done.stdout
         assert says in done.stdout
-        assert [*Path(temporary).iterdir(), *tmp_path.iterdir()] == [tmp_path / name]
+        left = [
+            each for each in Path(temporary).iterdir() if not each.name.startswith("pytest-of-")
+        ]  # xdist's
+        assert [*left, *tmp_path.iterdir()] == [tmp_path / name]
         alive = psutil.process_iter(["environ"])
         assert [each for each in alive if (each.info["environ"] or {}).get("TMPDIR") == temporary] == []
