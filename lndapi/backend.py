@@ -7,9 +7,10 @@ from typing import Any, Self
 
 from lndapi.errors import Code, Failed, NodeRefused
 from node.errors import ErrorCode, Refused
-from node.rpc.asynchronous import MAX_CONNECTIONS, Connection
+from node.rpc.asynchronous import MAX_CONNECTIONS, Failover
 from node.rpc.errors import ApiError, InvalidArgument, UnexpectedAnswer, Unreachable
-from node.rpc.protocol import Api, Endpoint
+from node.rpc.failover import Endpoints
+from node.rpc.protocol import Api
 
 View = dict[str, Any]
 
@@ -39,7 +40,7 @@ class Backend:
     def __init__(self, address: str, password: str = "", authority: str = "") -> None:
         """Raises Refused."""
         try:
-            self._connection = Connection(Endpoint(Api(address, password, authority), "api"), MAX_CONNECTIONS)
+            self._connection = Failover(Endpoints(Api(address, password, authority), "api"), MAX_CONNECTIONS)
         except InvalidArgument as error:
             if isinstance(error.__cause__, OSError):
                 raise Refused(f"api_authority: {error}") from error

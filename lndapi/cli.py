@@ -21,6 +21,7 @@ from node.inputs.console import REFUSED, reporting
 from node.inputs.settings import documented_defaults
 from node.runtime import logs
 from node.runtime.config.loading import load
+from node.runtime.extras import pip_install
 from node.runtime.files import raise_file_limit
 from node.runtime.http.server import HttpServer
 
@@ -100,7 +101,7 @@ def _rpc_server() -> "type[RpcServer]":
     try:
         from lndapi.rpc import RpcServer  # noqa: PLC0415 - what it takes is an extra
     except ImportError as error:
-        raise Refused("rpc_listen: pip install 'lnsim[lnd]', or set it to \"\" for REST alone") from error
+        raise Refused(f'rpc_listen: {pip_install("lnd")}, or set it to "" for REST alone') from error
     return RpcServer
 
 

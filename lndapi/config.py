@@ -10,9 +10,12 @@ from node.runtime.config.section import Section, about
 class Config(Section, frozen=True):
     """lnd-api: LND's API in front of a node."""
 
-    api: Annotated[str, about("Address of the backend's API: unix:PATH or HOST:PORT.")] = (
-        "unix:~/.lnnode/api.sock"
-    )
+    api: Annotated[
+        str,
+        about(
+            "Address of the backend's API: unix:PATH or HOST:PORT. Several, separated by commas, follow a failover."
+        ),
+    ] = "unix:~/.lnnode/api.sock"
     api_password: Annotated[str, about("The backend's API password. LNNODE_API_PASSWORD also sets it.")] = ""
     api_authority: Annotated[
         str, about("Path of the CA certificate (authority.pem), if the backend's API uses TLS.")

@@ -39,7 +39,6 @@ if TYPE_CHECKING:  # each command imports what its process runs, and nothing els
     from node.backend.store.store import Store
     from node.frontend.frontend import Frontend
     from node.runtime.http.admin import Check, Complaints
-    from node.runtime.http.server import HttpServer
     from node.runtime.metrics import Gather
 
     Part = tuple[Complaints, Gather]
@@ -272,14 +271,21 @@ async def _backend(
     stop: asyncio.Event,
 ) -> None:
     from node.backend.backend import Backend
+    from node.backend.servers import Servers
     from node.backend.store.damage import loading
     from node.standalone import ChainConnections, lead, open_store
 
     if standby:
         _announce(ready="standby", link=settings.link_address)
     parts: list[Part] = []  # none yet: a standby is healthy and not ready
-    watched = await _watched(settings.admin, parts, lambda: _self_check(None if parts else settings, runtime))
-    leading = lead(settings, runtime, store or open_store, standby=standby)
+    servers = Servers(settings, runtime)
+    watched = await _watched(
+        settings.admin,
+        parts,
+        lambda: _self_check(None if parts else settings, runtime, has_api=servers.has_api),
+    )
+    watched.push_async_callback(servers.stop)
+    leading = lead(settings, runtime, store or open_store, standby=standby, on_waiting=servers.stand_by)
     try:
         database = await _unless(leading, stop)
     except Refused:
@@ -299,9 +305,11 @@ async def _backend(
         database.close()
         raise
     parts += _of_backend(node) if settings.admin else ()
-    servers = _servers(node, settings)
+    servers.take_over(node)
     try:
-        if await _unless(_start(node, *servers), stop):
+        if await _unless(_start(node, servers), stop):
+            if settings.database:
+                watched.callback(runtime.spawn(node.settings.follow(), "settings").cancel)
             link, api = settings.link_address, settings.api_address
             if settings.link_group_access:
                 share_with_group(link)
@@ -309,8 +317,6 @@ async def _backend(
             await _either(stop, node.stop_requested)
     finally:
         await watched.aclose()
-        for server in servers:
-            await server.stop()
         await node.stop()
         await chain.close()
 
@@ -320,7 +326,9 @@ async def _frontend(settings: FrontendConfig, name: str, runtime: SystemRuntime,
 
     node = Frontend(runtime, settings, name, release())
     parts = _of_frontend(node) if settings.admin else ()
-    async with await _watched(settings.admin, parts, partial(_self_check, settings, runtime)):
+    async with await _watched(
+        settings.admin, parts, lambda: _self_check(settings, runtime, socks=node.socks)
+    ):
         await node.start()
         await _either(stop, node.listening)
         if not stop.is_set():
@@ -333,42 +341,26 @@ async def _frontend(settings: FrontendConfig, name: str, runtime: SystemRuntime,
 async def _standalone(
     settings: StandaloneConfig, accept_older: bool, runtime: SystemRuntime, stop: asyncio.Event
 ) -> None:
+    from node.backend.servers import Servers
     from node.standalone import Standalone
 
     node = Standalone(settings, runtime, accept_older=accept_older)
     api = settings.backend.api_address
-    servers = _servers(node.backend, settings.backend)
+    servers = Servers(settings.backend, runtime)
+    servers.take_over(node.backend)
     place = settings.backend.admin
     parts = (*_of_backend(node.backend), *_of_frontend(node.frontend)) if place else ()
     watched = await _watched(place, parts)
     try:
-        if await _unless(_start(node, *servers), stop):
+        if await _unless(_start(node, servers), stop):
             if settings.backend.link_group_access:
                 share_with_group(settings.backend.link_address)
             _announce(ready="standalone", node_id=node.node_id.hex(), api=api, listen=node.listen_address)
             await _either(stop, node.backend.stop_requested)
     finally:
         await watched.aclose()
-        for server in servers:
-            await server.stop()
+        await servers.stop()
         await node.stop()
-
-
-def _servers(node: "Backend", settings: BackendConfig) -> "list[HttpServer]":
-    """The API, and where it is wanted the page."""
-    from node.backend.api.api import Api, Limited
-    from node.backend.api.page import Page
-    from node.backend.api.spending import SPENDS, LimitedCommands
-    from node.runtime.http.server import HttpServer
-
-    passwords = (settings.api_password, settings.api_read_password, settings.api_onion_password)
-    limited = Limited(settings.allowance.password, SPENDS, LimitedCommands(node, node.allowance))
-    api = Api(node.commands, *passwords, limited=limited)
-    files = (settings.tls.certificate, settings.tls.key) if settings.api_tls else None
-    servers = [HttpServer(api.application, settings.api_address, files)]
-    if settings.web.listen:
-        servers.append(HttpServer(Page(node.commands, settings.web).application, settings.web.listen, files))
-    return servers
 
 
 def _of_backend(node: "Backend") -> "tuple[Part, ...]":
@@ -383,10 +375,16 @@ def _of_frontend(node: "Frontend") -> "tuple[Part, ...]":
     return ((lambda: health.complaints(node), lambda: metrics.gather(node)),)
 
 
-async def _self_check(settings: BackendConfig | FrontendConfig | None, runtime: SystemRuntime) -> bytes:
+async def _self_check(
+    settings: BackendConfig | FrontendConfig | None,
+    runtime: SystemRuntime,
+    *,
+    has_api: bool = False,
+    socks: str = "",
+) -> bytes:
     from node.operations.self_check import answer
 
-    return await answer(settings, runtime.now())
+    return await answer(settings, runtime.now(), has_api=has_api, socks=socks)
 
 
 async def _watched(address: str, parts: "Sequence[Part]", check: "Check | None" = None) -> AsyncExitStack:

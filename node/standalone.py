@@ -21,9 +21,11 @@ from node.frontend.frontend import Frontend
 from node.inputs.files import decode_text
 from node.runtime.config.bitcoind import FallbackConfig
 from node.runtime.config.model import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
+from node.runtime.extras import pip_install
 from node.runtime.http.client import HttpClient
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
+from node.runtime.standby import OnWaiting
 from node.runtime.zmq_client import ZmqHints
 
 START_TIMEOUT_S = 30.0
@@ -91,7 +93,12 @@ def open_store(config: BackendConfig) -> Store:
 
 
 async def lead(
-    config: BackendConfig, runtime: Runtime, opened: Callable[[BackendConfig], Store], *, standby: bool
+    config: BackendConfig,
+    runtime: Runtime,
+    opened: Callable[[BackendConfig], Store],
+    *,
+    standby: bool,
+    on_waiting: OnWaiting | None = None,
 ) -> Store:
     """The database that the configuration names, once it is ours; `opened`: one of this host's. Raises Refused."""
     if not config.database:
@@ -101,9 +108,9 @@ async def lead(
     try:
         from node.backend.store import leadership
     except ImportError as error:
-        raise Refused(f"database: {error}; run: pip install 'lnsim[postgres]'") from error
+        raise Refused(f"database: {error}; run: {pip_install('postgres')}") from error
     config.directory.mkdir(parents=True, exist_ok=True)
-    return await leadership.lead(config, runtime, standby=standby)
+    return await leadership.lead(config, runtime, standby=standby, on_waiting=on_waiting)
 
 
 class Standalone:

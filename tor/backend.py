@@ -7,7 +7,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from node.rpc import blocking
-from node.rpc.errors import ApiError, InvalidArgument, UnexpectedAnswer
+from node.rpc.errors import ApiError, InvalidArgument, UnexpectedAnswer, Unreachable
 from node.rpc.protocol import Api, Endpoint
 from tor.config import Backend, first_line
 from tor.errors import Refused, Unavailable
@@ -108,6 +108,8 @@ def _unanswered(settings: Backend, api: str, error: ApiError) -> Refused | Unava
 def _refused(settings: Backend, api: str, error: ApiError) -> Refused | Unavailable:
     if isinstance(error, UnexpectedAnswer):
         return _no_backend(api)
+    if isinstance(error, Unreachable):  # a standby
+        return Unavailable(f"{api}: {str(error)[:MAX_SAID]}")
     if error.status == http.HTTPStatus.UNAUTHORIZED:
         wanted = "the backend's api_onion_password"
         if settings.password_file:

@@ -48,6 +48,7 @@ from node.backend.peers.placing import dialling
 from node.backend.peers.switchboard import Switchboard
 from node.backend.recovery.recovery import Recovery
 from node.backend.relay.htlcs import Htlcs
+from node.backend.settings import Settings
 from node.backend.store import identity
 from node.backend.store.damage import loading
 from node.backend.store.engine import check_engine, check_migration, engine_of
@@ -105,7 +106,6 @@ class Backend:
     ) -> None:
         """`accept_older`: start also on a database that is behind its watermark."""
         self.runtime = runtime
-        self.config = config
         self.client = client
         self.bitcoinds = client if isinstance(client, Bitcoinds) else None
         self.store = store
@@ -129,6 +129,9 @@ class Backend:
                     f"the database is a backup, or a replica that lagged behind its primary: {WARNING}"
                 )
             self._watermark.check(store.found)
+        self.journal = Journal(runtime, store)
+        self.settings = Settings(runtime, self.journal, store, config, seed, self.reconfigure)
+        config = self.config = self.settings.in_force
         self.chain_hash = identity.CHAIN_HASHES[config.network]
         self.invoice_network = identity.INVOICE_NETWORKS[config.network]
         self._features = features.offered(is_lsp=bool(config.lsp.protocols))
@@ -168,6 +171,10 @@ class Backend:
         return self.membership.tls
 
     @property
+    def join_port(self) -> HttpsPort | None:
+        return self._join_port
+
+    @property
     def wallet(self) -> Wallet:
         return self.wallets.current
 
@@ -182,7 +189,7 @@ class Backend:
             max_dust_exposure_msat=config.channels.max_dust_exposure_msat,
             max_push_ppm=identity.MAX_PUSH_PPM[config.network],
         )
-        journal = self.journal = Journal(runtime, self.store)
+        journal = self.journal
         self.books = Books(runtime.now, journal)
         allowed = config.allowance
         self.allowance = Allowance(runtime.now, journal, allowed.per_payment_sat, allowed.per_day_sat)
@@ -368,6 +375,19 @@ class Backend:
             chain=lambda: self.chain,
         )
 
+    def reconfigure(self, config: BackendConfig) -> None:
+        """Put the keys of `settings.LIVE` into force."""
+        self.config = config
+        self.allowance.configure(config.allowance.per_payment_sat, config.allowance.per_day_sat)
+        self.openings.configure(config.channels)
+        self.lsp.configure(config)
+        self.recovery.backups.configure(config.channel_backup)
+        self.announcer.configure(config, self.switchboard.session_of)
+        if (wanted := dialling(config.tor)) != self.dialling:
+            self.dialling = self.switchboard.dialling = wanted
+            for link in self.switchboard.links.values():
+                link.dial_by(wanted)
+
     def _reconnects(self) -> bool:
         return self.config.reconnect and not self.stop_requested.is_set()
 
@@ -405,7 +425,7 @@ class Backend:
         if self._restored:
             parts = (self.channels, self.checkpoints, self.sending, self.offers, self.recovery.backups)
             self.store.commit([statement for part in parts for statement in part.restored()])
-        identity.remember(self.store, self.node_id)
+        identity.remember(self.store, self.node_id, self.settings.statements())
         self._resume(tip.height, await self.chain.recall())
         self._watermark.note(self.node_id, self.store.position)
         spawn = self.runtime.spawn
@@ -426,6 +446,7 @@ class Backend:
         if self.bitcoinds is not None:
             with loading("database" if self.config.database else self.config.directory):
                 followed = trail.load(self.store)
+            self.bitcoinds.configure(self.config)
             await self.bitcoinds.start(followed.blocks)
 
     async def _open_ports(self) -> None:

@@ -1,7 +1,7 @@
 """The clients of a running node, blocking and asynchronous."""
 
 import os
-from collections.abc import AsyncGenerator, Generator
+from collections.abc import AsyncGenerator, Generator, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -9,10 +9,11 @@ from node.client.calls import AsyncCalls, BlockingCalls
 from node.client.streams import AsyncEventStream, EventStream, arguments_of
 from node.errors import Refused
 from node.inputs.addresses import expand_home
-from node.rpc import blocking
-from node.rpc.asynchronous import Connection
+from node.rpc import asynchronous, blocking
 from node.rpc.errors import InvalidArgument
-from node.rpc.protocol import Api, Arguments, Endpoint
+from node.rpc.failover import Endpoints, addresses_in
+from node.rpc.protocol import Api, Arguments
+from node.runtime.pulse import since_boot_s
 
 TIMEOUT_S = 120.0  # twice a payment's default timeout
 
@@ -20,7 +21,7 @@ TIMEOUT_S = 120.0  # twice a payment's default timeout
 class _Configured:
     def __init__(
         self,
-        address: str,
+        address: str | Sequence[str],
         password: str = "",
         *,
         authority: str | os.PathLike[str] = "",
@@ -28,12 +29,16 @@ class _Configured:
     ) -> None:
         """`address` is `unix:PATH` or `HOST:PORT`; `authority` is the CA certificate's file, if the API uses TLS.
 
+        With several addresses, as a list or separated by commas, a call follows a failover for up to 30 s. It is sent
+        again only if it did not arrive, only reads, or has an idempotency `key`.
+
         A call waits `timeout_s` for its answer, plus its own `timeout_s` argument if it has one.
         """
         if not timeout_s > 0:
             raise InvalidArgument(f"timeout_s: {timeout_s} is out of range; use more than 0")
-        self._endpoint = Endpoint(Api(address, password, os.fspath(authority)))
-        self._connection = Connection(self._endpoint)
+        self._endpoints = Endpoints(Api("", password, os.fspath(authority)), addresses=addresses_in(address))
+        self._blocking = blocking.Failover(self._endpoints, since_boot_s)
+        self._connection = asynchronous.Failover(self._endpoints)
         self._timeout_s = timeout_s
 
     @classmethod
@@ -48,7 +53,7 @@ class _Configured:
         return cls(api.address, api.password, authority=api.authority, timeout_s=timeout_s)
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({self._endpoint.address!r})"
+        return f"{type(self).__name__}({self._endpoints.address!r})"
 
     def _answer_s(self, arguments: Arguments) -> float:
         own_s = arguments.get("timeout_s")
@@ -66,15 +71,15 @@ class Client(_Configured, BlockingCalls):
 
     def call(self, name: str, /, **arguments: Any) -> Any:
         """Make any call of the HTTP API, and return its answer as plain data."""
-        return blocking.call(self._endpoint, name, arguments, self._answer_s(arguments))
+        return self._blocking.call(name, arguments, self._answer_s(arguments))
 
     def stream(self, name: str, /, **arguments: Any) -> Generator[Any]:
         """Read any stream of the HTTP API, such as `intercept`, as plain data and with its keepalives."""
-        return blocking.lines(self._endpoint, name, arguments)
+        return self._blocking.lines(name, arguments)
 
     def events(self, *kinds: str, timeout_s: float | None = None) -> EventStream:
         """Subscribe to these kinds of event, or to the default ones. After `timeout_s` without one, raise `TimeoutError`."""
-        return EventStream(self._endpoint, kinds, timeout_s)
+        return EventStream(self._blocking, kinds, timeout_s)
 
 
 class AsyncClient(_Configured, AsyncCalls):

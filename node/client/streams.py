@@ -8,7 +8,7 @@ from node.client.calls import converted
 from node.client.events import BY_KIND, Event, MissedEvents, OtherEvent
 from node.rpc import blocking
 from node.rpc.errors import ApiError, Unreachable
-from node.rpc.protocol import SILENCE_S, Arguments, Endpoint
+from node.rpc.protocol import SILENCE_S, Arguments
 from node.runtime.deadline import Deadline
 
 SHORTEST_WAIT_S = 0.001  # 0 would make the socket non-blocking
@@ -35,11 +35,11 @@ def _silent(timeout_s: float | None) -> TimeoutError:
 class EventStream:
     """Subscribed from its creation until it is closed, times out or fails."""
 
-    def __init__(self, endpoint: Endpoint, kinds: Sequence[str], timeout_s: float | None) -> None:
+    def __init__(self, endpoint: blocking.Failover, kinds: Sequence[str], timeout_s: float | None) -> None:
         self._timeout_s = timeout_s
         self._deadline = Deadline(None)
         self._is_closed = False
-        self._lines = blocking.lines(endpoint, "events", arguments_of(kinds), self._wait_s)
+        self._lines = endpoint.lines("events", arguments_of(kinds), self._wait_s)
         event_of(next(self._lines, None))  # the first keepalive confirms the subscription
 
     def __enter__(self) -> Self:

@@ -30,7 +30,9 @@ from node.link.messages import (
     KNOWS,
     ONIONS,
     PRESENTING,
+    REDIALS,
     Dial,
+    Dialling,
     Limits,
     Shares,
     Status,
@@ -101,7 +103,7 @@ class Frontend:
         self._proxies = Networks(config.proxy_from)
         self._counted = (now_s, 0, 0)  # when, accepted and served until then
         self._outgoing = Outgoing(runtime, config)
-        self.uplink.capabilities = (*self._outgoing.capabilities, DRAINS, KNOWS, ONIONS)
+        self.uplink.capabilities = (*self._outgoing.capabilities, DRAINS, KNOWS, ONIONS, REDIALS)
         self.gossip = FrontendGossip(runtime, self.uplink, self.connections, self.answers)
         self.rules = SessionRules(features=Features(), chain_hash=bytes(32))
         self.limits = Limits()
@@ -175,8 +177,7 @@ class Frontend:
         self.limits = message.limits
         self.shares(UNLIMITED)
         self._take_up_handshakes(message)
-        for connection in self._outgoing.configure(message.dialling, self.connections.values()):
-            connection.close("dialled another way now")
+        self.dial_by(message.dialling)
         self.rules = SessionRules(
             features=Features.from_bytes(message.features),
             chain_hash=message.chain_hash,
@@ -190,6 +191,15 @@ class Frontend:
         early, self._early = self._early, {}
         for connection in early.values():
             connection.wake()
+
+    def dial_by(self, dialling: Dialling) -> None:
+        for connection in self._outgoing.configure(dialling, self.connections.values()):
+            connection.close("dialled another way now")
+
+    @property
+    def socks(self) -> str:
+        """The proxy that it dials through; empty for none."""
+        return self._outgoing.socks
 
     def _take_up_handshakes(self, message: Welcome) -> None:
         """With the node's key, and leave to use it, strangers' handshakes are run here."""

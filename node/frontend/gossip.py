@@ -141,7 +141,7 @@ class FrontendGossip:
         self.current = True
 
     def _say_own_news(self, before: Graph) -> None:
-        """What this node said while no frontend listened, as a backend does that comes back with other fees."""
+        """What this node said while no frontend listened, as a backend does that comes back with other fees or addresses."""
         for channel in self.graph.channels.values():
             if self._node_id not in (channel.node_id_1, channel.node_id_2):
                 continue
@@ -151,6 +151,9 @@ class FrontendGossip:
                 self._rebroadcast.add(channel.announcement, own=True)
             if raw is not None and (known is None or raw != known.update(direction)):
                 self._rebroadcast.add(raw, own=True)
+        node, former = self.graph.nodes.get(self._node_id), before.nodes.get(self._node_id)
+        if node and node.announcement and node.announcement != (former and former.announcement):
+            self._rebroadcast.add(node.announcement, own=True)
 
     def _change(self, delta: Delta) -> None:
         is_revival = isinstance(delta, ChannelUpdated) and revival.revives(

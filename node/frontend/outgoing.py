@@ -30,6 +30,10 @@ class Outgoing:
         own = (OWN_PROXY,) if self._config.socks else ()
         return (*self._config.reaches, PROXIES, *own)
 
+    @property
+    def socks(self) -> str:
+        return self._config.socks or self._dialling.socks
+
     def configure(self, dialling: Dialling, open_: Iterable[PeerConnection]) -> list[PeerConnection]:
         """Those of the open connections that were dialled directly and would not be any more."""
         before, self._dialling = self._dialling, dialling
@@ -53,7 +57,7 @@ class Outgoing:
             raise TimeoutError(f"no answer{via} within {timeout_s:g} s") from None
 
     def _proxy(self, node_id: bytes) -> Proxy:
-        address = self._config.socks or self._dialling.socks
+        address = self.socks
         if not address:
             raise Refused("no SOCKS proxy is set (tor.socks)")
         if not self._dialling.isolate:

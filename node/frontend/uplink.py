@@ -25,6 +25,7 @@ from node.link.messages import (
     Control,
     Dial,
     DialFailed,
+    Dialling,
     Drain,
     Established,
     GraphCurrent,
@@ -35,6 +36,7 @@ from node.link.messages import (
     Hello,
     Known,
     Leaving,
+    NewDialling,
     Rejected,
     SessionEnded,
     SessionReady,
@@ -71,6 +73,7 @@ class UplinkHandler(Protocol):
 
     def status(self) -> Status: ...
     def dial(self, message: Dial) -> None: ...
+    def dial_by(self, dialling: Dialling) -> None: ...
     def drain(self, over_s: float | None) -> None: ...
     def start_sync(self, connection: PeerConnection) -> None: ...
     def verdicts(self, verdicts: tuple[tuple[int, int], ...]) -> None: ...
@@ -276,6 +279,8 @@ class Uplink(asyncio.Protocol):
             case Known(number):
                 if connection := connections.get(number):
                     connection.befriend()
+            case NewDialling(dialling):
+                self._handler.dial_by(dialling)
             case Shares():
                 self._handler.shares(message)
             case Drain(over_s):

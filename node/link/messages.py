@@ -18,6 +18,7 @@ PROXIES = "proxy"  # of one that does as Welcome.dialling says
 KNOWS = "known"  # of one that understands Known
 # Of one that limits onion messages and understands ONION frames; a backend does if it announces the feature.
 ONIONS = "onion_messages"
+REDIALS = "dialling"  # of one that understands NewDialling
 OWN_PROXY = "own_proxy"  # of one that knows a SOCKS proxy by itself
 
 MAX_FRONTEND_ID = 64  # characters; names a process in logs and metrics
@@ -305,6 +306,12 @@ class StartSync(Control, frozen=True, tag="sync"):
     session: int
 
 
+class NewDialling(Control, frozen=True, tag="dialling"):
+    """Replaces `Welcome.dialling`. Only for a frontend whose Hello names the capability REDIALS."""
+
+    dialling: Dialling = Dialling()
+
+
 class Known(Control, frozen=True, tag="known"):
     """The peer of this session has channels: it is no stranger, and credit alone bounds what it says.
 
@@ -360,6 +367,7 @@ ToFrontend = (
     | Leaving
     | StartSync
     | Known
+    | NewDialling
     | Drain
     | GraphCurrent
     | Verdicts

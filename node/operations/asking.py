@@ -16,7 +16,13 @@ P = ParamSpec("P")
 
 OPTIONS: dict[str, tuple[Any, Any]] = {
     "api": (
-        Annotated[str, typer.Option(envvar="LNNODE_API", help="The backend's API: unix:PATH or HOST:PORT.")],
+        Annotated[
+            str,
+            typer.Option(
+                envvar="LNNODE_API",
+                help="The backend's API: unix:PATH or HOST:PORT; separate several by commas.",
+            ),
+        ],
         DEFAULT_API,
     ),
     "password": (

@@ -19,6 +19,7 @@ from node.operations import (
     psbt,
     recovery,
     routing,
+    settings,
     wallet,
     wallet_upkeep,
 )
@@ -45,6 +46,7 @@ def register(app: typer.Typer) -> None:
     app.add_typer(lsp.app, name="lsp", rich_help_panel="Accounting")
     maintenance.register(app)
     members.register(app)
+    app.add_typer(settings.app, name="config", rich_help_panel="Cluster")
     render.register(app)
     for asking in (cluster, drain, undrain):
         app.command(rich_help_panel="Cluster")(asks(asking))

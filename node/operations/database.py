@@ -47,7 +47,12 @@ def migrate(
     file = config or "the configuration"
     if to == SQLITE:
         typer.echo(f"Done. Remove `database` from {file}, and start the backend without --standby.")
-    elif settings.database:
+        return
+    if not settings.cluster.is_managed:
+        typer.echo("Before you add a standby, give this backend --standby too, so that it can wait its turn.")
+    else:
+        typer.echo("Once the node has a standby, this backend waits its turn as if it had --standby.")
+    if settings.database:
         typer.echo("Done. Start the backend.")
     else:
         typer.echo(f"Done. Set `database` in {file} to that URL, and start the backend.")

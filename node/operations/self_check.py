@@ -12,6 +12,7 @@ from node.errors import Refused
 from node.operations.doctor import backend as doctor_backend
 from node.operations.doctor import checks as doctor
 from node.operations.doctor import link as doctor_link
+from node.operations.doctor import tor as doctor_tor
 from node.operations.doctor.finding import Finding, Level, bad
 from node.operations.probe import Unanswered, get, printable
 from node.runtime.config.model import BackendConfig, FrontendConfig
@@ -29,24 +30,36 @@ class Report(Struct, frozen=True):
     node_id: str = ""  # a standby's, from its seed
     epoch: int = 0  # in the database that a standby would lead on
     backends: dict[str, str] = {}  # a frontend's link addresses, each with what blocks it
+    socks: str = ""  # a frontend's proxy
+    socks_failure: str = ""
 
 
-async def answer(config: BackendConfig | FrontendConfig | None, now_s: float) -> bytes:
-    """`config` is None for a backend that leads: it has nothing to prove."""
+async def answer(
+    config: BackendConfig | FrontendConfig | None, now_s: float, *, has_api: bool = False, socks: str = ""
+) -> bytes:
+    """`config` is None for a backend that leads: it has nothing to prove. `has_api`: a standby holds that port.
+
+    `socks`: the proxy that a frontend dials through.
+    """
     if config is None:
         return msgspec.json.encode(Report())
     return msgspec.json.encode(
-        await (_of_standby(config, now_s) if isinstance(config, BackendConfig) else _of_frontend(config))
+        await (
+            _of_standby(config, now_s, has_api)
+            if isinstance(config, BackendConfig)
+            else _of_frontend(config, socks)
+        )
     )
 
 
-async def _of_standby(config: BackendConfig, now_s: float) -> Report:
+async def _of_standby(config: BackendConfig, now_s: float, has_api: bool) -> Report:
     from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - a frontend never needs it
 
     def blocking() -> Report:
         found = [*doctor.credentials(config, Role.BACKEND, now_s), *doctor_backend.database(config, now_s)]
         for name, address in doctor.leaders_ports(config):
-            found += doctor.port(name, address, must_be_free=True)
+            if not (has_api and name == "api"):
+                found += doctor.port(name, address, must_be_free=True)
         if doctor.worst(found) is Level.BAD:
             return Report(tuple(found))
         node_id, epoch = doctor_state.node_id_of(config).hex(), doctor_backend.contents(config).position.epoch
@@ -62,7 +75,7 @@ async def _of_standby(config: BackendConfig, now_s: float) -> Report:
     )
 
 
-async def _of_frontend(config: FrontendConfig) -> Report:
+async def _of_frontend(config: FrontendConfig, socks: str) -> Report:
     addresses = joining.frontend_backends(config)
     errors = await asyncio.gather(*map(doctor_link.unreachable, addresses))
     # A standby does not listen yet: its host's refusal shows that no firewall drops the packets.
@@ -70,7 +83,8 @@ async def _of_frontend(config: FrontendConfig) -> Report:
         "" if each is None or isinstance(each, ConnectionRefusedError) else doctor_link.why(each)
         for each in errors
     )
-    return Report(backends=dict(zip(addresses, blocked, strict=True)))
+    failure = (await doctor_tor.no_proxy(socks) if socks else None) or ""
+    return Report(backends=dict(zip(addresses, blocked, strict=True)), socks=socks, socks_failure=failure)
 
 
 def ask(admin: str) -> Report:
@@ -83,7 +97,14 @@ def ask(admin: str) -> Report:
         Finding(each.level, printable(each.text), printable(each.mend)) for each in report.problems
     )
     backends = {address: printable(why) for address, why in report.backends.items()}
-    return Report(problems, printable(report.node_id), report.epoch, backends)
+    return Report(
+        problems,
+        printable(report.node_id),
+        report.epoch,
+        backends,
+        printable(report.socks),
+        printable(report.socks_failure),
+    )
 
 
 def obstacle(admin: str) -> str:

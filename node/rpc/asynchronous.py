@@ -1,13 +1,16 @@
 """Asynchronous calls, on aiohttp."""
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from typing import Any, Self
 
 import aiohttp
 from aiohttp.http import HttpProcessingError
 from yarl import URL
 
+from node.rpc.errors import ApiError
+from node.rpc.failover import FAILOVER_S, Attempts, Endpoints
 from node.rpc.protocol import (
     ANSWER_S,
     MAX_ANSWER_BYTES,
@@ -55,7 +58,9 @@ class Connection:
 
     async def post(self, path: str, body: bytes, answer_s: float = ANSWER_S) -> tuple[int, bytes]:
         """Status and body, whatever they are. Raises ApiError without them."""
-        limits = aiohttp.ClientTimeout(total=min(answer_s, MAX_ANSWER_S))
+        limits = aiohttp.ClientTimeout(
+            total=min(answer_s, MAX_ANSWER_S), sock_connect=self.endpoint.connect_s
+        )
         try:
             async with self._sent(self._pool, path, body, limits) as response:
                 check_not_streamed(path, response.headers.get("Content-Type", ""))
@@ -67,7 +72,8 @@ class Connection:
 
     async def lines(self, name: str, arguments: Arguments) -> AsyncGenerator[Any]:
         """A stream, until the node ends it. It takes no connection from the pool. Raises ApiError."""
-        limits = aiohttp.ClientTimeout(total=None, sock_connect=ANSWER_S, sock_read=SILENCE_S)
+        connect_s = self.endpoint.connect_s or ANSWER_S
+        limits = aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=SILENCE_S)
         try:
             async with self._sent(None, *request(name, arguments), limits) as response:
                 if response.status != OK:
@@ -115,3 +121,45 @@ class Connection:
             if len(body) > MAX_ANSWER_BYTES:
                 raise self.endpoint.too_long(response.status, MAX_ANSWER_BYTES)
         return bytes(body)
+
+
+class Failover:
+    """A `Connection` to whichever of several addresses answers."""
+
+    def __init__(self, endpoints: Endpoints, max_connections: int = MAX_CONNECTIONS) -> None:
+        self._endpoints = endpoints
+        self._connections = [Connection(each, max_connections) for each in endpoints.all]
+
+    async def __aenter__(self) -> Self:
+        for each in self._connections:
+            await each.__aenter__()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        for each in self._connections:
+            await each.__aexit__()
+
+    async def call(self, name: str, arguments: Arguments, answer_s: float = ANSWER_S) -> Any:
+        attempts = Attempts(self._endpoints, name, arguments, asyncio.get_running_loop().time, answer_s)
+        while True:
+            try:
+                return await self._connections[attempts.index].call(name, arguments, answer_s)
+            except ApiError as error:
+                await asyncio.sleep(attempts.pause_s(error))
+
+    async def lines(self, name: str, arguments: Arguments) -> AsyncGenerator[Any]:
+        """A stream that has begun is not continued elsewhere: its reader has to know that it may have missed lines."""
+        attempts = Attempts(self._endpoints, name, arguments, asyncio.get_running_loop().time, FAILOVER_S)
+        has_begun = False
+        while True:
+            try:
+                async with aclosing(self._connections[attempts.index].lines(name, arguments)) as found:
+                    async for line in found:
+                        has_begun = True
+                        yield line
+            except ApiError as error:
+                if has_begun:
+                    raise
+                await asyncio.sleep(attempts.pause_s(error))
+            else:
+                return

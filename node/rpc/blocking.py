@@ -5,10 +5,13 @@ They use `http.client`: importing aiohttp would add a quarter to the run time of
 
 import http.client
 import socket
+import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
 from typing import Any
 
+from node.rpc.errors import ApiError
+from node.rpc.failover import FAILOVER_S, Attempts, Endpoints
 from node.rpc.protocol import (
     ANSWER_S,
     MAX_ANSWER_BYTES,
@@ -79,16 +82,51 @@ def lines(
         raise endpoint.unreachable(error) from error
 
 
+class Failover:
+    """`call` and `lines` at whichever of several addresses answers."""
+
+    def __init__(self, endpoints: Endpoints, clock: Callable[[], float]) -> None:
+        self._endpoints = endpoints
+        self._clock = clock
+
+    def call(self, name: str, arguments: Arguments, answer_s: float = ANSWER_S) -> Any:
+        attempts = Attempts(self._endpoints, name, arguments, self._clock, answer_s)
+        while True:
+            try:
+                return call(self._endpoints.all[attempts.index], name, arguments, answer_s)
+            except ApiError as error:
+                time.sleep(attempts.pause_s(error))
+
+    def lines(
+        self, name: str, arguments: Arguments, silence_s: Callable[[], float] = lambda: SILENCE_S
+    ) -> Generator[Any]:
+        """A stream that has begun is not continued elsewhere: its reader has to know that it may have missed lines."""
+        attempts, has_begun = Attempts(self._endpoints, name, arguments, self._clock, FAILOVER_S), False
+        while True:
+            try:
+                with closing(lines(self._endpoints.all[attempts.index], name, arguments, silence_s)) as found:
+                    for line in found:
+                        has_begun = True
+                        yield line
+            except ApiError as error:
+                if has_begun:
+                    raise
+                time.sleep(attempts.pause_s(error))
+            else:
+                return
+
+
 @contextmanager
 def _sent(
     endpoint: Endpoint, path: str, body: bytes, timeout_s: float
 ) -> Iterator[tuple[socket.socket, http.client.HTTPResponse]]:
-    with closing(connection_to(endpoint, timeout_s)) as connection:
+    with closing(connection_to(endpoint, min(timeout_s, endpoint.connect_s or timeout_s))) as connection:
         try:
             connection.connect()
         except FAILURES as error:
             raise endpoint.unreachable(error) from error
         sock = connection.sock
+        sock.settimeout(min(timeout_s, MAX_ANSWER_S))
         connection.request("POST", path, body, endpoint.headers)
         with connection.getresponse() as response:
             yield sock, response

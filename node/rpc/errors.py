@@ -41,7 +41,7 @@ class AlreadyExists(ApiError):
 
 
 class Unreachable(ApiError):
-    """No connection was made, so the call is safe to repeat; or a stream has ended."""
+    """No connection was made or no backend leads, so the call is safe to repeat; or a stream has ended."""
 
     default_code = "unreachable"
 
@@ -66,6 +66,7 @@ _BY_CODE: dict[str, type[ApiError]] = {
     ErrorCode.ALREADY_EXISTS: AlreadyExists,
     ErrorCode.ALREADY_PAID: AlreadyExists,
     ErrorCode.PAYMENT_IN_FLIGHT: AlreadyExists,
+    ErrorCode.NOT_LEADER: Unreachable,
     ErrorCode.OUTCOME_UNKNOWN: OutcomeUnknown,
     ErrorCode.DATABASE_UNAVAILABLE: OutcomeUnknown,
     ErrorCode.STOPPING: OutcomeUnknown,

@@ -45,9 +45,10 @@ class Api(Struct, frozen=True):
 class Endpoint:
     """An `Api`, checked and ready to dial."""
 
-    def __init__(self, api: Api, field: str = "address") -> None:
+    def __init__(self, api: Api, field: str = "address", connect_s: float | None = None) -> None:
         """`field` names the address in errors. Raises InvalidArgument; its cause is an OSError for the CA file."""
         self.address = api.address.strip()
+        self.connect_s = connect_s  # None: as long as for the answer
         try:
             check_address(self.address, field)
             kind, host, self.port = parse_address(self.address)

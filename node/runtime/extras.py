@@ -25,9 +25,12 @@ def install_line(error: ModuleNotFoundError) -> str:
     module = (error.name or "").partition(".")[0]
     if module not in EXTRA_OF:
         raise error
-    return (
-        f"{module} is missing; run: {shlex.quote(sys.executable)} -m pip install 'lnsim[{EXTRA_OF[module]}]'"
-    )
+    return f"{module} is missing; run: {pip_install(EXTRA_OF[module])}"
+
+
+def pip_install(extra: str) -> str:
+    """With this installation's pip: a bare `pip` is usually the system's, which would look for lnsim in a registry."""
+    return f"{shlex.quote(sys.executable)} -m pip install 'lnsim[{extra}]'"
 
 
 @contextmanager

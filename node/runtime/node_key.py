@@ -13,6 +13,7 @@ from node.crypto.keys import is_valid_secret
 from node.errors import Refused
 from node.inputs.files import decode_text
 from node.runtime.config.model import NodeKeyConfig
+from node.runtime.extras import pip_install
 
 OTHERS_RIGHTS = 0o077
 KEY_SIZE = 32
@@ -62,7 +63,7 @@ def _secret(config: NodeKeyConfig) -> str:
         import boto3  # noqa: PLC0415 - an extra
         from botocore.exceptions import BotoCoreError, ClientError  # noqa: PLC0415 - as above
     except ImportError as error:
-        raise Refused("node_key.provider: aws-sm needs boto3; pip install 'lnsim[aws]'") from error
+        raise Refused(f"node_key.provider: aws-sm needs boto3; {pip_install('aws')}") from error
     try:
         client = boto3.client(
             "secretsmanager", region_name=config.region or None, endpoint_url=config.endpoint or None

@@ -1,10 +1,13 @@
 """The files of Unix sockets that we listen on."""
 
+import errno
+import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from node.errors import Refused
+from node.runtime.addresses import split_address
 
 
 @contextmanager
@@ -21,3 +24,13 @@ def binding(path: str) -> Iterator[None]:
         raise Refused(
             f"can't listen at unix:{path}: {error.strerror or error}; choose a directory that exists and is writable"
         ) from error
+
+
+def is_listened_on(address: str) -> bool:
+    """Whether it is the socket file of a process that runs, which `binding` would take from it."""
+    kind, path, _ = split_address(address)
+    if kind != "unix":
+        return False
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        return probe.connect_ex(path) in (0, errno.EAGAIN)

@@ -6,7 +6,7 @@ import socket
 from msgspec import Struct
 
 from node.errors import Refused
-from node.runtime.addresses import split_address
+from node.runtime.addresses import is_loopback, split_address
 
 # RFC 1928, and from 0xF0 on tor's own, which it sends where its SocksPort has the flag ExtendedErrors (tor's
 # socks-extensions.txt).
@@ -55,11 +55,20 @@ async def connect(proxy: Proxy, host: str, port: int) -> socket.socket:
     try:
         return await client.connect(host, port)
     except ProxyConnectionError as error:
-        raise ConnectionRefusedError(f"no SOCKS proxy answers at {proxy.address}; is tor running?") from error
+        raise ConnectionRefusedError(
+            f"no SOCKS proxy answers at {proxy.address}; is tor running?{loopback_hint(proxy.address)}"
+        ) from error
     except ProxyError as error:
         raise ConnectionRefusedError(f"the proxy at {proxy.address}: {_reason(error)}") from error
     except ValueError as error:  # a label that is empty or too long; or an answer that is not even text
         raise Refused(f"no host name, or no SOCKS proxy at {proxy.address}: {error}") from error
+
+
+def loopback_hint(address: str) -> str:
+    """Every frontend reads a loopback address as its own host."""
+    if not is_loopback(address):
+        return ""
+    return " That is the frontend's own host; if Tor runs on another, set tor.socks to that host's address"
 
 
 def _reason(error: Exception) -> str:

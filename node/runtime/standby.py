@@ -1,8 +1,8 @@
 """What a backend does while it waits for the lease: it makes sure that it could lead, and ends if it could not."""
 
 import asyncio
-from collections.abc import Coroutine
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, NamedTuple, TypeVar
 
 from node.errors import ErrorCode, Refused
 from node.runtime.config.model import BackendConfig
@@ -18,11 +18,28 @@ UNUSABLE_GRACE_S = 10.0  # certificate and key are copied one after the other
 T = TypeVar("T")
 
 
+class Leader(NamedTuple):
+    """`holder`: HOSTNAME:PID in the lease. `api`: its `api_place`, if its release stores that."""
+
+    holder: str
+    api: str
+
+
+OnWaiting = Callable[[Leader], Awaitable[None]]
+
+
+def has_other_backends(config: BackendConfig) -> bool:
+    roster = read_roster(config.cluster.path) if config.cluster.is_managed else None
+    return roster is not None and any(each.name != roster.name for each in roster.backends)
+
+
 class Standby:
-    def __init__(self, config: BackendConfig, runtime: Runtime) -> None:
+    def __init__(self, config: BackendConfig, runtime: Runtime, on_waiting: OnWaiting | None = None) -> None:
         """Raises Refused for a certificate with which it could not lead."""
         self._config = config
         self._runtime = runtime
+        self._on_waiting = on_waiting
+        self._settings_trouble = ""
         self.trouble = "it has not reached the database yet"
         self.tls: tls.Tls | None = None
         if config.tls.configured and not config.cluster.is_managed:  # otherwise a new leader issues its own
@@ -32,6 +49,11 @@ class Standby:
     def database_trouble(self, text: str) -> None:
         """Empty: the database answers."""
         self.trouble = text
+
+    async def saw(self, leader: Leader, settings_trouble: str) -> None:
+        self._settings_trouble = settings_trouble
+        if self._on_waiting is not None:
+            await self._on_waiting(leader)
 
     async def until(self, leading: Coroutine[Any, Any, T]) -> T:
         """What `leading` returns. Raises Refused as soon as it turns out that this backend could not lead."""
@@ -69,6 +91,6 @@ class Standby:
         sync = MemberSync(self._runtime, self._config)
         while True:
             await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
-            await sync.once(self.trouble)
+            await sync.once(self.trouble or self._settings_trouble)
             if sync.removed:
                 raise Refused(sync.removed, error_code=ErrorCode.MEMBER_REMOVED)

@@ -62,7 +62,7 @@ curl --unix-socket ~/.lnnode/api.sock -X POST http://node/invoice -d '{{"amount_
   passwords are named under the calls that they authorize.
 """
 TITLES = {
-    "MemberCalls": "Members and certificates",
+    "MemberCalls": "Members and certificates", "SettingsCalls": "Settings and backends",
     "ClusterCalls": "Node and cluster", "ChannelCalls": "Peers and channels", "PaymentCalls": "Invoices and payments",
     "AttemptCalls": "Payment attempts", "PairCalls": "Mission control",
     "RouteCalls": "Routes", "FeeCalls": "Routing policy", "BookCalls": "History and events",
@@ -195,6 +195,7 @@ async def responses(road: Road) -> dict[str, object]:
         await member_responses(road)
         | await upkeep_responses(road)
         | await lsp_responses(road)
+        | {"setconfig": await road.ask("setconfig", values={"color": "ff9900"})}
         | await asyncio.to_thread(offer_responses)
     )
 

@@ -17,6 +17,7 @@ from lnsim.scenario.model import OURS, GraphSpec, Scenario
 from lnsim.scenario.stage import Stage
 from lnsim.stages.target.target import ChainEndpoint, Target, check
 from node.errors import Refused
+from node.runtime.extras import pip_install
 
 LOOPBACK = "127.0.0.1"
 
@@ -142,5 +143,5 @@ def _host(where: Where, show: Show) -> Host | None:
     except ModuleNotFoundError as error:
         if error.name != "ray":
             raise
-        raise Refused("--ray: ray is missing; install the extra: pip install 'lnsim[ray]'") from error
+        raise Refused(f"--ray: ray is missing; install the extra: {pip_install('ray')}") from error
     return RayHost(where.ray, show.say)

@@ -4,6 +4,7 @@ import shutil
 from importlib.util import find_spec
 
 from node.errors import Refused
+from node.runtime.extras import pip_install
 
 PROGRAMS = ("tor", "tor-gencert")
 PACKAGE = "stem"
@@ -15,4 +16,4 @@ def require_tor(asked_by: str) -> None:
         if not shutil.which(program):
             raise Refused(f"{asked_by}: there is no {program} on this machine; Debian: apt-get install tor")
     if find_spec(PACKAGE) is None:
-        raise Refused(f"{asked_by}: {PACKAGE} is missing; install the extra: pip install 'lnsim[tor]'")
+        raise Refused(f"{asked_by}: {PACKAGE} is missing; install the extra: {pip_install('tor')}")

@@ -39,6 +39,8 @@ def alarms(node: Node) -> Iterator[View]:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
     for text, remedy, is_urgent in (*bitcoind_troubles(node), *troubles(node), *wallet_troubles(node)):
         yield _alarm(text, remedy, urgent=is_urgent)
+    for text, remedy, is_urgent in node.settings.troubles():
+        yield _alarm(text, remedy, urgent=is_urgent)
     yield from _stale(node)
     for text, remedy, is_urgent in wait_troubles(node):
         yield _alarm(text, remedy, urgent=is_urgent)

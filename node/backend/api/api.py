@@ -5,7 +5,9 @@ import base64
 import contextlib
 import hmac
 import inspect
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from enum import StrEnum
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -32,6 +34,41 @@ WRONG_PASSWORD_S = 1.0
 REFUSALS: dict[type[Refused], int] = {Missing: 404, Already: 409}
 
 log = logs.get("api")
+
+
+class Rights(StrEnum):
+    """A standby sends the value to the leader."""
+
+    ALL = "all"
+    READ = "read"
+    ONION = "onion"
+    ALLOWANCE = "allowance"
+
+
+class Passwords:
+    def __init__(self, password: str, read: str, onion: str, allowance: str) -> None:
+        """Without `password` everybody has all rights. Any other that is empty gives none."""
+        self._of = {Rights.ALL: password, Rights.READ: read, Rights.ONION: onion, Rights.ALLOWANCE: allowance}
+
+    async def rights(self, request: Request) -> Rights | None:
+        """None for nobody, who waits for that if it was a guess."""
+        rights = self._rights(request.headers.get("authorization", ""))
+        if rights is None and "authorization" in request.headers:
+            log.warning("wrong_password", address=request.client and request.client.host)
+            await asyncio.sleep(WRONG_PASSWORD_S)
+        return rights
+
+    def _rights(self, given: str) -> Rights | None:
+        if not self._of[Rights.ALL]:
+            return Rights.ALL
+        try:
+            _, _, secret = base64.b64decode(given.removeprefix("Basic ")).decode().partition(":")
+        except ValueError:
+            secret = ""
+        for rights, password in self._of.items():
+            if password and hmac.compare_digest(secret.encode(), password.encode()):
+                return rights
+        return None
 
 
 class Opened(NamedTuple):
@@ -65,14 +102,16 @@ class Api:
         """`password` opens `calls`, and without one everybody may make them; `read_password` opens `READS` alone,
         `onion_password` `TELLS`, and that of `limited` what is there.
         """
-        self._everybody = None if password else Opened(calls, commands)
-        self._opens = [
-            (password, Opened(calls, commands)),
-            (read_password, Opened(READS, commands)),
-            (onion_password, Opened(TELLS, commands)),
-        ]
+        self._passwords = Passwords(
+            password, read_password, onion_password, limited.password if limited else ""
+        )
+        self._opens = {
+            Rights.ALL: Opened(calls, commands),
+            Rights.READ: Opened(READS, commands),
+            Rights.ONION: Opened(TELLS, commands),
+        }
         if limited is not None:
-            self._opens.append((limited.password, Opened(limited.calls, limited.commands)))
+            self._opens[Rights.ALLOWANCE] = Opened(limited.calls, limited.commands)
         self._listing = asyncio.Lock()
         self._signatures = {name: inspect.signature(getattr(commands, name)) for name in CALLS}
 
@@ -81,35 +120,40 @@ class Api:
         return Starlette(routes=[Route("/{name}", self._answer, methods=["GET", "POST"])])
 
     async def _answer(self, request: Request) -> Response:
-        name = request.path_params["name"]
-        if (opened := await self.opened(request)) is None:
-            return _error("unauthorized", ErrorCode.UNAUTHORIZED, 401)
+        if (rights := await self._passwords.rights(request)) is None:
+            return error_response("unauthorized", ErrorCode.UNAUTHORIZED, 401)
+        return await self.answer(rights, request.path_params["name"], partial(read_body, request))
+
+    async def answer(self, rights: Rights, name: str, body: Callable[[], Awaitable[bytes]]) -> Response:
+        """To a caller whose password was checked, here or by a standby."""
+        opened = self._opens[rights]
         if name not in self._signatures:
-            return _error(f"no such call; there are: {', '.join(CALLS)}", ErrorCode.UNKNOWN_CALL, 404)
+            return error_response(f"no such call; there are: {', '.join(CALLS)}", ErrorCode.UNKNOWN_CALL, 404)
         if name not in opened.calls:
             opens = "only reads" if opened.calls is READS else f"opens only {', '.join(sorted(opened.calls))}"
-            return _error(f"{name}: this password {opens}; use api_password", ErrorCode.FORBIDDEN, 403)
+            return error_response(
+                f"{name}: this password {opens}; use api_password", ErrorCode.FORBIDDEN, 403
+            )
         try:
-            arguments = await self._arguments(request, name)
+            arguments = self._arguments(await body(), name)
             async with self._listing if name in LISTS else contextlib.nullcontext():
                 found = await getattr(opened.commands, name)(**arguments)
                 if isinstance(found, AsyncIterator):
                     return StreamingResponse(_lines(found), media_type="application/x-ndjson")
                 return _answer(await encoded(found), 200)
         except Refused as error:
-            return _error(str(error), error.error_code, REFUSALS.get(type(error), 400))
+            return error_response(str(error), error.error_code, REFUSALS.get(type(error), 400))
         except asyncio.CancelledError:  # the server ends, and waits for nobody who waits
-            return _error(
+            return error_response(
                 f"{name}: the node is stopping; what the call started continues after the restart",
                 ErrorCode.STOPPING,
                 503,
             )
         except Exception:
             log.exception("api_error", call=name)  # the traceback is for the operator alone
-            return _error("internal error, see the log", ErrorCode.INTERNAL_ERROR, 500)
+            return error_response("internal error, see the log", ErrorCode.INTERNAL_ERROR, 500)
 
-    async def _arguments(self, request: Request, name: str) -> dict[str, Any]:
-        body = await read_body(request)
+    def _arguments(self, body: bytes, name: str) -> dict[str, Any]:
         try:
             arguments = msgspec.json.decode(body, type=dict[str, Any]) if body else {}
         except (msgspec.MsgspecError, RecursionError) as error:
@@ -122,25 +166,9 @@ class Api:
         return _checked(self._signatures[name], arguments)
 
     async def opened(self, request: Request) -> Opened | None:
-        """What whoever asks may do; None for nobody, who waits for that if it was a guess."""
-        opened = self._opened(request)
-        if opened is None and "authorization" in request.headers:
-            log.warning("wrong_password", address=request.client and request.client.host)
-            await asyncio.sleep(WRONG_PASSWORD_S)
-        return opened
-
-    def _opened(self, request: Request) -> Opened | None:
-        if self._everybody is not None:
-            return self._everybody
-        given = request.headers.get("authorization", "")
-        try:
-            _, _, secret = base64.b64decode(given.removeprefix("Basic ")).decode().partition(":")
-        except ValueError:
-            secret = ""
-        for password, opened in self._opens:
-            if password and hmac.compare_digest(secret.encode(), password.encode()):
-                return opened
-        return None
+        """What whoever asks may do; None for nobody."""
+        rights = await self._passwords.rights(request)
+        return None if rights is None else self._opens[rights]
 
 
 def _checked(signature: inspect.Signature, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -176,7 +204,7 @@ async def _lines(entries: AsyncIterator[object]) -> AsyncIterator[bytes]:
         yield msgspec.json.encode(entry) + b"\n"
 
 
-def _error(message: str, code: ErrorCode, status: int) -> Response:
+def error_response(message: str, code: ErrorCode, status: int) -> Response:
     return _answer(msgspec.json.encode({"error": message, "code": code}), status)
 
 

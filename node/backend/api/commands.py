@@ -20,6 +20,7 @@ from node.backend.api.calls.payment_calls import PaymentCalls
 from node.backend.api.calls.psbt_calls import PsbtCalls
 from node.backend.api.calls.refund_calls import RefundCalls
 from node.backend.api.calls.route_calls import RouteCalls
+from node.backend.api.calls.settings_calls import SettingsCalls
 from node.backend.api.calls.signing_calls import SigningCalls
 from node.backend.api.calls.upkeep_calls import UpkeepCalls
 from node.backend.api.calls.wallet_calls import WalletCalls
@@ -28,6 +29,7 @@ from node.backend.api.calls.wallet_calls import WalletCalls
 class Commands(
     ClusterCalls,
     MemberCalls,
+    SettingsCalls,
     PsbtCalls,
     ChannelCalls,
     PaymentCalls,
@@ -61,6 +63,8 @@ READS = frozenset(
         "blocks",
         "cluster",
         "members",
+        "backends",
+        "role",
         "alarms",
         "waits",
         "channelbackup",

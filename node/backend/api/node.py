@@ -26,6 +26,7 @@ from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
 from node.backend.recovery.recovery import Recovery
 from node.backend.relay.htlcs import Htlcs
+from node.backend.settings import Settings
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.waits.monitor import WaitMonitor
@@ -39,7 +40,8 @@ class Node(Protocol):
     """What `Backend` builds; nothing here can be missing once it has started."""
 
     runtime: Runtime
-    config: BackendConfig
+    config: BackendConfig  # in force: replaced when a setting changes
+    settings: Settings
     node_id: NodeId
     features: bytes
     version: str

@@ -27,9 +27,12 @@ class Allowance:
     ) -> None:
         self._now = now
         self._journal = journal
+        self._spent = Spent()
+        self.configure(per_payment_sat, per_day_sat)
+
+    def configure(self, per_payment_sat: int, per_day_sat: int) -> None:
         self._per_payment_msat = per_payment_sat * SAT
         self._per_day_msat = per_day_sat * SAT
-        self._spent = Spent()
 
     def load(self, store: Store) -> None:
         if (data := store.meta(KEY)) is not None:

@@ -108,7 +108,6 @@ class Openings:
         self._journal = journal
         self._channels = channels
         self._features = features
-        self._config = config
         self._chain = chain
         self._commands: dict[int, asyncio.Future[fx.Reply]] = {}
         self._next_command = 0
@@ -120,6 +119,11 @@ class Openings:
         self.external = ExternalFundings(runtime, journal, channels, OPEN_TIMEOUT_S)
         self._chain_hash = chain_hash
         self._minimum_depth = minimum_depth
+        self.configure(config)
+
+    def configure(self, config: ChannelConfig) -> None:
+        """For channels that are opened from now on."""
+        self._config = config
         self._zero_conf_peers = frozenset(map(bytes.fromhex, config.zero_conf_peers))
 
     # theirs

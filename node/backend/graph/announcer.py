@@ -2,7 +2,7 @@
 unannounced channel.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
@@ -288,6 +288,21 @@ class Announcer:
     def set_terms(self, scope: Scope, setting: Setting) -> list[Record]:
         """Have this hold from now on; the channels whose terms it changes. `renewed` has each of them said."""
         self.own_terms.set(scope, setting)
+        return self._renew_terms()
+
+    def configure(self, config: BackendConfig, session_of: Callable[[NodeId], Session | None]) -> None:
+        """Announce what has changed: fees, alias, color, addresses. Peers with channels hear it before the next flush."""
+        self._config, before = config, self._node
+        self.own_terms.configure(config.fees)
+        for record in self._renew_terms():
+            self.renewed(record, session_of(record.node_id))
+        self._announce_node()
+        if self._node != before:
+            announcement = decode_as(NodeAnnouncement, self._node)
+            for session in filter(None, map(session_of, self._channels.by_peer)):
+                session.post(self._journal, announcement)
+
+    def _renew_terms(self) -> list[Record]:
         changed = [r for r in dict.fromkeys(self._by_scid.values()) if self.own_terms.renew(r)]
         return [record for record in changed if record.channel.phase not in ENDED]
 

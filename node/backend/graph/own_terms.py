@@ -28,10 +28,14 @@ class OwnTerms:
     def __init__(self, now: Callable[[], float], journal: Journal, config: FeeConfig) -> None:
         self._now = now
         self._journal = journal
-        self._configured = Setting(base_msat=config.base_msat, ppm=config.ppm, cltv_delta=config.cltv_delta)
+        self.configure(config)
         self._set: dict[bytes, Setting] = {}
         self._histories: dict[ChannelId, History] = {}
         self._offers: dict[ChannelId, tuple[tuple[Terms, ...], OutgoingChannel]] = {}
+
+    def configure(self, config: FeeConfig) -> None:
+        """It holds for a channel once that is renewed."""
+        self._configured = Setting(base_msat=config.base_msat, ppm=config.ppm, cltv_delta=config.cltv_delta)
 
     def load(self, store: Store) -> None:
         for row in FEES.all.read(store):

@@ -17,12 +17,14 @@ from node.link.messages import (
     KNOWS,
     MAX_FRONTEND_ID,
     PRESENTING,
+    REDIALS,
     Acks,
     Act,
     Adopted,
     Beat,
     CloseSession,
     DialFailed,
+    Dialling,
     GraphWanted,
     HandshakeDone,
     HandshakeStarted,
@@ -30,6 +32,7 @@ from node.link.messages import (
     Hello,
     Known,
     Leaving,
+    NewDialling,
     Present,
     Rejected,
     SessionEnded,
@@ -192,6 +195,11 @@ class FrontendLink(asyncio.Protocol):
         """Have the frontend close it, after `message`; for us it is over now."""
         self.write(frames.control(CloseSession(session.number, cause, message)))
         self.ended(session, cause)
+
+    def dial_by(self, dialling: Dialling) -> None:
+        """A frontend of an older release keeps the former until it links again."""
+        if REDIALS in self.capabilities:
+            self.write(frames.control(NewDialling(dialling)))
 
     def know(self, session: Session) -> None:
         self._turns.know(session.number)

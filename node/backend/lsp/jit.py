@@ -67,7 +67,7 @@ class JitChannels:
         self._orders = orders
         self._supply = supply
         self._chain = chain
-        self._config = config
+        self.config = config
         self._parts: dict[int, dict[HtlcKey, Part]] = {}  # by order
         self._opening: dict[int, Order] = {}
 
@@ -237,14 +237,14 @@ class JitChannels:
     def _has_room(self, order: Order) -> bool:
         """Whether one more channel may be opened on trust: one for each client, and few in all."""
         risked = self._orders.unpaid | self._opening
-        return len(risked) < self._config.max_unpaid_channels and all(
+        return len(risked) < self.config.max_unpaid_channels and all(
             each.node_id != order.node_id for each in risked.values()
         )
 
     def _capacity_sat(self, terms: Jit, parts: list[Part]) -> int:
         total_msat = _total_msat(parts)
         wanted_sat = -(-(total_msat + (terms.payment_msat or total_msat)) // SAT)
-        return min(max(self._config.min_channel_sat, wanted_sat), self._config.max_channel_sat)
+        return min(max(self.config.min_channel_sat, wanted_sat), self.config.max_channel_sat)
 
     def _is_underpriced(self, order: Order, channel: Channel, parts: list[Part]) -> bool:
         """Without an agreed amount, one payment could size the channel and fail, and a smaller one set the fee."""

@@ -64,11 +64,17 @@ class Lsp:
             runtime, channels, switchboard, htlcs, events, announcer.lookup, settings.hold_s
         )
         self.purchases = Purchases(journal, channels, htlcs)
-        methods = Methods(runtime, config, node_secret, openings, orders, self._prepaid, chain)
-        self.transport = Transport(runtime, journal, session_of, methods.by_name)
+        self._methods = Methods(runtime, config, node_secret, openings, orders, self._prepaid, chain)
+        self.transport = Transport(runtime, journal, session_of, self._methods.by_name)
         self._prune_s = 0.0
         htlcs.provider = self
         switchboard.custom_messages.handlers[MESSAGE_TYPE] = self.transport.receive
+
+    def configure(self, config: BackendConfig) -> None:
+        """New prices and limits. An order keeps the price that it was quoted."""
+        for part in (self.orders, self._supply, self.jit, self._prepaid, self._methods):
+            part.config = config.lsp
+        self._methods.cltv_delta = config.fees.cltv_delta
 
     def load(self, store: Store) -> None:
         self.orders.load(store)

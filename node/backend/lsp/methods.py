@@ -38,8 +38,8 @@ class Methods:
         chain: Callable[[], ChannelsOnChain],
     ) -> None:
         self._runtime = runtime
-        self._config = config.lsp
-        self._cltv_delta = config.fees.cltv_delta
+        self.config = config.lsp
+        self.cltv_delta = config.fees.cltv_delta
         self._key = hmac_sha256(node_secret, b"lsps2 promise")
         self._openings = openings
         self._orders = orders
@@ -58,20 +58,20 @@ class Methods:
 
     async def _protocols(self, _: Session, request: Request) -> Json:
         params_of(request, NoParams)
-        return {"protocols": self._config.protocols}  # blip50.protocols.list
+        return {"protocols": self.config.protocols}  # blip50.protocols.list
 
     def _check_token(self, token: str | None, code: Code) -> None:
         given = (token or "").encode()
-        if not any(hmac.compare_digest(given, each.encode()) for each in self._config.tokens or ("",)):
+        if not any(hmac.compare_digest(given, each.encode()) for each in self.config.tokens or ("",)):
             raise LspsRefused(code, "token: is not recognized" if token else "token: is required")
 
     def _max_channel_sat(self, session: Session) -> int:
         takes_large = session.features.supports(Feature.OPTION_SUPPORT_LARGE_CHANNEL)
-        most_sat = self._config.max_channel_sat
+        most_sat = self.config.max_channel_sat
         return most_sat if takes_large else min(most_sat, LARGE_FUNDING_SAT - 1)
 
     def _least_fee_msat(self) -> int:
-        config = self._config
+        config = self.config
         return least_fee_msat(config.min_fee_msat, self._chain().feerate_per_kw, config.chain_fee_percent)
 
     def _order(self, session: Session, terms: Jit | Prepaid, expires_s: float) -> Order:
@@ -83,7 +83,7 @@ class Methods:
     async def _get_menu(self, session: Session, request: Request) -> Json:
         # blip52.info.token
         self._check_token(params_of(request, lsps2.GetInfo).token, Code.LSPS2_UNRECOGNIZED_TOKEN)
-        config, fee_msat = self._config, self._least_fee_msat()
+        config, fee_msat = self.config, self._least_fee_msat()
         least_msat = max(config.min_payment_msat, fee_msat + SAT)
         most_msat = min(config.max_payment_msat, self._max_channel_sat(session) // 2 * SAT)
         if least_msat > most_msat:
@@ -111,17 +111,17 @@ class Methods:
                 Code.CLIENT_REJECTED, "a JIT channel needs option_zeroconf and option_scid_alias"
             )
         order = self._order(
-            session, Jit(quote, None if size is None else int(size), self._cltv_delta), until_s
+            session, Jit(quote, None if size is None else int(size), self.cltv_delta), until_s
         )
         self._orders.add(order)
-        return msgspec.structs.asdict(lsps2.Bought(rpc.scid_text(order.alias), self._cltv_delta))
+        return msgspec.structs.asdict(lsps2.Bought(rpc.scid_text(order.alias), self.cltv_delta))
 
     # LSPS1
 
     def _options(self, session: Session) -> Json:
         most_sat = self._max_channel_sat(session)
         return lsps1.options(
-            min(self._config.min_channel_sat, most_sat), most_sat, self._config.lifetime_blocks
+            min(self.config.min_channel_sat, most_sat), most_sat, self.config.lifetime_blocks
         )
 
     async def _get_options(self, session: Session, request: Request) -> Json:
@@ -129,7 +129,7 @@ class Methods:
         return self._options(session)
 
     async def _create_order(self, session: Session, request: Request) -> Json:
-        asked, config = params_of(request, lsps1.CreateOrder), self._config
+        asked, config = params_of(request, lsps1.CreateOrder), self.config
         self._check_token(asked.token, Code.LSPS1_UNRECOGNIZED_TOKEN)  # blip51.order.token
         lsps1.check_order(asked, self._options(session))
         fee_msat = lsps2.opening_fee_msat(

@@ -36,7 +36,7 @@ class Orders:
         self._journal = journal
         self._channels = channels
         self._events = events
-        self._config = config
+        self.config = config
         self._by_alias: dict[int, Order] = {}
         self._without_channel = Counter[NodeId]()
         self._new = Bucket(NEW_BURST, runtime.monotonic())
@@ -62,7 +62,7 @@ class Orders:
             )
         if self._without_channel[order.node_id] >= MAX_PER_CLIENT:
             raise LspsRefused(Code.CLIENT_REJECTED, f"you have {MAX_PER_CLIENT} open orders; let some expire")
-        if self._without_channel.total() >= self._config.max_orders:
+        if self._without_channel.total() >= self.config.max_orders:
             raise LspsRefused(Code.CLIENT_REJECTED, "too many orders are open; try again later")
         if self._new.refill(self._runtime.monotonic(), NEW_PER_S, NEW_BURST) < 1:
             raise LspsRefused(Code.RATE_LIMITED, "too many orders at once; try again in a second")

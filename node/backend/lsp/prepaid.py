@@ -42,7 +42,7 @@ class PrepaidChannels:
         self._receiving = receiving
         self._orders = orders
         self._supply = supply
-        self._config = config
+        self.config = config
         self._by_hash: dict[bytes, int] = {}
         self._busy: dict[int, None] = {}
 
@@ -58,7 +58,7 @@ class PrepaidChannels:
         about = f"Channel of {terms.asked.lsp_balance_sat} sat, LSPS1 order {order.order_id}"
         sale = Sale.of(terms.preimage, hold=True)  # blip51.payment.hold
         try:
-            row = await self._receiving.invoice(order.fee_msat, about, self._config.valid_s, sale)
+            row = await self._receiving.invoice(order.fee_msat, about, self.config.valid_s, sale)
         finally:
             del self._busy[order.alias]
         return self._orders.put(replace(order, terms=replace(terms, bolt11=row.bolt11)))
@@ -109,7 +109,7 @@ class PrepaidChannels:
             return False
         record = self._orders.channel(order)
         is_gone = record is None or record.channel.phase not in STEADY
-        if not is_gone and self._runtime.now() < order.opened_s + self._config.valid_s:
+        if not is_gone and self._runtime.now() < order.opened_s + self.config.valid_s:
             return False
         self._orders.fail(order, NOT_PUBLISHED, self._htlcs.height)
         return True
@@ -121,7 +121,7 @@ class PrepaidChannels:
         session, asked = self._session_of(order.node_id), _terms(order).asked
         if session is None:  # blip51.open.connected
             return
-        choices = Choices(allows_zero_conf=True, max_to_self_delay=self._config.max_to_self_delay)
+        choices = Choices(allows_zero_conf=True, max_to_self_delay=self.config.max_to_self_delay)
         objection, announce = partial(self._objection, order), asked.announce_channel
         capacity_sat, fee_msat = int(asked.lsp_balance_sat), order.fee_msat or 0
         try:

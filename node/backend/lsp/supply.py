@@ -51,7 +51,7 @@ class Supply:
     ) -> None:
         self._runtime = runtime
         self._client = client
-        self._config = config
+        self.config = config
         self._channels = channels
         self._openings = openings
         self._orders = orders
@@ -72,7 +72,7 @@ class Supply:
         announce: bool = False,
     ) -> None:
         """`objection`: why not to fund it after all, once the client has said its limits. Raises Refused."""
-        purse = Purse(max_fee_sat=max_funding_fee_sat(fee_msat, self._config.chain_fee_percent))
+        purse = Purse(max_fee_sat=max_funding_fee_sat(fee_msat, self.config.chain_fee_percent))
         async with self._chain().precedence.sale():
             opened = self._opened
             try:

@@ -75,8 +75,8 @@ class StaticBackups:
         self._channels = channels
         self._address_of = address_of
         self._secret = secret
-        self._command = config.command
-        self.file = Path(config.file).expanduser() if config.file else directory / FILE
+        self._directory = directory
+        self._config = self._wanted = config
         self._has_begun = False
         self._take_up = take_up
         self._in_file = b""  # digest of what we last read or wrote there
@@ -100,6 +100,24 @@ class StaticBackups:
         self._process: subprocess.Popen[bytes] | None = None
         journal.before_commit(self._collect)
         journal.after_commit(self.look)
+
+    @property
+    def file(self) -> Path:
+        return Path(self._config.file).expanduser() if self._config.file else self._directory / FILE
+
+    @property
+    def _command(self) -> str:
+        return self._config.command
+
+    def configure(self, config: ChannelBackupConfig) -> None:
+        """A new file or command gets the newest backup, once the change is durable and a write under way has ended."""
+        self._journal.reply(partial(self._take_config, config))
+
+    def _take_config(self, config: ChannelBackupConfig) -> None:
+        self._wanted = config
+        if config != self._config and not self._is_writing:
+            self._config, self._written = config, 0
+            self._start()
 
     @property
     def state(self) -> dict[str, object]:
@@ -222,6 +240,7 @@ class StaticBackups:
             log.error("static_backup_failed", error=self.failure)
         finally:
             self._is_writing = False
+        self._take_config(self._wanted)
 
     async def _read_first(self) -> None:
         """A file that we did not write is taken up before it is replaced, whenever it was put there. Raises Refused."""

@@ -4,7 +4,7 @@ import errno
 import os
 from pathlib import Path
 
-from node.backend.store.store import COPY, Store
+from node.backend.store.store import COPY, Statements, Store
 from node.backend.store.tables import META, Parameters
 from node.crypto.hashes import hkdf
 from node.errors import Refused
@@ -93,10 +93,10 @@ def check_owner(known: bytes | None, node_id: NodeId) -> None:
         )
 
 
-def remember(store: Store, node_id: NodeId) -> None:
-    """A term of leadership begins."""
+def remember(store: Store, node_id: NodeId, more: Statements = ()) -> None:
+    """A term of leadership begins, with `more` in the same transaction."""
     mine: list[Parameters] = [("node_id", node_id), ("epoch", store.epoch.to_bytes(8, "big"))]
-    store.commit([(META.delete, [(COPY,)]), (META.put, mine)])
+    store.commit([(META.delete, [(COPY,)]), (META.put, mine), *more])
 
 
 def channel_seed(seed: bytes) -> bytes:

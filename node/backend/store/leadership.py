@@ -1,7 +1,7 @@
 """How a backend on PostgreSQL comes to lead: at once, or once whoever leads stops or dies."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import psycopg
@@ -10,6 +10,7 @@ from node.backend.store import identity
 from node.backend.store.engine import engine_of
 from node.backend.store.lease import Lease, refusal
 from node.backend.store.postgres_store import PostgresStore, is_passing, prepare
+from node.backend.store.standby_reports import Reporter
 from node.backend.store.watermark import Watermark
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
@@ -18,7 +19,7 @@ from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 from node.runtime.postgres import TurnedAway, text_of
 from node.runtime.runtime import Runtime
-from node.runtime.standby import Standby
+from node.runtime.standby import Leader, OnWaiting, Standby, has_other_backends
 from node.wire.ids import NodeId
 
 LANE = "lease"
@@ -33,20 +34,28 @@ Trouble = Callable[[str], None]  # hears why the database cannot be used, and ""
 log = logs.get("leadership")
 
 
-async def lead(config: BackendConfig, runtime: Runtime, *, standby: bool) -> PostgresStore:
+async def lead(
+    config: BackendConfig, runtime: Runtime, *, standby: bool, on_waiting: OnWaiting | None = None
+) -> PostgresStore:
     """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on."""
-    waiting = Standby(config, runtime)
-    return await waiting.until(_lead(config, runtime, waiting.database_trouble, standby=standby))
+    waiting = Standby(config, runtime, on_waiting)
+    # A unit that was written before the node had a standby lacks --standby, and would fail after every failover.
+    return await waiting.until(_lead(config, runtime, waiting, standby=standby or has_other_backends(config)))
 
 
-async def _lead(config: BackendConfig, runtime: Runtime, trouble: Trouble, *, standby: bool) -> PostgresStore:
-    lease = Lease(config.database, config.lease_s)
+async def _lead(config: BackendConfig, runtime: Runtime, waiting: Standby, *, standby: bool) -> PostgresStore:
+    lease, trouble = Lease(config.database, config.lease_s), waiting.database_trouble
     patience_s = None if standby else PATIENCE_PERIODS * config.lease_s
     try:
         known = await _prepared(config, runtime, lease, _Retries(runtime, patience_s, trouble))
-        node_id = _checked_node_id(config, known, standby=standby)
+        seed = _checked_seed(config, known, standby=standby)
+        reporter = None if seed is None else Reporter(config, runtime, seed)
         await _taken(
-            lease, runtime, _Retries(runtime, patience_s, trouble), _Witness(config, runtime, node_id)
+            lease,
+            runtime,
+            _Retries(runtime, patience_s, trouble),
+            _Witness(config, runtime, None if seed is None else _node_id(seed)),
+            partial(_stand_by, lease, reporter, waiting),
         )
         store = await _opened(config, runtime, lease)
     except BaseException:
@@ -127,14 +136,25 @@ async def _prepared(config: BackendConfig, runtime: Runtime, lease: Lease, retri
             await retries.failed(error)
 
 
-def _checked_node_id(config: BackendConfig, known: bytes | None, *, standby: bool) -> NodeId | None:
+def _checked_seed(config: BackendConfig, known: bytes | None, *, standby: bool) -> bytes | None:
     """Before its turn comes: a standby with the wrong seed would be none. None at a node's first start."""
     if known is None and not standby:
         return None
     seed = identity.load_seed(config.directory, b"", first=False)
-    node_id = NodeId(public_key(node_secret(seed)))
-    identity.check_owner(known, node_id)
-    return node_id
+    identity.check_owner(known, _node_id(seed))
+    return seed
+
+
+def _node_id(seed: bytes) -> NodeId:
+    return NodeId(public_key(node_secret(seed)))
+
+
+async def _stand_by(lease: Lease, reporter: Reporter | None, waiting: Standby) -> None:
+    """After each look at a lease that another backend holds. Raises psycopg's errors."""
+    if reporter is None:
+        return
+    await reporter.report(lease, LANE)
+    await waiting.saw(Leader(lease.holder, reporter.record.api if reporter.record else ""), reporter.trouble)
 
 
 async def _opened(config: BackendConfig, runtime: Runtime, lease: Lease) -> PostgresStore:
@@ -144,7 +164,13 @@ async def _opened(config: BackendConfig, runtime: Runtime, lease: Lease) -> Post
         raise refusal(error) from error
 
 
-async def _taken(lease: Lease, runtime: Runtime, retries: _Retries, witness: _Witness) -> None:
+async def _taken(
+    lease: Lease,
+    runtime: Runtime,
+    retries: _Retries,
+    witness: _Witness,
+    stand_by: Callable[[], Awaitable[None]],
+) -> None:
     said = False
     while True:
         try:
@@ -162,6 +188,9 @@ async def _taken(lease: Lease, runtime: Runtime, retries: _Retries, witness: _Wi
                 raise Refused(
                     f"database: the backend {lease.holder} leads; stop it first, or start this one with --standby"
                 )
+            free_s = runtime.monotonic() + left_s
+            await stand_by()
+            left_s = max(0.0, free_s - runtime.monotonic())
             await runtime.run_blocking(LANE, partial(lease.wait, min(left_s + 0.001, MAX_WAIT_S)))
         except psycopg.Error as error:
             await runtime.run_blocking(LANE, lease.disconnect)

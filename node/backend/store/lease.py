@@ -82,6 +82,12 @@ MARK_AS_COPY = (
     "WITH ended AS (UPDATE lease SET epoch = epoch + 1, holder = %s, until = clock_timestamp()) "
     "INSERT INTO meta VALUES (%s, '') ON CONFLICT DO NOTHING"
 )
+READ_META = "SELECT key, value FROM meta WHERE key = ANY(%s)"
+# A standby's note to the leader. It waits for no replica, and stays out of a database that `db migrate` is copying.
+PUT_META = (
+    "INSERT INTO meta SELECT %s, %s WHERE set_config('synchronous_commit', 'off', true) = 'off' "
+    "AND NOT EXISTS (SELECT FROM meta WHERE key = %s) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
+)
 WENT_BACK = (
     "the database went back behind what it had confirmed (a restored backup, or a replica that lagged); "
     "put the newest copy back"
@@ -145,6 +151,16 @@ class Lease(Term):
         """Until the holder lets go, or so long."""
         with self._session.use(seconds + self.write_timeout_s) as db:
             list(db.notifies(timeout=seconds, stop_after=1))
+
+    def read_meta(self, *keys: str) -> dict[str, bytes]:
+        """Raises psycopg's errors."""
+        with self._session.use(self.write_timeout_s) as db:
+            return dict(db.execute(READ_META, (list(keys),)).fetchall())
+
+    def put_meta(self, key: str, value: bytes) -> None:
+        """Outside of any term, so only for a row that the node's state does not depend on. Raises psycopg's errors."""
+        with self._session.use(self.write_timeout_s) as db:
+            db.execute(PUT_META, (key, value, HANDOVER))
 
     def disconnect(self) -> None:
         self._session.disconnect()

@@ -428,6 +428,7 @@ TABLES: dict[str, Table[Any]] = {
 }
 
 META_OF_KEY = META.query("WHERE key = ?")
+META_WITH_PREFIX = META.query("WHERE key LIKE ? ORDER BY key")
 LIVE_CHANNELS = CHANNELS.query("WHERE closed = 0")
 CLOSED_CHANNELS = CHANNELS.query("WHERE closed = 1 AND channel_id > ? ORDER BY channel_id LIMIT ?")
 LABEL_OF_TXID = LABELS.query("WHERE txid = ?")

@@ -3,11 +3,12 @@
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.operations.doctor.finding import Finding, Level, bad, good, warn
 from node.runtime.config.model import BackendConfig
+from node.runtime.extras import pip_install
 from node.runtime.release import release
 
 if TYPE_CHECKING:
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 MAX_CLOCK_AHEAD_S = 600  # of a block's time over ours: miners' clocks differ by less, on the whole
 MAX_TIP_AGE_S = 3 * 3_600  # without a block on a public chain: either it is not synced or our clock is ahead
 CHAIN_TIMEOUT_S = 5.0  # the client itself waits for as long as a bitcoind takes to load
-INSTALL_POSTGRES = "pip install 'lnsim[postgres]'"
+INSTALL_POSTGRES = pip_install("postgres")
 TIME_AT, TIME_SIZE = 68, 4  # of a block's header
 
 
@@ -153,18 +154,22 @@ def running(config: BackendConfig) -> Iterator[Finding]:
     from node.runtime.http.api_client import NobodyAnswers, api_of, call  # noqa: PLC0415 - only here
 
     try:
-        view = call(api_of(config), "cluster")
+        role = ask_if_known(config, "role")
+        view = None if role and role["role"] == "standby" else call(api_of(config), "cluster")
     except NobodyAnswers:
         yield good("no backend runs here now")
         return
     except Refused as error:
         yield bad(f"API: {error}", "does it run with this configuration?")
         return
-    theirs, ours = view["backend"]["version"], release()
+    theirs, ours = (view["backend"] if view else role)["version"], release()
     if theirs != ours:
         yield warn(
-            f"versions: the backend that runs is {theirs}, installed is {ours}", "restart it when it suits"
+            f"versions: the backend that runs is {theirs}, installed is {ours}", "run `lnnode upgrade`"
         )
+    if view is None:
+        yield good(f"a standby runs here; {role['leader'] or 'it'} leads")
+        return
     if view["backend"]["chain_trouble"]:
         yield bad(f"chain: {view['backend']['chain_trouble']}", "fix bitcoind: no channel is safe without it")
     for each in view["frontends"]:
@@ -173,3 +178,37 @@ def running(config: BackendConfig) -> Iterator[Finding]:
                 f"versions: frontend {each['id']} runs {each['version']}, the backend {theirs}", "upgrade it"
             )
     yield good(f"a backend runs here, with {len(view['frontends'])} frontends")
+    yield from settings(config)
+
+
+def settings(config: BackendConfig) -> Iterator[Finding]:
+    """The backends' files beside each other and beside the stored settings, as the leader sees them."""
+    from node.backend.settings import differs, remedy_for  # noqa: PLC0415 - a frontend never needs it
+
+    try:
+        stored, backends = ask_if_known(config, "getconfig"), ask_if_known(config, "backends")
+    except Refused as error:
+        yield warn(f"settings: were not compared: {error}", "run this again once the leader answers")
+        return
+    if stored is None:
+        return
+    for each in backends:
+        if each["differs"]:
+            yield warn(f"{each['name']}: {differs(each['differs'])}", remedy_for(each["differs"]))
+    if stored["pending"]:
+        yield warn(f"settings: not in force yet: {', '.join(stored['pending'])}", "restart the leader")
+    replaced = ", ".join(stored["overridden"])
+    note = f"; `lnnode config set` has replaced the leader's file's {replaced}" if replaced else ""
+    yield good(f"settings: version {stored['version']}{note}")
+
+
+def ask_if_known(config: BackendConfig, name: str) -> Any:
+    """None from a backend whose release lacks the call. Raises Refused."""
+    from node.runtime.http.api_client import api_of, call  # noqa: PLC0415 - only here
+
+    try:
+        return call(api_of(config), name)
+    except Refused as error:
+        if error.error_code is not ErrorCode.UNKNOWN_CALL:
+            raise
+    return None

@@ -10,6 +10,7 @@ from node.operations.doctor.checks import MIN_DAYS
 from node.operations.doctor.finding import Finding, Level, bad, good, warn
 from node.operations.probe import Unanswered
 from node.runtime.addresses import join_address, kind_of
+from node.runtime.socks import loopback_hint
 
 PEER_PORT = 9735
 DAY_S = 86_400
@@ -78,13 +79,22 @@ async def _frontend(member: View, node_id: bytes, links: dict[str, str]) -> Asyn
         yield bad(f"{name}: no BOLT 8 handshake at {listen}: {why}", FIREWALL)
     else:
         yield good(f"{name}: BOLT 8 handshake at {listen}")
+    try:
+        report = await asyncio.to_thread(self_check.ask, member["admin"])
+    except Unanswered as error:
+        if len(links) > 1:
+            yield bad(f"{name}: cannot be asked whether it reaches the standby: {error}", FIREWALL)
+        return
+    if report.socks_failure:
+        yield bad(
+            f"{name}: cannot dial onion peers: {report.socks}: {report.socks_failure}",
+            f"start Tor, and let this frontend reach its SocksPort (docs/operate/tor.md).{loopback_hint(report.socks)}",
+        )
+    elif report.socks:
+        yield good(f"{name}: reaches the SOCKS proxy at {report.socks}")
     if len(links) < 2:
         return
-    try:
-        known = (await asyncio.to_thread(self_check.ask, member["admin"])).backends
-    except Unanswered as error:
-        yield bad(f"{name}: cannot be asked whether it reaches the standby: {error}", FIREWALL)
-        return
+    known = report.backends
     blocked = {
         backend: why for backend, link in links.items() if (why := known.get(link, "it has not heard of it"))
     }

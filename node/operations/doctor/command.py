@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.operations.doctor.finding import Finding, Level, bad
 from node.runtime.addresses import split_address
 from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, find_configs
@@ -30,7 +30,7 @@ def doctor(
         bool,
         typer.Option(
             "--cluster",
-            help="On the leader's host: also shake hands with every member, and test the standby.",
+            help="On a backend's host: also shake hands with every member, and test the standby.",
         ),
     ] = False,
     through: Annotated[
@@ -64,7 +64,7 @@ def doctor(
     backends = [each.backend if isinstance(each, StandaloneConfig) else each for each in sections]
     backend = next((each for each in backends if isinstance(each, BackendConfig)), None)
     if cluster and backend is None:
-        raise Refused("--cluster: needs a backend's configuration; run it on the leader's host")
+        raise Refused("--cluster: needs a backend's configuration; run it on a backend's host")
     now = SystemRuntime(lambda *_: None).now
     found: list[Finding] = []
     for path, who in patients.items():
@@ -78,14 +78,20 @@ def doctor(
 
 
 def _cluster(config: BackendConfig, through: list[str], socks: str, now_s: float) -> list[Finding]:
+    from node.operations.doctor import backend as doctor_backend  # noqa: PLC0415 - only here
     from node.operations.doctor import cluster as doctor_cluster  # noqa: PLC0415 - only here
     from node.runtime.http.api_client import NobodyAnswers, api_of, call  # noqa: PLC0415 - as above
 
     try:
         info, members = (call(api_of(config), name) for name in ("getinfo", "members"))
-    except NobodyAnswers:
-        return [bad("no backend leads on this host", "start it, or run this on the leader's host")]
-    return asyncio.run(doctor_cluster.examine(info, members, through, socks or config.tor.socks, now_s))
+        stored, role = (doctor_backend.ask_if_known(config, name) for name in ("getconfig", "role"))
+    except NobodyAnswers as error:
+        why = f": {error}" if error.error_code is ErrorCode.NOT_LEADER else ""
+        return [bad(f"no backend leads on this host{why}", "start it, or run this on the leader's host")]
+    socks = socks or (stored["values"]["tor.socks"] if stored else config.tor.socks)
+    found = asyncio.run(doctor_cluster.examine(info, members, through, socks, now_s))
+    is_standby = role is not None and role["role"] == "standby"  # a leader's own section has these
+    return [*found, *(doctor_backend.settings(config) if is_standby else ())]
 
 
 def _shown(title: str, found: list[Finding], *, quiet: bool) -> list[Finding]:

@@ -16,16 +16,19 @@ async def socks(field: str, address: str, *, elsewhere: bool) -> AsyncIterator[F
     """`elsewhere`: the frontends that use it may be on other hosts."""
     if not address:
         return
-    why = await _no_proxy(address)
+    why = await no_proxy(address)
     if why is None:
         yield good(f"{field}: a SOCKS proxy answers at {address}")
     elif elsewhere:
-        yield warn(f"{field}: {address}: {why}", "expected if the frontends and Tor are on other hosts")
+        yield warn(
+            f"{field}: {address}: {why}",
+            "expected if the frontends and Tor are on other hosts; `lnnode doctor --cluster` asks them",
+        )
     else:
         yield bad(f"{field}: {address}: {why}", "start tor, or correct the address (torrc: SocksPort)")
 
 
-async def _no_proxy(address: str) -> str | None:
+async def no_proxy(address: str) -> str | None:
     _, host, port = split_address(address)
     try:
         async with asyncio.timeout(TIMEOUT_S):

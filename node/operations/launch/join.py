@@ -22,6 +22,7 @@ from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import with_first
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.extras import pip_install
 from node.runtime.membership import joining
 from node.runtime.membership.join_protocol import Ports, Token, parse_token
 
@@ -106,7 +107,7 @@ def _enrol_standby(host: Host, token: Token, wishes: Wishes) -> Service:
         return service
     if importlib.util.find_spec("psycopg") is None:
         raise Refused(
-            "a standby needs PostgreSQL's client: pip install 'lnsim[postgres]'; the token is still unused"
+            f"a standby needs PostgreSQL's client: {pip_install('postgres')}; the token is still unused"
         )
     bound, free = bindable(wishes.address), Allocation(host, wishes.port)
     ports = Ports(link=free.take(bound, LINK), join=free.take(bound, JOIN), admin=free.take(bound, ADMIN))

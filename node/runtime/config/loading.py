@@ -14,6 +14,7 @@ from node.errors import Invalid, Refused
 from node.inputs.addresses import check_address, expand_home
 from node.inputs.settings import typed
 from node.inputs.yaml_files import read_yaml
+from node.rpc.failover import addresses_in
 from node.runtime.addresses import is_loopback, split_address
 from node.runtime.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
 from node.runtime.config.bitcoind import check_bitcoind, fold_list
@@ -139,6 +140,8 @@ def _check_alias(config: Section, source: str) -> None:
 def _addresses(config: Section, name: str) -> tuple[str, ...]:
     """Those that are set, of a field that has one or of one that has several."""
     value = getattr(config, name, "")
+    if value and name == "api" and not isinstance(config, BackendConfig):  # a client of several backends
+        return tuple(each.strip() for each in addresses_in(value))
     return (value,) if value and isinstance(value, str) else tuple(value)
 
 

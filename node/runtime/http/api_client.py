@@ -9,9 +9,11 @@ from node.errors import Refused
 from node.inputs.yaml_files import read_yaml
 from node.rpc import blocking
 from node.rpc.errors import OutcomeUnknown, UnexpectedAnswer, Unreachable
-from node.rpc.protocol import ANSWER_S, Api, Endpoint
+from node.rpc.failover import Endpoints
+from node.rpc.protocol import ANSWER_S, Api
 from node.runtime.config.loading import ENVIRONMENT_PREFIX, load_backend
 from node.runtime.config.model import BackendConfig
+from node.runtime.pulse import since_boot_s
 
 __all__ = ["Api", "NobodyAnswers", "api_in", "api_of", "call"]
 
@@ -44,8 +46,10 @@ def api_in(path: Path, environment: Mapping[str, str] = os.environ) -> Api:
 def call(api: Api, name: str, /, *, answer_s: float = ANSWER_S, **arguments: object) -> Any:
     """The answer. Raises NobodyAnswers, and Refused where the node says no."""
     try:
-        return blocking.call(Endpoint(api, "--api"), name, arguments, answer_s)
+        return blocking.Failover(Endpoints(api, "--api"), since_boot_s).call(name, arguments, answer_s)
     except Unreachable as error:
+        if error.__cause__ is None:  # a standby's answer, or the sum of several addresses
+            raise NobodyAnswers(str(error), error_code=error.error_code) from error
         if isinstance(cause := error.__cause__, ConnectionRefusedError | FileNotFoundError):
             raise NobodyAnswers(
                 f"no backend answers at {api.address} ({cause}); name its API with --api or --config"

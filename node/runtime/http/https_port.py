@@ -11,7 +11,7 @@ from node.errors import Refused
 from node.runtime.addresses import split_address
 from node.runtime.tls.certificates import Member
 from node.runtime.tls.listener import Spawn, TlsListener, bind
-from node.runtime.tls.mutual import Tls, peer_of
+from node.runtime.tls.mutual import FORWARDING, Tls, peer_of
 
 MAX_REQUEST_BYTES = 16_384  # head and body; a join takes about 1,000
 MAX_CONNECTIONS = 128  # beyond, the oldest gives up its place
@@ -43,6 +43,8 @@ class HttpsPort:
         self._tls = tls
         self.handler = handler
         self.spawn = spawn
+        # Takes over a connection that asks for FORWARDING, with the caller's certificate.
+        self.forwarded: Callable[[asyncio.Transport, Member], None] | None = None
         self.connections: dict[asyncio.Transport, None] = {}  # oldest first
         _, host, port = split_address(address)
         self._listener = TlsListener(bind(address, host, port), address, self, lambda: _Exchange(self))
@@ -83,6 +85,13 @@ class _Exchange(asyncio.Protocol):
         self._source = str(transport.get_extra_info("peername")[0])
         self._member = peer_of(self._transport)
         self._timer = asyncio.get_running_loop().call_later(CONNECTION_TIMEOUT_S, self._transport.abort)
+        if transport.get_extra_info("ssl_object").selected_alpn_protocol() != FORWARDING:
+            return
+        if self._port.forwarded is None or self._member is None:
+            self._transport.abort()
+            return
+        self.connection_lost(None)  # it has limits of its own, and no stranger may take its place
+        self._port.forwarded(self._transport, self._member)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._timer.cancel()

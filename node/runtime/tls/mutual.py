@@ -31,6 +31,7 @@ from node.runtime.tls.certificates import (
 
 EXPIRES_SOON_DAYS = 30
 DAY_S = 86_400
+FORWARDING = "lnnode-api/1"  # by ALPN on the join port: a standby passes an API call on
 OTHERS_RIGHTS = 0o077
 UNREADABLE_LIST_GRACE_S = 60.0  # for links that are up: a list that is being copied must not cut them
 
@@ -72,6 +73,7 @@ class Material:
         self.expires = min(certificate.not_valid_after_utc, issuer.not_valid_after_utc)
         self.server = _context(ssl.PROTOCOL_TLS_SERVER, config, ssl.CERT_REQUIRED)
         self.public = _context(ssl.PROTOCOL_TLS_SERVER, config, ssl.CERT_OPTIONAL)
+        self.public.set_alpn_protocols([FORWARDING])
         self.client = _context(ssl.PROTOCOL_TLS_CLIENT, config, ssl.CERT_REQUIRED)
 
 

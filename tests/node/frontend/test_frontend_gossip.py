@@ -9,13 +9,14 @@ from lnsim.scenario.graph_generator import REGTEST, message_of, node_secret
 from node.crypto.hashes import hash256
 from node.crypto.keys import public_key, sign
 from node.gossip import repairs, sync
-from node.gossip.graph import ChannelUpdated
+from node.gossip.graph import ChannelUpdated, NodeAnnounced
 from node.gossip.queries import decode_ids, encode_ids
 from node.gossip.renewals import MAX_AT_ONCE
 from node.gossip.validation import Verdict
 from node.link import frames
 from node.link.messages import GraphWanted, StartSync
 from node.wire import bolt1, bolt7
+from node.wire.addresses import encode_address
 from node.wire.codec import decode, encode, message_type
 from node.wire.features import Feature, Features
 
@@ -312,6 +313,23 @@ async def test_a_question_left_open_by_one_backend_is_put_to_the_next(site: Site
     offers = await site.backend.heard.first(OfferFrame, 2)
     assert offers[0].raw == offers[1].raw
     assert offers[0].number != offers[1].number
+
+
+async def test_a_new_address_of_the_next_backend_reaches_the_peers_that_stayed(lively: Site, small):
+    known = decode(message_of(small[-1]))
+    secret = next(s for s in (node_secret(7, n) for n in range(4)) if public_key(s) == known.node_id)
+    moved = encode(
+        replace(known, timestamp=known.timestamp + 1, addresses=encode_address("203.0.113.8", 9735))
+    )
+    raw = moved[:2] + sign(secret, hash256(moved[66:])) + moved[66:]
+    lively.backend.secret, lively.backend.node_id = secret, known.node_id
+    lively.backend.knows(small)
+    await lively.open()
+    ann, _ = await lively.peer("ann")
+    lively.backend.knows([*small[:-1], NodeAnnounced(raw)])
+    lively.backend.epoch += 1
+    lively.backend.hang_up()
+    await ann.gets(raw)
 
 
 async def test_what_the_next_backend_says_of_its_channels_reaches_the_peers_that_stayed(lively: Site, small):

@@ -4,11 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 from noise_client import NoiseClient, Site
+from ports import free_port
 from socks_server import SocksServer, reply
 
 from node.frontend.frontend import Frontend
 from node.frontend.outgoing import Outgoing, leak
-from node.link.messages import DialFailed, Dialling, Hello, Status
+from node.link.messages import DialFailed, Dialling, Hello, NewDialling, Status
 from node.runtime.addresses import split_address
 from node.runtime.config.model import FrontendConfig, NodeKeyConfig
 
@@ -84,6 +85,14 @@ async def test_a_proxy_of_its_own_wins(site: Site):
         await opened(site, Dialling(socks=theirs.address), socks=ours.address)
         assert ours.address in await failed(site, ONION)
         assert (len(theirs.asked), len(ours.asked)) == (0, 1)
+
+
+async def test_a_new_proxy_is_used_at_once_and_a_loopback_one_that_is_missing_is_explained(site: Site):
+    await opened(site, Dialling(socks=f"127.0.0.1:{free_port()}"))
+    assert "That is the frontend's own host" in await failed(site, ONION)
+    async with SocksServer(b"") as proxy:
+        site.backend.send(NewDialling(Dialling(socks=proxy.address)))
+        assert proxy.address in await failed(site, ONION, 2, timeout_s=0.2)
 
 
 async def test_what_is_not_dialled_says_so(site: Site):

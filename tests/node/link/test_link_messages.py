@@ -43,6 +43,7 @@ SAMPLES: dict[str, m.Control] = {
         m.Leaving(False),
         m.StartSync(1),
         m.Known(1),
+        m.NewDialling(m.Dialling("10.0.0.31:9050")),
         m.Drain(60.0),
         m.GraphWanted(-1),
         m.GraphCurrent(42),

@@ -50,6 +50,7 @@ class MemberCalls(Calls):
     async def remove(self, *, name: str) -> View:
         """Remove a member: revoke its certificates and end its link, at once and for every later leader."""
         row = self._node.membership.remove(name)
+        self._node.settings.forget(name)
         await self._node.journal.stored()
         return {"name": row.name, "role": row.role}
 

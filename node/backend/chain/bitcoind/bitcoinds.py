@@ -25,6 +25,7 @@ from node.backend.chain.bitcoind.chain_client import (
     UnspentOutput,
 )
 from node.backend.chain.bitcoind.client import Bitcoind
+from node.backend.chain.bitcoind.fee_bounds import FeeBounds
 from node.backend.chain.bitcoind.monitor import Monitor
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import ANSWER_S, BULK_ANSWER_S, Question, Server, Source
@@ -88,6 +89,10 @@ class Bitcoinds:
         self._resumed_height: int | None = None
         self._last_used = 0
         self._tasks: list[asyncio.Task[None]] = []
+
+    def configure(self, config: BackendConfig) -> None:
+        """Before the start: the node's stored settings, which this host's file may lack."""
+        self._monitor.fees = FeeBounds(config.channels.feerate_per_kw)
 
     async def start(self, followed: Sequence[BlockId] = ()) -> None:
         """Returns once each has answered or counts as away. `followed`: the stored trail."""

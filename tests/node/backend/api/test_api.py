@@ -121,6 +121,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "startpayment", "startpart", "cancelpayment", "deletepayments", "preimages", "importpairs", "resetpairs",
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",
         "openpsbt", "fundpsbt", "cancelpsbt", "revoketoken",
+        "getconfig", "setconfig",
         "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",
         "sendmessage", "messages", "token", "remove", "balancers", "renew", "rotate_ca",
     }  # fmt: skip

@@ -1,0 +1,80 @@
+"""The HTTP servers of a backend process: the API, which a standby serves too, and the web page."""
+
+import asyncio
+
+from node.backend.api.api import Api, Limited
+from node.backend.api.forwarded import ForwardedCalls
+from node.backend.api.page import Page
+from node.backend.api.spending import SPENDS, LimitedCommands
+from node.backend.api.standby_api import StandbyApi
+from node.backend.backend import Backend
+from node.errors import Refused
+from node.runtime import logs
+from node.runtime.config.model import BackendConfig
+from node.runtime.config.on_host import api_place
+from node.runtime.http.server import HttpServer
+from node.runtime.runtime import Runtime
+from node.runtime.socket_files import is_listened_on
+from node.runtime.standby import Leader
+
+log = logs.get("api")
+
+
+class Servers:
+    """The API keeps its listener through a takeover, so its callers wait instead of failing."""
+
+    def __init__(self, config: BackendConfig, runtime: Runtime) -> None:
+        self._config = config
+        self._tls = (config.tls.certificate, config.tls.key) if config.api_tls else None
+        self._standby = StandbyApi(config, runtime)
+        self._running: list[HttpServer] = []
+        self._bound: list[HttpServer] = []
+        self._forwarded: ForwardedCalls | None = None
+        self._obstacle = ""
+        self.has_api = False  # as a standby
+
+    async def stand_by(self, leader: Leader) -> None:
+        """Whenever another backend is seen to lead. An address that the two share is the leader's."""
+        config = self._config
+        self._standby.leader = leader.holder
+        if self.has_api or not (config.cluster.is_managed or leader.api not in ("", api_place(config))):
+            return
+        try:
+            if is_listened_on(config.api_address):
+                raise Refused(f"{config.api_address}: another process listens there")  # noqa: TRY301 - as for TCP
+            server = HttpServer(self._standby, config.api_address, self._tls)
+            self._running.append(server)
+            self.has_api = True
+            await server.start()
+        except Refused as error:
+            if str(error) != self._obstacle:
+                log.warning("standby_api_off", error=str(error))
+            self._obstacle = str(error)
+
+    def take_over(self, node: Backend) -> None:
+        """Take the addresses before the node starts. Raises Refused."""
+        config, self._node = self._config, node
+        self._standby.take_over()
+        limited = Limited(config.allowance.password, SPENDS, LimitedCommands(node, node.allowance))
+        passwords = (config.api_password, config.api_read_password, config.api_onion_password)
+        self._api = Api(node.commands, *passwords, limited=limited)
+        if not self.has_api:
+            self._bound.append(HttpServer(self._api.application, config.api_address, self._tls))
+        if config.web.listen:
+            self._bound.append(
+                HttpServer(Page(node.commands, config.web).application, config.web.listen, self._tls)
+            )
+
+    async def start(self) -> None:
+        """Once the node has started."""
+        self._standby.lead(self._api)
+        if self._node.join_port is not None:
+            self._forwarded = ForwardedCalls(self._node, self._api)
+            self._node.join_port.forwarded = self._forwarded.accept
+        for server in self._bound:
+            await server.start()
+
+    async def stop(self) -> None:
+        parts: list[HttpServer | ForwardedCalls] = [*self._running, *self._bound]
+        parts += [self._forwarded] if self._forwarded else []
+        await asyncio.gather(*(each.stop() for each in parts))

@@ -1,0 +1,140 @@
+"""Which keys of a backend's configuration are the node's and which the host's, and reading and changing the node's.
+
+A key is a field's dotted path. It is the node's, and so stored in the database, unless `OF_HOST` names it or its section.
+"""
+
+from collections.abc import Iterator, Mapping
+from difflib import get_close_matches
+from operator import attrgetter
+from typing import Any
+
+import msgspec
+
+from node.errors import Invalid
+from node.inputs.yaml_fields import resolve
+from node.inputs.yaml_files import parse_yaml
+from node.runtime.config.loading import checked
+from node.runtime.config.model import BackendConfig
+from node.runtime.config.section import Section
+
+Values = dict[str, Any]  # by key, as JSON has them
+
+# A host needs these before it can open the database, or to ask its own API; yet clients expect them on every backend.
+ALIKE_ON_HOSTS = (
+    "network",
+    "handshakes",
+    "api_password",
+    "api_read_password",
+    "api_onion_password",
+    "allowance.password",
+)
+OF_HOST = (
+    *ALIKE_ON_HOSTS,
+    *("data_dir", "database", "lease_s", "link", "link_group_access", "api", "api_tls", "admin"),
+    *("bitcoind", "cluster", "log", "tls", "web"),
+    *("tor.address_file", "wallet.kind", "wallet.birthday_height"),
+)
+MAX_SHOWN = 80  # characters of a value in an error
+
+
+def _fields(kind: type[Section], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for field in msgspec.structs.fields(kind):
+        if isinstance(field.default, Section):
+            yield from _fields(type(field.default), f"{prefix}{field.name}.")
+        else:
+            yield prefix + field.name, field.type
+
+
+def is_within(key: str, *sections: str) -> bool:
+    """Whether it is one of these keys, or in one of these sections."""
+    return any(key == each or key.startswith(f"{each}.") for each in sections)
+
+
+_TYPES = dict(_fields(BackendConfig))
+NODE_KEYS = tuple(key for key in _TYPES if not is_within(key, *OF_HOST))
+
+
+def values_of(config: BackendConfig, keys: tuple[str, ...] = NODE_KEYS) -> Values:
+    found: Values = _as_json({key: attrgetter(key)(config) for key in keys})
+    return found
+
+
+def _as_json(value: object) -> Any:
+    return msgspec.json.decode(msgspec.json.encode(value))
+
+
+DEFAULTS = values_of(BackendConfig())
+
+
+def named_in(config: BackendConfig) -> Values:
+    """The node's settings that it does not leave at their defaults."""
+    return {key: value for key, value in values_of(config).items() if value != DEFAULTS[key]}
+
+
+def with_values(config: BackendConfig, values: Mapping[str, Any], source: str) -> BackendConfig:
+    """The host's settings with these of the node, and defaults for the others. Raises Refused.
+
+    Keys of a later release are left out.
+    """
+    wanted = {key: values.get(key, default) for key, default in DEFAULTS.items()}
+    if wanted == values_of(config):
+        return config
+    return checked(BackendConfig, nested(wanted, _as_json(config)), source)
+
+
+def nested(values: Mapping[str, Any], into: dict[str, Any] | None = None) -> dict[str, Any]:
+    """As a file has them."""
+    whole = {} if into is None else into
+    for key, value in values.items():
+        *sections, name = key.split(".")
+        part = whole
+        for section in sections:
+            part = part.setdefault(section, {})
+        part[name] = value
+    return whole
+
+
+def flattened(raw: Mapping[str, Any], prefix: str = "") -> Values:
+    """The reverse of `nested`."""
+    found: Values = {}
+    for name, value in raw.items():
+        found |= (
+            flattened(value, f"{prefix}{name}.") if isinstance(value, dict) else {f"{prefix}{name}": value}
+        )
+    return found
+
+
+def check_key(key: str) -> None:
+    """Raises Invalid unless it is one of the node's."""
+    if key in DEFAULTS:
+        return
+    if is_within(key, *OF_HOST):
+        raise Invalid(f"{key}: belongs to a host; change it in each backend's file, and restart that backend")
+    if inner := [each for each in NODE_KEYS if is_within(each, key)]:
+        raise Invalid(f"{key}: is a section; name one of its keys: {', '.join(inner)}")
+    near = get_close_matches(key[:MAX_SHOWN], NODE_KEYS, n=1)
+    remedy = f"did you mean {near[0]}?" if near else "`lnnode config get` lists them"
+    raise Invalid(f"{key!r:.{MAX_SHOWN}}: is not a setting; {remedy}")
+
+
+def parsed(key: str, given: object) -> Any:
+    """A value for this key, which may be given as text: `80`, `true`, `50k`, `a, b`. Raises Invalid."""
+    check_key(key)
+    value, default = given, DEFAULTS[key]
+    if isinstance(given, str) and isinstance(default, list):
+        is_yaml = given.startswith("[") and given.endswith("]")  # an IPv6 address ends with its port
+        value = (
+            parse_yaml(given, key) if is_yaml else [each.strip() for each in given.split(",") if each.strip()]
+        )
+    elif isinstance(given, str) and not isinstance(default, str):
+        value = parse_yaml(given, key)
+    try:
+        return _as_json(msgspec.convert(resolve(value, _TYPES[key], key), _TYPES[key]))
+    except msgspec.ValidationError as error:
+        raise Invalid(
+            f"{key}: {given!r:.{MAX_SHOWN}} is invalid: {error}; it is: {description(key)}"
+        ) from error
+
+
+def description(key: str) -> str:
+    return str(_TYPES[key].__metadata__[-1].description)

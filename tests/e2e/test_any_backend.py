@@ -1,0 +1,211 @@
+"""A leader and a joined standby as processes on PostgreSQL: settings and API calls through a failover."""
+
+import re
+import signal
+import subprocess
+import tempfile
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+import yaml
+from installed_host import BIN, Place, lnnode, running
+from ports import free_port
+from typer.testing import CliRunner
+
+from node.cli import app
+from node.client import Client
+from node.errors import ErrorCode, Refused
+from node.rpc.errors import ApiError, OutcomeUnknown, Unauthorized, Unreachable
+from node.runtime.membership.joining import Ports, join, parse_token
+
+pytestmark = pytest.mark.e2e
+
+PATIENCE_S = 60
+SETTINGS = {
+    "alias": "first",
+    "lease_s": 5,
+    "api_password": "all",
+    "api_read_password": "read",
+    "allowance": {"password": "shop", "per_payment_sat": 5},
+}
+NODE_ID = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
+
+
+def edit(place: Place, **changes) -> None:
+    before = yaml.safe_load(place.config.read_text()) if place.config.exists() else {}
+    place.config.write_text(yaml.safe_dump(before | changes))
+
+
+def eventually(condition) -> None:
+    pause = threading.Event()
+    for _ in range(PATIENCE_S * 10):
+        if condition():
+            return
+        pause.wait(0.1)
+    pytest.fail("it never happened")
+
+
+class Pair:
+    """Neither has --standby, like a single host that gained a standby."""
+
+    def __init__(self, one: Place, two: Place) -> None:
+        self.leader, self.standby = one, two
+        self.processes: dict[Place, subprocess.Popen] = {}
+
+    def start(self, place: Place, role: str) -> None:
+        with (place.directory / "log").open("a") as log:
+            self.processes[place] = subprocess.Popen(
+                [BIN / "lnnode", "backend", place.config], stdout=log, stderr=log
+            )
+
+        def has_role() -> bool:
+            assert self.processes[place].poll() is None, (place.directory / "log").read_text()
+            try:
+                return self.client(place).call("role")["role"] == role
+            except Unreachable:
+                return False
+
+        eventually(has_role)
+
+    def kill(self, place: Place) -> None:
+        process = self.processes.pop(place)
+        process.kill()
+        process.wait()
+
+    def rejoin(self) -> None:
+        """After a failover."""
+        self.leader, self.standby = self.standby, self.leader
+        self.start(self.standby, "standby")
+
+    def address(self, place: Place) -> str:
+        return f"unix:{place.directory / 'api.sock'}"
+
+    def client(self, place: Place, password: str = "all") -> Client:
+        return Client(self.address(place), password)
+
+    def on_standby(self, *argv) -> str:
+        return lnnode(*argv, "--config", self.standby.config)
+
+
+def first_settings(place: Place, database: str, rpc_port: int) -> dict:
+    listen = f"127.0.0.1:{free_port()}"
+    return SETTINGS | {
+        "database": database,
+        "link": f"127.0.0.1:{free_port()}",
+        "admin": f"127.0.0.1:{free_port()}",
+        "bitcoind": {"url": f"http://127.0.0.1:{rpc_port}", "user": "rpc", "password": "secret"},
+        "cluster": {
+            "directory": str(place.directory / "cluster"),
+            "listen": listen,
+            "host": "127.0.0.1",
+            "name": "one",
+        },
+    }
+
+
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory, postgres):
+    one, two = (Place(tmp_path_factory.mktemp("h"), None) for _ in range(2))
+    made, port = Pair(one, two), free_port()
+    argv = ["--datadir", tmp_path_factory.mktemp("chain"), "--rpc-port", port, "--zmq-port", free_port()]
+    argv += ["--rpcuser", "rpc", "--rpcpassword", "secret"]
+    with running(BIN / "lnsim", "chain", *map(str, argv), ready="rpc_url"):
+        try:
+            edit(one, data_dir=str(one.directory), **first_settings(one, postgres.database(), port))
+            made.start(one, "leader")
+            token = made.client(one).call("token", role="standby", confirm_seed=True)["token"]
+            ports = Ports(link=free_port(), join=free_port(), admin=free_port())
+            joined = join(parse_token(token), two.directory / "cluster", "two", "", ports)
+            two.seed.touch(0o600)
+            two.seed.write_text(joined.seed)
+            edit(two, data_dir=str(two.directory), **joined.settings)
+            made.start(two, "standby")
+            yield made
+        finally:
+            for place in list(made.processes):
+                made.kill(place)
+
+
+def test_the_standby_passes_calls_on_with_the_callers_rights(pair: Pair):
+    assert "first" in pair.on_standby("info")
+    reader, shop = pair.client(pair.standby, "read"), pair.client(pair.standby, "shop")
+    assert reader.call("getinfo")["alias"] == "first"
+    for client, code in (
+        (reader, ErrorCode.FORBIDDEN),
+        (pair.client(pair.standby, ""), ErrorCode.UNAUTHORIZED),
+    ):
+        with pytest.raises(Unauthorized) as caught:
+            client.call("newaddress")
+        assert caught.value.code == code
+    with pytest.raises(ApiError) as caught:
+        shop.call("keysend", node_id=NODE_ID, amount_msat=6_000)
+    assert caught.value.code == ErrorCode.ALLOWANCE_EXCEEDED
+    with reader.events("note", timeout_s=PATIENCE_S) as events:
+        pair.client(pair.leader).call("note", text="hello")
+        assert "hello" in repr(next(events))
+
+
+def test_a_setting_that_is_invalid_on_the_standby_alone_is_refused(pair: Pair):
+    """The path stands for a directory that only the leader's host has: only that process has this thread."""
+    only_there = f"/proc/self/task/{pair.processes[pair.leader].pid}/root{pair.leader.directory}/copy"
+    with pytest.raises(Refused, match=r"on two: channel_backup.file: .* cannot write to its directory"):
+        pair.on_standby("config", "set", "channel_backup.file", only_there)
+    assert pair.on_standby("config", "get", "channel_backup.file") == "\n"
+
+
+def test_config_edit_stores_what_changed_and_keeps_a_refused_edit(pair: Pair, monkeypatch, tmp_path):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setenv("VISUAL", "sed -i 's/  ppm: 200/  ppm: 300/'")
+    assert pair.on_standby("config", "edit").startswith("fees.ppm: 300\nstored as version")
+    monkeypatch.setenv("VISUAL", "sed -i 's/  ppm: 300/  ppm: -3/'")
+    with pytest.raises(Refused, match=r"fees.ppm: -3 is invalid.*Your edits are in"):
+        pair.on_standby("config", "edit")
+    assert "ppm: -3" in next(tmp_path.glob("lnnode-*")).read_text()
+    assert re.search(r"config set +fees.ppm +300", pair.on_standby("config", "history"))
+
+
+def test_a_failover_changes_no_setting_and_differing_files_are_reported(pair: Pair):
+    pair.on_standby("config", "set", "alias", "second", "announce_addresses=203.0.113.8:9735")
+    both = Client([pair.address(pair.leader), pair.address(pair.standby)], "all")
+    epoch = both.call("getinfo")["epoch"]
+    pair.kill(pair.leader)
+    info = both.call("getinfo")
+    assert (info["epoch"], info["alias"], info["addresses"]) == (epoch + 1, "second", ["203.0.113.8:9735"])
+
+    edit(pair.leader, channel_backup={"command": "cat > /dev/null"}, api_read_password="another")
+    pair.rejoin()
+    eventually(lambda: pair.on_standby("config", "get", "channel_backup.command") == "cat > /dev/null\n")
+    alarms = [each["text"] for each in both.call("alarms")]
+    assert "two: its file differs from another backend's in channel_backup.command" in alarms
+    assert "one: its file differs from another backend's in api_read_password" in alarms
+    eventually(lambda: "standby" in [each["state"] for each in both.call("members")["members"]])
+    said = CliRunner().invoke(app, ["doctor", str(pair.standby.config), "--cluster"]).output
+    assert "WARN  two: its file differs" in said
+    assert "ok    one: could take over" in said, said
+
+    pair.on_standby("config", "set", "channel_backup.command", "cat > /dev/null")
+    assert [each["differs"] for each in both.call("backends")] == [[], ["api_read_password"]]
+
+
+def test_a_call_under_way_at_a_leader_that_freezes_is_reported_as_unknown_and_not_repeated(
+    pair: Pair, postgres
+):
+    client, url = pair.client(pair.standby), yaml.safe_load(pair.leader.config.read_text())["database"]
+    with ThreadPoolExecutor() as pool, client.events("note", timeout_s=PATIENCE_S) as events:
+        with psycopg.connect(url) as db:
+            db.execute("LOCK TABLE invoices IN SHARE MODE")
+            waiting = pool.submit(client.call, "invoice", amount_msat=1_000)
+            eventually(
+                lambda: postgres.execute(
+                    "SELECT 1 FROM pg_locks WHERE relation = 'invoices'::regclass AND NOT granted", url
+                )
+            )
+            pair.processes[pair.leader].send_signal(signal.SIGSTOP)
+        with pytest.raises(OutcomeUnknown, match="the leader was lost during the call"):
+            waiting.result()
+        with pytest.raises(Unreachable):
+            next(events)
+    assert len(client.invoices()) <= 1
+    assert client.call("role")["role"] == "leader"

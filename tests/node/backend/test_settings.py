@@ -1,0 +1,189 @@
+"""The node's settings: stored, changed while it runs, and merged with the edits of its file."""
+
+import pytest
+from backend_bench import Bench
+from joined_cluster import until
+from msgspec.structs import replace
+from road import Road
+
+from node.backend.settings import LIVE
+from node.backend.store.tables import META
+from node.channel import events as ev
+from node.channel.static_backup import unpack
+from node.errors import ErrorCode, Invalid, Refused
+from node.link.messages import REDIALS, NewDialling
+from node.runtime.config import scope
+from node.runtime.config.bitcoind import BitcoindConfig
+from node.runtime.config.model import FeeConfig
+from node.runtime.config.stored import BY_COMMAND, MAX_HISTORY, RECORD, Codec, Record
+from node.wire.addresses import encode_address
+from node.wire.bolt7 import ChannelUpdate, NodeAnnouncement
+
+BITCOIND = BitcoindConfig(user="rpc", password="secret")
+
+
+@pytest.fixture
+async def bench(chain, tmp_path):
+    made = await Bench(tmp_path / "node", chain, bitcoind=BITCOIND, alias="filed").start()
+    yield made
+    await made.drop()
+
+
+async def restarted(bench, **changes):
+    await bench.drop()
+    bench.changes |= changes
+    return (await bench.start()).backend.config
+
+
+async def set_values(bench, values, **more):
+    return await bench.backend.commands.setconfig(values=values, **more)
+
+
+async def alarms(bench) -> str:
+    return " ".join(each["text"] for each in await bench.backend.commands.alarms())
+
+
+async def test_a_change_outlives_a_restart_with_the_same_file(bench):
+    await set_values(bench, {"alias": "set", "fees.ppm": "7"})
+    config = await restarted(bench)
+    assert (config.alias, config.fees.ppm) == ("set", 7)
+    seen = await bench.backend.commands.getconfig()
+    assert (seen["overridden"], seen["history"][-1]["values"]) == (["alias"], {"alias": "set", "fees.ppm": 7})
+    assert "differs" not in await alarms(bench)
+
+
+async def test_an_edit_of_the_file_is_a_change_too(bench):
+    await set_values(bench, {"alias": "set", "fees.ppm": 7})
+    config = await restarted(bench, alias="edited", fees=FeeConfig(base_msat=5))
+    assert (config.alias, config.fees) == ("edited", FeeConfig(base_msat=5, ppm=7))
+    assert (await restarted(bench, fees=FeeConfig())).fees == FeeConfig(ppm=7)
+
+
+async def test_a_line_that_a_command_has_replaced_can_be_removed_from_the_file(bench):
+    await set_values(bench, {"alias": "set"})
+    assert (await restarted(bench, alias="lnnode")).alias == "set"
+    await bench.backend.commands.setconfig(unset=("alias",))
+    assert bench.backend.config.alias == "lnnode"
+
+
+async def test_peers_hear_of_new_fees_and_a_new_address_at_once(bench):
+    road = await Road(bench).build()
+    await bench.connect(public := bench.peer("public"), bench.frontends[0])
+    await bench.open_from(public, announce=True)
+    await road.mine(5)
+    public.do(public.half, ev.Block(road.height))
+    await bench.settle()
+    await road.ask(
+        "setconfig", values={"announce_addresses": "[2001:db8::1]:9735, 203.0.113.8:9", "fees.ppm": 9}
+    )
+    announcement = [each for each in road.alice.heard if isinstance(each, NodeAnnouncement)][-1]
+    assert announcement.addresses == encode_address("203.0.113.8", 9) + encode_address("2001:db8::1", 9735)
+    update = [each for each in road.alice.heard if isinstance(each, ChannelUpdate)][-1]
+    assert update.fee_proportional_millionths == 9
+
+
+async def test_a_new_backup_command_and_file_get_the_backup_at_once(bench, tmp_path):
+    road = await Road(bench).build()
+    copy, file = tmp_path / "copy", tmp_path / "moved"
+    await road.ask(
+        "setconfig", values={"channel_backup.command": f"cat > {copy}", "channel_backup.file": str(file)}
+    )
+    await until(lambda: copy.exists() and copy.stat().st_size)
+    assert copy.read_bytes() == file.read_bytes()
+    assert len(unpack(bench.backend.recovery.backups._secret, copy.read_bytes()).channels) == 2
+
+
+async def test_frontends_that_understand_it_are_told_of_a_new_proxy(bench):
+    new, old = bench.frontend("new"), bench.frontend("old")
+    await bench.settle()
+    new.link.capabilities = (REDIALS,)
+    await set_values(bench, {"tor.socks": "10.0.0.31:9050"})
+    await bench.settle()
+    assert (new.last(NewDialling).dialling.socks, old.heard(NewDialling)) == ("10.0.0.31:9050", [])
+
+
+async def test_new_channels_get_new_parameters(bench):
+    await set_values(bench, {"channels.max_accepted_htlcs": 11})
+    road = await Road(bench).build()
+    assert road.channel(road.alice).local.max_accepted_htlcs == 11
+
+
+async def test_what_needs_a_restart_says_so_until_then(bench):
+    assert (await set_values(bench, {"lsp.lsps1": "yes"}))["pending"] == ["lsp.lsps1"]
+    assert not bench.backend.config.lsp.lsps1
+    assert "not in force yet: lsp.lsps1" in await alarms(bench)
+    assert (await restarted(bench)).lsp.lsps1
+    assert "not in force" not in await alarms(bench)
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "says"),
+    [
+        ("fees.ppm", "-1", r"fees.ppm: '-1' is invalid: .*>= 0; it is: Proportional fee"),
+        ("fees.ppm", "many", "fees.ppm: 'many' is invalid"),
+        ("fees.pmm", "1", "did you mean fees.ppm"),
+        ("fees", "1", "is a section; name one of its keys: fees.base_msat"),
+        ("bitcoind.url", "http://x", "belongs to a host; change it in each backend's file"),
+        ("alias", "é" * 20, "alias: has 40 bytes"),
+        ("alias", None, "alias: Expected `str`"),
+        ("announce_addresses", "0.0.0.0:9735", "peers can't dial 0.0.0.0"),
+        ("lsp.min_channel_sat", "20M", "min_channel_sat: 20000000 is above"),
+        ("tor.ipv4", "proxy", "tor.socks is empty"),
+        ("channel_backup.command", "cat > 'x", "is not valid for /bin/sh"),
+        ("channel_backup.command", "cat\0", "is not valid for /bin/sh"),
+        ("channel_backup.command", "no-such-program x", "no-such-program is not found"),
+        ("channel_backup.file", "/no/such/directory", "cannot write to its directory"),
+        ("channel_backup.file", "relative", "is not an absolute path"),
+        ("channel_backup.file", "DATA_DIR/seed", "is no channel backup of this node"),
+        ("lsp.tokens", ["x" * 256] * 300, "use at most 65536"),
+    ],
+)
+async def test_an_invalid_change_is_refused_whole(bench, key, value, says):
+    before = await bench.backend.commands.getconfig()
+    value = value.replace("DATA_DIR", str(bench.directory)) if isinstance(value, str) else value
+    with pytest.raises(Invalid, match=says):
+        await set_values(bench, {"color": "000000", key: value})
+    assert await bench.backend.commands.getconfig() == before
+
+
+async def test_a_change_that_was_based_on_an_older_version_is_refused(bench):
+    version = (await set_values(bench, {"alias": "first"}))["version"]
+    with pytest.raises(Refused) as caught:
+        await set_values(bench, {"alias": "second"}, if_version=version - 1)
+    assert (caught.value.error_code, bench.backend.config.alias) == (ErrorCode.SETTINGS_CHANGED, "first")
+
+
+async def test_the_database_alone_neither_shows_nor_sets_a_command(bench):
+    await set_values(bench, {"channel_backup.command": "true my-secret"})
+    store = bench.backend.store
+    assert b"my-secret" not in store.meta(RECORD)
+    forged = Codec(bytes(32)).encode(Record(values={"channel_backup.command": "false"}))
+    store.commit([(META.put, [(RECORD, forged)])])
+    with pytest.raises(Refused, match="were changed without the seed"):
+        await restarted(bench)
+
+
+def test_an_old_file_of_another_backend_changes_nothing_and_is_reported():
+    joined = {"alias": "old"}
+    record = Record().with_file("one", joined, 0).with_file("one", {"alias": "new", "fees.ppm": 1}, 0)
+    record = record.with_file("two", joined, 0).with_file("two", joined, 0)
+    assert record.values == {"alias": "new", "fees.ppm": 1}
+    assert record.differences(joined) == ["alias", "fees.ppm"]
+    assert record.changed({"alias": "new"}, BY_COMMAND, 0).differences(joined) == ["fees.ppm"]
+
+
+def test_a_key_of_a_later_release_is_kept_and_the_history_is_bounded():
+    record = Record(values={"later.key": 1})
+    for number in range(MAX_HISTORY + 5):
+        record = record.changed({"fees.ppm": number}, BY_COMMAND, 0)
+    assert (record.values["later.key"], len(record.history)) == (1, MAX_HISTORY)
+    config = scope.with_values(replace(scope.BackendConfig(), bitcoind=BITCOIND), record.values, "test")
+    assert config.fees.ppm == MAX_HISTORY + 4
+
+
+def test_every_declared_key_exists_and_every_default_can_be_set():
+    assert all(any(scope.is_within(key, each) for key in scope.NODE_KEYS) for each in LIVE)
+    assert scope.values_of(scope.BackendConfig(), scope.OF_HOST)
+    assert {key: scope.parsed(key, value) for key, value in scope.DEFAULTS.items()} == scope.DEFAULTS
+    assert all(map(scope.description, scope.NODE_KEYS))
+    assert not [key for key in scope.NODE_KEYS if "password" in key]
