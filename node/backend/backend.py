@@ -119,16 +119,7 @@ class Backend:
         self.node_id = NodeId(public_key(self._secret))
         identity.check_owner(known, self.node_id)
         self._watermark = Watermark(config.directory, engine_of(config))
-        check_migration(config, store)
-        check_engine(config, self._watermark.last_engine(), is_empty=known is None)
-        is_copy = store.meta(COPY) is not None
-        self._restored = accept_older and (is_copy or not self._watermark.vouches(store.found))
-        if not accept_older:
-            if is_copy:
-                raise Refused(
-                    f"the database is a backup, or a replica that lagged behind its primary: {WARNING}"
-                )
-            self._watermark.check(store.found)
+        self._check_database(config, is_empty=known is None, accept_older=accept_older)
         self.journal = Journal(runtime, store)
         self.settings = Settings(runtime, self.journal, store, config, seed, self.reconfigure)
         config = self.config = self.settings.in_force
@@ -165,6 +156,20 @@ class Backend:
             runtime, self.journal, config, self.membership, seed, self.may_speak, self.commands.onion_address
         )
         self._join_port: HttpsPort | None = None
+
+    def _check_database(self, config: BackendConfig, *, is_empty: bool, accept_older: bool) -> None:
+        """Raises Refused for one that is not the newest."""
+        store = self.store
+        check_migration(config, store)
+        check_engine(config, self._watermark.last_engine(), is_empty=is_empty)
+        is_copy = store.meta(COPY) is not None
+        self._restored = accept_older and (is_copy or not self._watermark.vouches(store.found))
+        if not accept_older:
+            if is_copy:
+                raise Refused(
+                    f"the database is a backup, or a replica that lagged behind its primary: {WARNING}"
+                )
+            self._watermark.check(store.found)
 
     @property
     def tls(self) -> Tls | None:

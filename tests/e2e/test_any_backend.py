@@ -1,5 +1,6 @@
 """A leader and a joined standby as processes on PostgreSQL: settings and API calls through a failover."""
 
+import asyncio
 import re
 import signal
 import subprocess
@@ -18,6 +19,7 @@ from node.cli import app
 from node.client import Client
 from node.errors import ErrorCode, Refused
 from node.rpc.errors import ApiError, OutcomeUnknown, Unauthorized, Unreachable
+from node.runtime.http.forwarding import Dialler
 from node.runtime.membership.joining import Ports, join, parse_token
 
 pytestmark = pytest.mark.e2e
@@ -145,6 +147,19 @@ def test_the_standby_passes_calls_on_with_the_callers_rights(pair: Pair):
     with reader.events("note", timeout_s=PATIENCE_S) as events:
         pair.client(pair.leader).call("note", text="hello")
         assert "hello" in repr(next(events))
+
+
+def test_only_a_backend_can_pass_calls_on(pair: Pair, tmp_path):
+    token = parse_token(pair.client(pair.leader).call("token", role="frontend")["token"])
+    join(token, tmp_path, "front")
+
+    async def connect(directory) -> None:
+        (await Dialler(directory).connect(token.backends[0])).abort()
+
+    asyncio.run(connect(pair.standby.directory / "cluster"))
+    with pytest.raises((EOFError, ConnectionError)):
+        asyncio.run(connect(tmp_path))
+    pair.client(pair.leader).call("remove", name="front")
 
 
 def test_a_setting_that_is_invalid_on_the_standby_alone_is_refused(pair: Pair):
