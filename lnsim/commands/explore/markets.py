@@ -162,6 +162,7 @@ def _withdraw_part(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
 
 def _withdraw_a_utxo(draw: Draw, plan: Plan) -> Iterator[wl.Workload]:
     """It has no change, so its replacement needs another UTXO."""
+    yield wl.Deposit(group=OTHERS, start_s=0.1, amount_sat=200_000)
     yield wl.Withdraw(
         group=OTHERS,
         start_s=_while_calm(draw),
@@ -213,7 +214,7 @@ USERS: tuple[tuple[User, Conditions], ...] = (
     (_withdraw_all_and_deposit, Conditions(FRAGMENTED, HIGH, EARLY, NOTHING_EVICTED)),
     (_withdraw_all_and_bump, Conditions((RICH, ONE))),
     (_withdraw_part, Conditions((RICH, ONE), HIGH, EARLY, EVICTING)),
-    (_withdraw_a_utxo, Conditions((TWO,), HIGH, EARLY, EVICTING)),
+    (_withdraw_a_utxo, Conditions((ONE,), HIGH, EARLY, EVICTING)),
     (
         _consolidate,
         Conditions(FRAGMENTED, (5_000, 6_250), (1, 2), NOTHING_EVICTED, (0,), first_per_kw=(2_500,)),

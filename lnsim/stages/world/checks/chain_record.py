@@ -40,15 +40,15 @@ class ChainRecord:
         return txid in self._sent
 
     def double_spender(self, txid: bytes) -> bytes | None:
-        """The confirmed transaction that spends an input of this one, or of an unconfirmed ancestor."""
+        """The first confirmed transaction that spends an input of this one, or of an unconfirmed ancestor."""
         confirmed = self._chain.ledger.index
         if txid in confirmed or txid not in self._seen:
             return None
+        found = []
         for each in self._seen[txid].inputs:
             spender = self._spenders.get(each.outpoint, b"")
-            if found := (spender if spender in confirmed else self.double_spender(each.txid)):
-                return found
-        return None
+            found.append(spender if spender in confirmed else self.double_spender(each.txid))
+        return min(filter(None, found), key=confirmed.__getitem__, default=None)
 
     def history(self, owns: Callable[[bytes], bool]) -> History:
         ledger = self._chain.ledger
