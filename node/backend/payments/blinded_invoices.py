@@ -69,20 +69,21 @@ class BlindedInvoices:
         ticket = Ticket(
             self._runtime.entropy(NONCE_SIZE), amount_msat, int(self._runtime.now()), expiry_s, origin
         )
-        usable = self._nameable(usable, named)
+        if named is not None or not hidden:
+            usable = self._nameable(usable, named)
         paths, payinfos = zip(*self._paths(usable, ticket, height, hidden=hidden), strict=True)
         payment_hash = sha256(blinded_invoice.preimage(self.key, ticket.path_id))
         return Issued(payment_hash, ticket.created_at_s, expiry_s, paths, payinfos)
 
     def _nameable(self, records: list[Record], named: Container[bytes] | None) -> list[Record]:
         """A peer outside the graph leads no payer to us, and its id is not for strangers. A wallet's provider is the exception."""
-        nodes = self._graph.nodes
-        if named is None and not any(
-            r.channel.remote_announcement is not None or r.node_id in nodes
-            for r in self._channels.by_id.values()
-        ):
+        if named is None and not any(map(self._is_public, self._channels.by_id.values())):
             return records
-        return [r for r in records if r.node_id in nodes or r.node_id in (named or ())]
+        return [each for each in records if self._is_public(each) or each.node_id in (named or ())]
+
+    def _is_public(self, record: Record) -> bool:
+        """Of its peer."""
+        return record.channel.remote_announcement is not None or record.node_id in self._graph.nodes
 
     def _paths(
         self, usable: list[Record], ticket: Ticket, height: int, *, hidden: bool
