@@ -14,7 +14,12 @@ PREFIX_LETTERS = 4  # BIP 39: they identify a word, and are all that a steel bac
 MAX_NAMED = 3  # mistyped words in one error; with more, it would show much of the secret
 MAX_SHOWN_LETTERS = 12  # of one that is mistyped; the longest word has eight
 
-_WORD = re.compile(r"(?:(\d{1,2})[\s.):\-]*)?([^\W\d_]\w*)")
+HEADING = "Recovery words (BIP 39)"
+
+_HEADING = re.compile(
+    r"recovery\s+words(\s*\(bip[\s-]*39\))?"
+)  # "recovery" is no BIP 39 word, nor is "words"
+_WORD = re.compile(r"(?:(?<!\d)(\d{1,2})[\s.):\-]*)?([^\W\d_]\w*)")
 
 
 def words_of(seed: bytes) -> tuple[str, ...]:
@@ -43,7 +48,11 @@ def seed_of(text: str) -> bytes:
 
 def split_words(text: str) -> list[str]:
     """In the order of their numbers if all have one: a list in columns is pasted row by row."""
-    found = _WORD.findall(unicodedata.normalize("NFKC", text).casefold())
+    found = _WORD.findall(_HEADING.sub(" ", unicodedata.normalize("NFKC", text).casefold()))
+    # a whole list may come with what was printed around it
+    listed = [each for each in found if 0 < int(each[0] or 0) <= WORD_COUNT]
+    if sorted(int(number) for number, _ in listed) == list(range(1, WORD_COUNT + 1)):
+        found = listed
     if sorted(int(number or 0) for number, _ in found) == list(range(1, len(found) + 1)):
         found.sort(key=lambda each: int(each[0]))
     return [word for _, word in found]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import typer
 
-from node.crypto.mnemonic import WORD_COUNT, checked_words, seed_of, split_words, words_of
+from node.crypto.mnemonic import HEADING, WORD_COUNT, checked_words, seed_of, split_words, words_of
 from node.errors import Invalid
 from node.inputs.files import MAX_TEXT_BYTES, decode_text, read_text
 
@@ -34,7 +34,7 @@ def listed(words: Sequence[str]) -> str:
 def show(seed: bytes, birthday_height: int | None) -> None:
     """Until Enter is pressed."""
     with _own_screen():
-        typer.echo(f"Recovery words (BIP 39)\n\n{listed(words_of(seed))}\n\n{WARNING}")
+        typer.echo(f"{HEADING}\n\n{listed(words_of(seed))}\n\n{WARNING}")
         if birthday_height:
             typer.echo(
                 f"Note the birthday too, block {birthday_height}: it shortens the rescan of a recovery."

@@ -8,6 +8,9 @@ from node.payment.bolt12.invoice import Invoice
 from node.payment.bolt12.offer import Offer
 from node.payment.bolt12.request import InvoiceRequest
 from node.payment.request import BOLT12_KINDS, unwrapped
+from node.wire.codec import split_tlvs
+
+DRAFT_NODE_ID, DRAFT_PAYER_KEY = 30, 38  # TLV types
 
 
 def prefix_of(pasted: str, field: str) -> str | None:
@@ -25,11 +28,25 @@ def parse(pasted: str, field: str) -> Offer | InvoiceRequest | Invoice:
         )
     try:
         prefix, raw = text.decode(bare)
+        if _is_draft(prefix, raw):
+            raise Invalid(
+                f"{field}: is in a draft format of BOLT 12, as made by Core Lightning before 22.11, "
+                "which current nodes cannot use; ask its issuer for a new one"
+            )
         if prefix == text.OFFER:
             return offer.read(raw)
         return request.read(raw) if prefix == text.REQUEST else invoice.read(raw)
     except MalformedMessage as error:
         raise Invalid(f"{field}: is not valid: {error}; check that it was copied whole") from error
+
+
+def _is_draft(prefix: str, raw: bytes) -> bool:
+    """Until late 2022 an offer had its node id in record 30, and a request or an invoice its payer's key in 38.
+
+    Both were x-only at first. Today no record has one of these types. Raises MalformedMessage.
+    """
+    key_type = DRAFT_NODE_ID if prefix != text.REQUEST else DRAFT_PAYER_KEY
+    return any(number == key_type and len(value) in (32, 33) for number, value in split_tlvs(raw))
 
 
 def parse_offer(pasted: str, field: str = "offer") -> Offer:

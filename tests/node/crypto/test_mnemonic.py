@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.crypto.mnemonic import bip39_seed, seed_of, words_of
+from node.crypto.mnemonic import HEADING, bip39_seed, seed_of, words_of
 from node.errors import Invalid
+from node.operations.launch.words import WARNING, listed
 
 SEED = bytes.fromhex("68a79eaca2324873eacc50cb9c6eca8cc68ea5d936f98787c60c7ebc74e6ce7c")
 PHRASE = (
@@ -71,3 +72,11 @@ def test_other_mistakes_do_not_show_the_secret(text, says):
     with pytest.raises(Invalid, match=says) as why:
         seed_of(text)
     assert not any(word in str(why.value) for word in WORDS[3:6])
+
+
+@pytest.mark.parametrize(
+    "after", ["", f"{WARNING}\nNote the birthday too, block 900012: it shortens the rescan."]
+)
+def test_the_words_are_read_with_what_is_printed_around_them(after):
+    assert seed_of(f"{HEADING}\n\n{listed(WORDS)}\n\n{after}") == SEED
+    assert seed_of(f"{HEADING}: {PHRASE}") == SEED

@@ -6,6 +6,8 @@ import pytest
 
 from node.crypto.keys import public_key
 from node.errors import Invalid
+from node.payment.bolt12 import text
+from node.payment.bolt12.pasted import parse as parse_bolt12
 from node.payment.invoice import Invoice, encode
 from node.payment.request import invoice_text, onchain_address, parse_invoice, peer_text
 from node.wire.features import Features
@@ -93,3 +95,14 @@ def test_a_pasted_peer_is_read_or_named():
     for pasted, name in ((TEXT, "an invoice"), ("me@example.invalid", "Lightning address")):
         with pytest.raises(Invalid, match=f"^node_id: .*{name}"):
             peer_text(pasted)
+
+
+@pytest.mark.parametrize(
+    ("prefix", "key_type", "size"), [("lno", 30, 32), ("lno", 30, 33), ("lni", 30, 33), ("lnr", 38, 32)]
+)
+def test_a_draft_of_bolt12_is_named_as_such(prefix, key_type, size):
+    old = text.encode(
+        prefix, bytes((10, 4)) + b"tips" + bytes((key_type, size)) + public_key(b"k" * 32)[-size:]
+    )
+    with pytest.raises(Invalid, match=r"draft format .* ask its issuer for a new one$"):
+        parse_bolt12(old, "offer")
