@@ -98,6 +98,7 @@ class HtlcFulfilled(Struct, frozen=True):
     htlc_id: int
     preimage: bytes
     attribution: bytes | None = None
+    fulfillment_payload: bytes | None = None
 
 
 class HtlcFailed(Struct, frozen=True):

@@ -52,6 +52,7 @@ class Fulfill(Struct, frozen=True):
     preimage: bytes
     is_short_keysend: bool = False
     attribution: bytes | None = None
+    fulfillment_payload: bytes | None = None
 
 
 class Fail(Struct, frozen=True):

@@ -118,6 +118,7 @@ class Htlc(Struct, frozen=True, array_like=True):
     extra_fee_msat: int = 0  # bLIP 25: what its offerer withheld of the amount in the onion
     attribution: bytes | None = None  # BOLT 4: what goes with our answer, or came with the peer's failure
     is_own_payment: bool = False  # offered, and no forward: no upstream channel waits for its outcome
+    fulfillment_payload: bytes | None = None  # received and fulfilled: what goes back with the preimage
 
 
 class View(Struct, frozen=True, array_like=True):

@@ -1,6 +1,6 @@
 """BOLT 2, normal operation: adding, removing and pricing, before anything is committed."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -30,7 +30,9 @@ from node.wire.codec import Message
 
 ONION_SIZE = 1_366
 BADONION = 0x8000
-MAX_REASON_SIZE = 4_096  # honest failures are 292 bytes; longer ones are unreadable and only fill the store
+MAX_REASON_SIZE = 32_768  # BOLT 4: of a return packet, and of a fulfillment_payload
+# Both are stored with the channel, and usually have 300 bytes. Beyond so many large ones, the next is cut or left out.
+LARGE_SIZE, MAX_LARGE = 4_096, 16
 
 
 def is_updating(ch: Channel) -> bool:
@@ -126,6 +128,7 @@ def resolve(
     htlc_id: int,
     resolution: Resolution,
     attribution: bytes | None = None,
+    payload: bytes | None = None,
     *,
     is_short_keysend: bool = False,
     is_withheld: bool = False,
@@ -137,8 +140,19 @@ def resolve(
     if htlc.state is not State.COMMITTED:  # bolt5.htlcs.uncommitted, bolt2.removal.our_time
         raise Refused(f"HTLC {htlc_id} is {htlc.state.name}")
     _check_resolution(htlc, resolution)
+    if isinstance(resolution, Failed) and not _has_room(ch.received, htlc_id, resolution.reason):
+        resolution = Failed(resolution.reason[:LARGE_SIZE])
+        if htlc.resolution == resolution:
+            return ch, ()
+    if payload and not _has_room(ch.received, htlc_id, payload):
+        payload = None
     decided = replace(
-        htlc, resolution=resolution, onion=b"", is_short_keysend=is_short_keysend, attribution=attribution
+        htlc,
+        resolution=resolution,
+        onion=b"",
+        is_short_keysend=is_short_keysend,
+        attribution=attribution,
+        fulfillment_payload=payload,
     )
     ch = replace(ch, received=ch.received | {htlc_id: decided})
     if is_withheld or not is_updating(ch):
@@ -183,7 +197,9 @@ def send_removal(ch: Channel, htlc: Htlc) -> tuple[Channel, Message]:
 def removal_message(ch: Channel, htlc: Htlc) -> Message:
     match htlc.resolution:
         case Fulfilled(preimage):
-            return bolt2.UpdateFulfillHtlc(ch.channel_id, htlc.id, preimage, htlc.attribution)
+            return bolt2.UpdateFulfillHtlc(
+                ch.channel_id, htlc.id, preimage, htlc.attribution, htlc.fulfillment_payload
+            )
         case Failed(reason):
             return bolt2.UpdateFailHtlc(ch.channel_id, htlc.id, reason, htlc.attribution)
         case Malformed(sha256_of_onion, failure_code):
@@ -203,13 +219,32 @@ def receive_fulfill(ch: Channel, message: bolt2.UpdateFulfillHtlc) -> tuple[Chan
         return after, ()  # learned before the last reconnection
     if htlc.extra_fee_msat:
         after = replace(after, withheld_msat=ch.withheld_msat + htlc.extra_fee_msat)
-    return after, (Store(), HtlcFulfilled(htlc.id, message.payment_preimage, _attribution(message)))
+    payload = message.fulfillment_payload or None
+    if (
+        payload and len(payload) > MAX_REASON_SIZE
+    ):  # BOLT 2 would have us fail the channel, and forget the preimage
+        payload = None
+    return after, (Store(), HtlcFulfilled(htlc.id, message.payment_preimage, _attribution(message), payload))
 
 
 def receive_fail(ch: Channel, message: bolt2.UpdateFailHtlc) -> tuple[Channel, Effects]:
-    reason = message.reason if len(message.reason) <= MAX_REASON_SIZE else b""
+    reason = message.reason[:MAX_REASON_SIZE]  # bolt4.errors.truncate
+    if not _has_room(ch.offered, message.id, reason):
+        reason = reason[:LARGE_SIZE]
     htlc = replace(_offered(ch, message.id), attribution=_attribution(message) if reason else None)
     return _receive_removal(ch, htlc, Failed(reason)), ()
+
+
+def _has_room(htlcs: Mapping[int, Htlc], htlc_id: int, data: bytes) -> bool:
+    """For this return packet or fulfillment_payload."""
+    if len(data) <= LARGE_SIZE:
+        return True
+    kept = (
+        each.resolution.reason if isinstance(each.resolution, Failed) else each.fulfillment_payload or b""
+        for each in htlcs.values()
+        if each.id != htlc_id
+    )
+    return sum(len(each) > LARGE_SIZE for each in kept) < MAX_LARGE
 
 
 def _attribution(message: bolt2.UpdateFulfillHtlc | bolt2.UpdateFailHtlc) -> bytes | None:

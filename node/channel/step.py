@@ -96,9 +96,9 @@ def _step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -
             return _followed(sign(ch, keys), keys, policy)
         case events.Add():
             return normal.add(ch, event, policy)
-        case events.Fulfill(htlc_id, preimage, is_short_keysend, attribution):
+        case events.Fulfill(htlc_id, preimage, is_short_keysend, attribution, payload):
             return normal.resolve(
-                ch, htlc_id, Fulfilled(preimage), attribution, is_short_keysend=is_short_keysend
+                ch, htlc_id, Fulfilled(preimage), attribution, payload, is_short_keysend=is_short_keysend
             )
         case events.Fail(htlc_id, reason, attribution, is_withheld):
             return normal.resolve(ch, htlc_id, Failed(reason), attribution, is_withheld=is_withheld)

@@ -59,7 +59,7 @@ class Attribution(Struct, frozen=True):
 
 
 def attribute(shared_secret: bytes, hold_ms: int, downstream: bytes | None, packet: bytes = b"") -> bytes:
-    """The data to send upstream. `packet`: a failure's return packet before this hop wrapped it."""
+    """The data to send upstream. `packet`: a failure's return packet, or a fulfillment_payload, before this hop wrapped it."""
     hold = min(max(0, hold_ms) // HOLD_UNIT_MS, _MAX_HOLD).to_bytes(_WORD, "big")
     words = np.frombuffer((downstream or _NO_DATA) + hold, _WORDS)[_UPSTREAM]
     macs = _hmacs(shared_secret, packet, _by_column(words[_ALL_COVERED].tobytes()))
@@ -79,14 +79,18 @@ def _hmacs(shared_secret: bytes, packet: bytes, covered: Iterable[bytes]) -> byt
     return b"".join(macs)
 
 
-def verify(shared_secrets: Sequence[bytes], data: bytes, packet: bytes = b"") -> Attribution:
-    """As the origin. `packet`: a failure's return packet as it arrived.
+def verify(
+    shared_secrets: Sequence[bytes], data: bytes, packet: bytes = b"", *, is_fulfill: bool = False
+) -> Attribution:
+    """As the origin. `packet`: a failure's return packet, or a fulfillment_payload, as it arrived.
 
     A hop's HMACs are valid for any distance at or beyond that of the last hop that added data, so the route's length serves.
     """
     secrets = shared_secrets[:MAX_HOPS]
     hold_times_ms: list[int] = []
     for hop, secret in enumerate(secrets):
+        if is_fulfill and hop == len(shared_secrets) - 1:
+            packet = b""  # the payee's HMACs do not cover its own payload
         data, packet = _obfuscated(secret, data), wrap_failure(secret, packet)
         words, column = np.frombuffer(data + bytes(_WORD), _WORDS), MAX_HOPS - len(secrets) + hop
         expected = _hmacs(secret, packet, (words[_COVERED[column]].tobytes(),))[:_WORD]

@@ -10,12 +10,17 @@ from node.payment.route import Route
 
 
 def read(
-    route: Route, shared_secrets: tuple[bytes, ...], data: bytes | None, packet: bytes = b""
+    route: Route,
+    shared_secrets: tuple[bytes, ...],
+    data: bytes | None,
+    packet: bytes = b"",
+    *,
+    is_fulfill: bool = False,
 ) -> Attribution:
     """Hold times are those of the route's own nodes: the hops inside a blinded path report none."""
     if data is None:
         return Attribution()
-    found = verify(shared_secrets, data, packet)
+    found = verify(shared_secrets, data, packet, is_fulfill=is_fulfill)
     return replace(found, hold_times_ms=found.hold_times_ms[: len(route) - is_blinded(route)])
 
 

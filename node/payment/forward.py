@@ -54,6 +54,7 @@ class Fulfilled(Struct, frozen=True):
 
     preimage: bytes
     attribution: bytes | None = None
+    fulfillment_payload: bytes | None = None
 
 
 class Failed(Struct, frozen=True):
@@ -83,7 +84,12 @@ def step(forward: Forward, event: Event) -> tuple[Forward, Effects]:
         case Fulfilled(preimage=preimage):
             # Also after a failure and when repeated: the channel knows what is still to be had.
             # bolt2.forwarding.preimage
-            settle = SettleHtlc(forward.upstream, preimage, attribution=event.attribution)
+            settle = SettleHtlc(
+                forward.upstream,
+                preimage,
+                attribution=event.attribution,
+                fulfillment_payload=event.fulfillment_payload,
+            )
             return replace(forward, preimage=preimage), (settle,)
         case Failed() | Malformed() | NotOffered() | Abandoned():
             if forward.preimage is not None:

@@ -22,6 +22,7 @@ class SettleHtlc(Struct, frozen=True):
     preimage: bytes
     is_short_keysend: bool = False  # it came with fewer blocks than an invoice asks for
     attribution: bytes | None = None  # as it came from downstream
+    fulfillment_payload: bytes | None = None  # likewise
 
 
 class FailHtlc(Struct, frozen=True):

@@ -215,6 +215,7 @@ class PartFulfilled(Struct, frozen=True):
     preimage: bytes
     now_s: float = 0.0
     attribution: bytes | None = None
+    fulfillment_payload: bytes | None = None  # not decrypted: the BOLT defines no content but padding
 
 
 class ClosedPartFulfilled(Struct, frozen=True):
@@ -554,7 +555,9 @@ def _fulfilled(payment: Payment, event: PartFulfilled) -> Step:
     payment, part = _take(payment, event.part_id)
     if part is None:
         return payment, ()
-    found = attributed.read(part.route, part.shared_secrets, event.attribution)
+    found = attributed.read(
+        part.route, part.shared_secrets, event.attribution, event.fulfillment_payload or b"", is_fulfill=True
+    )
     payment = _record(payment, part.attempt(event.now_s, None, found.hold_times_ms))
     learn = Learn(
         (*blame.judge_success(part.route, payment.source), *attributed.hold_times(part.route, found))

@@ -161,6 +161,7 @@ class UpdateFulfillHtlc(ChannelMessage, frozen=True):
     id: U64
     payment_preimage: Bytes32
     attribution_data: Annotated[Remainder | None, Tlv(1)] = None
+    fulfillment_payload: Annotated[Remainder | None, Tlv(3)] = None  # from the payee, encrypted for the payer
 
 
 @message(131)

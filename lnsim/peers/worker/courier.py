@@ -196,10 +196,12 @@ class Courier:
 
     # of HTLCs that we offered
 
-    def part_fulfilled(self, key: HtlcKey, preimage: bytes, attribution: bytes | None = None) -> bool:
+    def part_fulfilled(
+        self, key: HtlcKey, preimage: bytes, attribution: bytes | None = None, payload: bytes | None = None
+    ) -> bool:
         found = self._sent.pop(key, None)
         if found is None:
-            return self._payer.part_fulfilled(key, preimage, attribution)
+            return self._payer.part_fulfilled(key, preimage, attribution, payload)
         _, letter, ended = found
         amount_msat = letter.route[-1].amount_msat
         self._count(sent=1, sent_msat=amount_msat, sent_fees_msat=fee_msat(letter.route))

@@ -383,11 +383,14 @@ class Sending:
         found = self._running.get(payment_hash)
         return found is not None and found.payment.last_channel not in (b"", channel_id)
 
-    def part_fulfilled(self, key: HtlcKey, preimage: bytes, attribution: bytes | None = None) -> bool:
+    def part_fulfilled(
+        self, key: HtlcKey, preimage: bytes, attribution: bytes | None = None, payload: bytes | None = None
+    ) -> bool:
         found = self._take(key)
         if found is not None:
             self._tell_htlc("settled", *found, key.channel_id, key.htlc_id, preimage)
-            self._advance(found[0], send.PartFulfilled(found[1], preimage, self._runtime.now(), attribution))
+            event = send.PartFulfilled(found[1], preimage, self._runtime.now(), attribution, payload)
+            self._advance(found[0], event)
         return found is not None
 
     def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None:

@@ -58,16 +58,21 @@ class Answers:
 
     def settle(self, effect: SettleHtlc) -> None:
         """Claim a received HTLC, connected or not."""
-        key, data = effect.key, None
-        channel = self._htlcs.channel_of(key)
+        key, data, payload = effect.key, None, None
+        channel, arrival = self._htlcs.channel_of(key), self._arrivals.get(key)
+        if effect.fulfillment_payload and arrival is not None and arrival.shared_secret:
+            # bolt4.success.payload: on a blinded path too
+            payload = wrap_failure(arrival.shared_secret, effect.fulfillment_payload)
         # 20 HMACs add several percent to a forward: they are left out where neither neighbour deals in them
         if channel is not None and (channel.features.attribution or effect.attribution is not None):
-            htlc, arrival = channel.received.get(key.htlc_id), self._arrivals.get(key)
+            htlc, covered = channel.received.get(key.htlc_id), effect.fulfillment_payload or b""
             if htlc is not None and htlc.path_key is None and arrival is not None and arrival.shared_secret:
                 downstream = None if arrival.blinded_onion_hash else effect.attribution
                 # bolt2.removal.our_attribution
-                data = attribute(arrival.shared_secret, self._held_ms(arrival), downstream)
-        self._htlcs.answer(key, ev.Fulfill(key.htlc_id, effect.preimage, effect.is_short_keysend, data))
+                data = attribute(arrival.shared_secret, self._held_ms(arrival), downstream, covered)
+        self._htlcs.answer(
+            key, ev.Fulfill(key.htlc_id, effect.preimage, effect.is_short_keysend, data, payload)
+        )
 
     def fail(self, effect: FailHtlc) -> None:
         key = effect.key

@@ -137,7 +137,8 @@ class Forwards:
         elif circuit.preimage is None:
             self._history.settled(circuit, effect.preimage)
         try:
-            self._advance(key, circuit, forward.Fulfilled(effect.preimage, effect.attribution))
+            event = forward.Fulfilled(effect.preimage, effect.attribution, effect.fulfillment_payload)
+            self._advance(key, circuit, event)
         finally:
             # The upstream HTLC has the preimage in this very transaction; where it has not, the circuit keeps it.
             if not self._is_claimed(circuit.upstream):

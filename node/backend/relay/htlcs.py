@@ -51,7 +51,9 @@ class Payee(Protocol):
 class Payer(Protocol):
     """Owns HTLCs that are parts of our own payments."""
 
-    def part_fulfilled(self, key: HtlcKey, preimage: bytes, attribution: bytes | None = None) -> bool: ...
+    def part_fulfilled(
+        self, key: HtlcKey, preimage: bytes, attribution: bytes | None = None, payload: bytes | None = None
+    ) -> bool: ...
     def closed_part_fulfilled(self, key: HtlcKey, preimage: bytes, lost: Callable[[], None]) -> None: ...
     def part_failed(
         self, key: HtlcKey, effect: fx.HtlcFailed | fx.HtlcMalformed | fx.HtlcDropped
@@ -342,7 +344,9 @@ class Htlcs:
         key = HtlcKey(record.channel.channel_id, True, effect.htlc_id)
         circuit = self.circuits.get(key)
         if circuit is None:
-            if self.payer.part_fulfilled(key, effect.preimage, effect.attribution):
+            if self.payer.part_fulfilled(
+                key, effect.preimage, effect.attribution, effect.fulfillment_payload
+            ):
                 return
             if effect.htlc_id in record.channel.given_up:
                 self.payer.closed_part_fulfilled(

@@ -273,10 +273,23 @@ def test_a_malformed_onion_is_reported_as_such():
     assert pair.alice.told(fx.HtlcMalformed) == [fx.HtlcMalformed(0, sha256(ONION), 0xC005)]
 
 
-def test_a_huge_failure_reason_is_not_kept():
+def test_a_huge_failure_reason_is_cut():  # bolt4.errors.truncate
     pair, channel_id = committed()
     pair.alice.do(Received(bolt2.UpdateFailHtlc(channel_id, 0, bytes(60_000))))
-    assert pair.alice.channel.offered[0].resolution.reason == b""
+    assert pair.alice.channel.offered[0].resolution.reason == bytes(32_768)
+
+
+def test_few_large_answers_are_kept_at_once(monkeypatch):
+    monkeypatch.setattr("node.channel.normal.MAX_LARGE", 1)
+    pair, large = Pair().ready(), bytes(5_000)
+    for _ in range(3):
+        pair.add(pair.alice)
+    pair.settle()
+    for event in (Fail(0, large), Fail(1, large), Fulfill(2, preimage(1), fulfillment_payload=large)):
+        pair.bob.do(event)
+    pair.settle()
+    assert [len(each.reason) for each in pair.alice.told(fx.HtlcFailed)] == [5_000, 4_096]
+    assert [each.fulfillment_payload for each in pair.alice.told(fx.HtlcFulfilled)] == [None]
 
 
 def test_a_fee_rate_that_the_opener_can_not_pay_fails_the_channel():  # bolt2.update_fee.afford

@@ -10,7 +10,7 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto import sphinx
 from node.crypto.attribution import Attribution, attribute, verify
-from node.crypto.failures import build_failure, wrap_failure
+from node.crypto.failures import build_failure, unwrap_failure, wrap_failure
 from node.crypto.hashes import sha256
 from node.wire import bolt2
 from node.wire.bolt4 import HopPayload
@@ -56,6 +56,31 @@ async def test_hold_times_go_back(road, fails, bob):  # bolt2.removal.our_attrib
         Attribution((1_500,), 1) if bob in ("does not", "sends too little") else Attribution((1_500, 700))
     )
     assert verify(secrets, answer.attribution, answer.reason if fails else b"") == expected
+
+
+@pytest.mark.parametrize("size", [272, 32_768, 32_769])
+async def test_a_fulfillment_payload_goes_back_under_our_hmacs(road, size):  # bolt4.success.payload
+    add, secrets = added(road)
+    await road.offer(add)
+    payload, data = b"p" * size, attribute(secrets[1], 700, None)
+    road.bob.do(road.bob.half, ev.Fulfill(0, SECRET, attribution=data, fulfillment_payload=payload))
+    await road.bench.settle()
+
+    [answer] = road.alice.told(fx.HtlcFulfilled)
+    arrived = answer.fulfillment_payload or b""
+    assert wrap_failure(secrets[0], arrived) == (payload if size <= 32_768 else b"")
+    assert verify(secrets, answer.attribution, arrived, is_fulfill=True) == Attribution((0, 700))
+    assert verify(secrets, answer.attribution, arrived + b"!", is_fulfill=True).broken_at == 0
+
+
+async def test_a_large_failure_reaches_the_payer(road):
+    add, secrets = added(road)
+    await road.offer(add)
+    message = b"\x20\2" + bytes(30_000)
+    road.bob.do(road.bob.half, ev.Fail(0, build_failure(secrets[1], message)))
+    await road.bench.settle()
+    [failed] = road.alice.told(fx.HtlcFailed)
+    assert unwrap_failure(secrets, failed.reason) == (1, message)
 
 
 async def test_our_own_failure_is_attributed(road):
