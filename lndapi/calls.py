@@ -91,7 +91,6 @@ def serve(
     reads: str = "",
     hints: Mapping[str, str] | None = None,
     refuses: Mapping[str, str] | None = None,
-    unknown_keys: Mapping[str, str] | None = None,
 ) -> Callable[[H], H]:
     """Registers the handler of `package.Service.Method`. A field in neither `reads` nor `hints` is refused."""
     declared = descriptor_pool.Default().FindMethodByName(method)
@@ -108,7 +107,7 @@ def serve(
             streams=declared.server_streaming,
             places=tuple((verb, path) for verb, path in map(str.split, options[options_pb2.rest])),
             permissions=tuple(options[options_pb2.permission]),
-            fields=Fields(frozenset(reads.split()), hints or {}, refuses or {}, unknown_keys or {}),
+            fields=Fields(declared.name, frozenset(reads.split()), hints or {}, refuses or {}),
             handler=handler,
         )
         return handler

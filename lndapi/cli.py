@@ -16,6 +16,7 @@ from lndapi.keyring import Keyring
 from lndapi.news import News
 from lndapi.node import Node
 from lndapi.rest import application
+from lndapi.websockets import WebSockets
 from node.errors import Refused
 from node.inputs.console import REFUSED, reporting
 from node.inputs.settings import documented_defaults
@@ -72,11 +73,13 @@ async def _serve(settings: Config) -> None:
         bakery = keyring.fill(settings.names, dt.datetime.now(dt.UTC))
         node, gate = Node(backend, News(backend), bakery), Gate(bakery)
         raise_file_limit()  # each stream over REST is a connection
+        sockets = WebSockets(node, gate)
         server = HttpServer(
             application(node, gate),
             settings.listen,
             (str(keyring.certificate), str(keyring.key)),
             max_callers=MAX_CALLS,
+            websocket=sockets.protocol,
         )
         calls = rpc_server(node, gate, keyring, settings.rpc_listen) if rpc_server else None
         await server.start()
@@ -94,6 +97,7 @@ async def _serve(settings: Config) -> None:
         if calls is not None:
             await calls.stop()
         await server.stop()
+        await sockets.stop()
 
 
 def _rpc_server() -> "type[RpcServer]":

@@ -1,4 +1,4 @@
-"""No request field is silently ignored: it is read, or listed as a hint, or refused when it is set."""
+"""No field of LND's API is silently ignored: it is read, or listed as a hint, or refused when it is set."""
 
 from collections.abc import Mapping
 from enum import Enum, auto
@@ -9,7 +9,8 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from msgspec import Struct
 
 from lndapi.codec.declaration import Slot, by_name
-from lndapi.errors import invalid, unknown_field, unsupported
+from lndapi.errors import invalid, unsupported
+from lndapi.ignored import ignore
 
 
 class Rule(Enum):
@@ -21,10 +22,10 @@ class Rule(Enum):
 class Fields(Struct, frozen=True):
     """Names are dotted paths. That of a message stands for every field within it, and the longest match wins."""
 
+    call: str
     reads: frozenset[str]
     hints: Mapping[str, str]  # why ignoring each is harmless
     refuses: Mapping[str, str]  # the reason that the client is given
-    unknown_keys: Mapping[str, str]  # in JSON or a query: which tool sends each, and why it is harmless
 
     def rule(self, path: str) -> tuple[Rule, str]:
         """With its reason."""
@@ -42,7 +43,7 @@ class Fields(Struct, frozen=True):
         """Raises Failed."""
         for unknown in UnknownFieldSet(message):  # type: ignore[attr-defined]  # its stub lacks __iter__
             if unknown.data:
-                raise unknown_field(f"{prefix}field {unknown.field_number}")
+                ignore(self.call, f"{prefix}field {unknown.field_number}")
         for field, value in message.ListFields():
             slot, path = by_name(type(message))[field.name], prefix + field.name
             values = list(value.values() if slot.is_map else value if slot.is_list else (value,))

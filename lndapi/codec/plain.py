@@ -2,7 +2,7 @@
 
 import base64
 import math
-from collections.abc import Container, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 from google.protobuf import json_format
@@ -13,6 +13,7 @@ from lndapi.codec.declaration import Slot, by_name, slots
 from lndapi.errors import invalid, unknown_field
 
 M = TypeVar("M", bound=Message)
+Ignore = Callable[[str], None] | None
 
 NEEDED = {
     FieldDescriptor.TYPE_BOOL: "true or false",
@@ -53,32 +54,32 @@ def _values(slot: Slot, value: Any) -> Any:
     return value.values() if slot.is_map else value if slot.is_list else (value,)
 
 
-def from_plain(cls: type[M], data: object, tolerated: Container[str] = ()) -> M:
-    """A message from decoded JSON. `tolerated`: unknown keys that may have a value. Raises Failed."""
+def from_plain(cls: type[M], data: object, ignore: Ignore = None) -> M:
+    """A message from decoded JSON. `ignore` is given each unknown key that has a value; without it, they are refused. Raises Failed."""
     if not isinstance(data, Mapping):
         raise invalid("the body: an object is needed")
-    return json_format.ParseDict(_checked(cls, data, "", tolerated), cls())
+    return json_format.ParseDict(_checked(cls, data, "", ignore), cls())
 
 
-def _checked(
-    cls: type[Message], data: Mapping[str, Any], prefix: str, tolerated: Container[str]
-) -> dict[str, Any]:
+def _checked(cls: type[Message], data: Mapping[str, Any], prefix: str, ignore: Ignore) -> dict[str, Any]:
     """Without nulls and unknown keys, and certain to parse."""
     fields: dict[str, Any] = {}
     taken: dict[str, str] = {}
     for name, value in data.items():
         slot = by_name(cls).get(name)
-        if slot is None and value not in DEFAULTS and prefix + name not in tolerated:
-            raise unknown_field(prefix + name)
+        if slot is None and value not in DEFAULTS:
+            if ignore is None:
+                raise unknown_field(prefix + name)
+            ignore(prefix + name)
         if slot is None or value is None:
             continue
         if (other := taken.setdefault(slot.oneof or slot.word, name)) != name:
             raise invalid(f"{prefix}{other} and {prefix}{name}: set only one of them")
-        fields[slot.word] = _field(cls, slot, value, prefix + slot.word, tolerated)
+        fields[slot.word] = _field(cls, slot, value, prefix + slot.word, ignore)
     return fields
 
 
-def _field(cls: type[Message], slot: Slot, value: Any, path: str, tolerated: Container[str]) -> Any:
+def _field(cls: type[Message], slot: Slot, value: Any, path: str, ignore: Ignore) -> Any:
     if slot.is_list and not isinstance(value, list):
         raise invalid(f"{path}: a list is needed")
     if slot.is_map and not isinstance(value, Mapping):
@@ -89,7 +90,7 @@ def _field(cls: type[Message], slot: Slot, value: Any, path: str, tolerated: Con
         if not all(_is_exact(slot, each) for each in _values(slot, value)):
             raise refusal
         if slot.message is not None:
-            inner = [_checked(slot.message, each, f"{path}.", tolerated) for each in _values(slot, value)]
+            inner = [_checked(slot.message, each, f"{path}.", ignore) for each in _values(slot, value)]
             value = (
                 dict(zip(value, inner, strict=True)) if slot.is_map else inner if slot.is_list else inner[0]
             )

@@ -261,14 +261,7 @@ async def subscribe_invoices(node: Node, request: ln.InvoiceSubscription) -> Asy
                 yield await _shown(node, view)
 
 
-@serve(
-    "invoicesrpc.Invoices.SubscribeSingleInvoice",
-    reads="r_hash",
-    unknown_keys=dict.fromkeys(
-        ("memo", "value", "private", "expiry", "is_amp"),
-        "RTL repeats the body of its AddInvoice, which has been carried out already",
-    ),
-)
+@serve("invoicesrpc.Invoices.SubscribeSingleInvoice", reads="r_hash")
 async def subscribe_single_invoice(
     node: Node, request: invoices_pb2.SubscribeSingleInvoiceRequest
 ) -> AsyncIterator[ln.Invoice]:

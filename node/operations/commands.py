@@ -20,6 +20,7 @@ from node.operations import (
     recovery,
     routing,
     settings,
+    signing,
     wallet,
     wallet_upkeep,
 )
@@ -41,6 +42,7 @@ def register(app: typer.Typer) -> None:
     wallet.register(app)
     coins.register(app)
     wallet_upkeep.register(app)
+    signing.register(app)
     app.add_typer(psbt.app, name="psbt", rich_help_panel="On-chain wallet")
     routing.register(app)
     app.add_typer(lsp.app, name="lsp", rich_help_panel="Accounting")

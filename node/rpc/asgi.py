@@ -15,7 +15,7 @@ class AsgiServer(uvicorn.Server):
     def __init__(self, application: Any, sockets: list[socket.socket] | None, **options: Any) -> None:
         """`sockets` are closed by `stop`. `options` are those of `uvicorn.Config`."""
         quiet: dict[str, Any] = {"lifespan": "off", "log_config": None, "access_log": False, "ws": "none"}
-        super().__init__(uvicorn.Config(application, timeout_graceful_shutdown=1, **quiet, **options))
+        super().__init__(uvicorn.Config(application, timeout_graceful_shutdown=1, **quiet | options))
         self._sockets = sockets
         self._task: asyncio.Task[None] | None = None
 

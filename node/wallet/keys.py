@@ -102,10 +102,14 @@ class Keychain:
 
     def secret(self, path: KeyPath) -> bytes:
         """What signs for the output: for Taproot the tweaked key."""
-        secret = wally.bip32_key_get_priv_key(self._key(path))
+        secret = self.internal_secret(path)
         return bytes(
             secret if path.address_type == "bech32" else wally.ec_private_key_bip341_tweak(secret, None, 0)
         )
+
+    def internal_secret(self, path: KeyPath) -> bytes:
+        """That of `point`."""
+        return bytes(wally.bip32_key_get_priv_key(self._key(path)))
 
     def _key(self, path: KeyPath) -> Any:
         flags = _PRIVATE | wally.BIP32_FLAG_SKIP_HASH

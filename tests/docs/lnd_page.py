@@ -21,7 +21,7 @@ def _refused(call):
 def _hints():
     for call in CALLS:
         by_reason = {}
-        for name, reason in {**call.fields.hints, **call.fields.unknown_keys}.items():
+        for name, reason in call.fields.hints.items():
             by_reason.setdefault(reason, []).append(name)
         yield from ((f"`{call.name}`", codes(names), reason) for reason, names in by_reason.items())
 

@@ -8,6 +8,7 @@ from functools import cache
 
 import pytest
 from google.protobuf.descriptor import FieldDescriptor as Field
+from structlog.testing import capture_logs
 
 from lndapi.calls import SERVED
 from lndapi.codec.declaration import slots
@@ -98,7 +99,7 @@ def test_declarations_name_real_fields_and_give_reasons(call):
     named = [*fields.reads, *fields.hints, *fields.refuses]
     assert [name for name in named if not any(path.startswith(f"{name}.") for path in paths)] == []
     assert len(named) == len(set(named))
-    assert all((*fields.hints.values(), *fields.refuses.values(), *fields.unknown_keys.values()))
+    assert all((*fields.hints.values(), *fields.refuses.values()))
 
 
 @every_call
@@ -114,9 +115,11 @@ FIELD_999 = b"\xb8\x3e"  # a number
 @pytest.mark.parametrize(
     ("data", "named"), [(FIELD_999 + b"\1", "field 999"), (b"\x0a\3" + FIELD_999 + b"\1", "addr.field 999")]
 )
-def test_a_field_of_a_later_lnd_is_refused(data, named):
-    with pytest.raises(Failed, match=f"^{named}: this call has no such field"):
-        SERVED["lnrpc.Lightning.ConnectPeer"].fields.check(ln.ConnectPeerRequest.FromString(data))
+def test_a_field_of_a_later_lnd_is_ignored_and_logged_once(data, named):
+    with capture_logs() as logged:
+        for _ in range(2):
+            SERVED["lnrpc.Lightning.ConnectPeer"].fields.check(ln.ConnectPeerRequest.FromString(data))
+    assert [(each["event"], each["key"]) for each in logged] == [("unknown_key_ignored", named)]
 
 
 def test_defaults_that_a_client_spells_out_are_accepted():

@@ -383,20 +383,99 @@ async def test_a_channel_opens_and_closes(stage):
 @pytest.mark.parametrize(
     ("method", "path", "body", "status", "named"),
     [
-        ("GET", "/v1/channels?active=true", None, 400, "active: this call has no such field"),
-        ("GET", "/v1/channels?active_only.x=1", None, 400, "active_only.x: this call has no such field"),
+        ("GET", "/v1/channels?active_only.x=1", None, 400, "active_only: has no fields"),
         ("GET", "/v1/channels?activeOnly=maybe", None, 400, "active_only: true or false"),
         ("POST", "/v1/invoices", {"amount": 5}, 400, "amount: this call has no such field"),
-        ("POST", "/v1/invoices?amount=5", {}, 400, "amount: this call has no such field"),
+        ("GET", "/v1/getinfo/", None, 404, "Not Found"),
+        ("POST", "/v1/getinfo", None, 501, "Method Not Allowed"),
+        ("POST", "/v2/router/htlcinterceptor", {}, 501, "HtlcInterceptor streams both ways"),
         ("POST", "/v2/router/send?amp=1", {}, 501, "amp: "),
         ("POST", "/v2/router/send?first_hop_custom_records[70000]=AA", {}, 501, "first_hop_custom_records: "),
     ],
 )
-async def test_no_key_or_parameter_is_ignored(stage, method, path, body, status, named):
+async def test_what_lnd_would_refuse_or_honour_is_not_ignored(stage, method, path, body, status, named):
     async with stage.ask(method, path, json=body) as response:
         answer = await response.json()
     assert response.status == status
     assert answer.get("error", answer)["message"].startswith(named)
+
+
+async def test_keys_that_lnd_ignores_are_ignored_and_logged_once(stage):
+    for method, path, body in (
+        ("GET", "/v1/payments?pending_only=True", None),  # as BTCPay Server asks
+        ("GET", "/v1/payments?pending_only=False&pending_only[a]=1&b.c=s3cret", None),
+        ("GET", "/v1/getinfo", {"in_body": 1}),
+        ("POST", "/v1/invoices?in_query=5", {}),
+    ):
+        async with stage.ask(method, path, json=body) as response:
+            assert response.status == 200, path
+    lines = [line for line in stage.log.splitlines() if "unknown_key_ignored" in line]
+    counts = [sum(key in line for line in lines) for key in ("pending_only", "in_body", "in_query", "s3cret")]
+    assert counts == [2, 1, 1, 0]
+
+
+async def test_a_variable_of_a_path_may_be_empty(stage):
+    """BTCPay Server leaves it out, and gives the hash in the query."""
+    made = await stage.post("/v1/invoices", value=21)
+    found = await stage.get(f"/v1/invoice/?r_hash={made['r_hash'].translate(URL_SAFE)}")
+    assert found["payment_request"] == made["payment_request"]
+
+
+async def test_a_message_is_signed_with_an_address(stage):
+    text = base64.b64encode(b"pay my offer").decode()
+    addresses = [(await stage.get(f"/v1/newaddress?type={kind}"))["address"] for kind in (0, 4)]
+    for address in addresses:
+        signed = await stage.post("/v2/wallet/address/signmessage", addr=address, msg=text)
+        for claimed in addresses:
+            found = await stage.post("/v2/wallet/address/verifymessage", addr=claimed, msg=text, **signed)
+            assert found["valid"] == (claimed == address)
+    other = (await stage.alice.call("newaddress"))["address"]
+    assert "not this wallet's" in (await stage.post("/v2/wallet/address/signmessage", addr=other))["message"]
+
+
+def websocket(stage, path, role="admin"):
+    return stage.session.ws_connect(
+        stage.rest + path, headers={"Grpc-Metadata-Macaroon": stage.macaroon(role)}
+    )
+
+
+async def test_a_websocket_takes_a_request_and_streams_the_answers(stage):
+    """As Zeus uses them; a browser gives its macaroon as a subprotocol."""
+    protocol = f"Grpc-Metadata-Macaroon+{stage.macaroon('invoice')}"
+    async with stage.session.ws_connect(
+        f"{stage.rest}/v1/invoices?method=POST", protocols=[protocol]
+    ) as socket:
+        await socket.send_json({"value": 21})
+        (made,) = [each.json() async for each in socket]
+        assert socket.protocol == protocol
+    async with websocket(
+        stage, f"/v2/invoices/subscribe/{made['r_hash'].translate(URL_SAFE)}?method=GET"
+    ) as socket:
+        for _ in range(3):
+            await socket.send_str("{}")
+        assert (await socket.receive_json())["result"]["state"] == "OPEN"
+        await stage.alice.call("pay", bolt11=made["payment_request"])
+        assert [each.json()["result"]["state"] async for each in socket] == ["SETTLED"]
+    invoice = await stage.alice.call("invoice", amount_msat=21_000)
+    async with websocket(stage, "/v2/router/send?method=POST") as socket:
+        await socket.send_json({"payment_request": invoice["bolt11"], "timeout_seconds": 30})
+        assert [each.json()["result"]["status"] async for each in socket][-1] == "SUCCEEDED"
+
+
+@pytest.mark.parametrize(
+    ("path", "role", "sent", "said"),
+    [
+        ("/v1/invoices?method=POST", "readonly", "{}", "permission denied"),
+        ("/v1/invoices?method=POST", "admin", "tea", "the body is no JSON"),
+        ("/v1/nothing", "admin", "{}", "Not Found"),
+        ("/v2/router/htlcinterceptor?method=POST", "admin", '{"action": "FAIL"}', "incoming_circuit_key"),
+    ],
+)
+async def test_a_websocket_ends_with_its_error(stage, path, role, sent, said):
+    async with websocket(stage, path, role) as socket:
+        await socket.send_str(sent)
+        (answer,) = [each.json() async for each in socket]
+    assert answer.get("error", answer)["message"].startswith(said)
 
 
 async def test_a_subscription_may_repeat_the_body_that_made_its_invoice(stage):

@@ -99,6 +99,7 @@ READS = frozenset(
         "transactions",
         "coins",
         "verifymessage",
+        "verifywithaddress",
         "received",
         "decode",
         "decodebolt12",

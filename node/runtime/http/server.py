@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import ssl
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -83,8 +84,12 @@ class HttpServer:
         tls: tuple[str, str] | None = None,
         *,
         max_callers: int = MAX_CALLERS,
+        websocket: Callable[[], asyncio.Protocol] | None = None,
     ) -> None:
-        """Takes its address at once; `tls`: files of a certificate and its key. Raises Refused where it can't have it."""
+        """Takes its address at once; `tls`: files of a certificate and its key. Raises Refused where it can't have it.
+
+        `websocket`: the protocol that takes over a connection which asks for one, beginning with its request.
+        """
         kind, host, port = split_address(address)
         certificate, key = (
             (str(Path(each).expanduser()) for each in tls) if tls and kind == "tcp" else (None, None)
@@ -105,6 +110,7 @@ class HttpServer:
             ssl_keyfile=key,
             backlog=BACKLOG,
             http=partial(Caller, max_callers=max_callers),
+            ws="none" if websocket is None else lambda **_: websocket(),
             proxy_headers=False,  # or any client on loopback could claim an address by X-Forwarded-For
         )
         self._renewed = _Renewed(certificate, key) if certificate and key else None

@@ -1,11 +1,15 @@
-"""Calls that sign a message with the node key, and that recover a message's signer."""
+"""Calls that sign a message with the node key or a wallet address, and that recover a message's signer."""
 
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
+from node.bitcoin import signed_messages
+from node.bitcoin.addresses import script_of
 from node.crypto.signmessage import speaker
-from node.errors import Invalid
+from node.errors import Invalid, Refused
+from node.inputs.text import quoted
 
 MAX_TEXT = 4_096  # characters that are signed; bytes, if given in hex
+MAX_ADDRESS_TEXT_BYTES = 65_535  # a pool's message repeats a whole offer
 
 
 class SigningCalls(Calls):
@@ -26,6 +30,51 @@ class SigningCalls(Calls):
         if node_id is None:
             raise Invalid("signature: not a valid `signmessage` signature")
         return {"node_id": node_id.hex(), "known": node_id in self._node.graph.nodes}
+
+    async def signwithaddress(self, *, address: str, text: str, is_hex: bool = False) -> View:
+        """Sign a message with the key of one of the built-in wallet's addresses, as mining pools ask for.
+
+        The signature is a "Bitcoin Signed Message" in base64, as LND and Electrum make it. `is_hex` is as for `signmessage`.
+        """
+        script, message, wallets = self._script(address), _bytes(text, is_hex=is_hex), self._node.wallets
+        if wallets.kind != "builtin" or wallets.builtin is None:
+            raise Refused(
+                "this node uses bitcoind's wallet, which signs for no SegWit address; "
+                "`lnnode migrate-wallet` moves to the built-in wallet, whose addresses can"
+            )
+        signature = wallets.builtin.sign_message(script, message)
+        if signature is None:
+            raise Invalid(f"address: {quoted(address)} is not this wallet's; use one from `lnnode address`")
+        return {"signature": signature}
+
+    async def verifywithaddress(
+        self, *, address: str, text: str, signature: str, is_hex: bool = False
+    ) -> View:
+        """Check a "Bitcoin Signed Message" against any P2PKH, P2WPKH, nested P2WPKH or P2TR address."""
+        script = self._script(address)
+        point = signed_messages.signer(_bytes(text, is_hex=is_hex), signature.strip())
+        if point is None:
+            raise Invalid(
+                "signature: is not the 65 bytes in base64 of a signed message; BIP 322 is not supported"
+            )
+        return {"valid": script in signed_messages.scripts_of(point), "public_key": point.hex()}
+
+    def _script(self, address: str) -> bytes:
+        network = self._node.config.network
+        if (script := script_of(address.strip(), network)) is None:
+            raise Invalid(f"address: {quoted(address)} is not a valid address on {network}")
+        return script
+
+
+def _bytes(text: str, *, is_hex: bool) -> bytes:
+    message = _message(text, is_hex=is_hex)
+    try:
+        data = message.encode() if isinstance(message, str) else message
+    except UnicodeEncodeError as error:
+        raise Invalid("text: is not valid Unicode; give its bytes in hex, with is_hex") from error
+    if len(data) > MAX_ADDRESS_TEXT_BYTES:
+        raise Invalid(f"text: has {len(data)} bytes; use at most {MAX_ADDRESS_TEXT_BYTES}")
+    return data
 
 
 def _message(text: str, *, is_hex: bool) -> str | bytes:

@@ -22,6 +22,7 @@ from node.backend.chain.wallet.scanner import Progress, Scanner
 from node.backend.chain.wallet.stored import State
 from node.backend.chain.wallet.sync import Sync
 from node.backend.store.journal import Journal
+from node.bitcoin import signed_messages
 from node.bitcoin.addresses import address_of, script_of
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.transaction import Output, parse
@@ -126,6 +127,11 @@ class BuiltinWallet:
         if (script := script_of(address, self._keys.network)) is None:
             raise Refused(f"address: {address!r:.100} is not a valid address on {self._keys.network}")
         return script
+
+    def sign_message(self, script: bytes, message: bytes) -> str | None:
+        """None unless the script is the wallet's."""
+        path = self._addresses.paths.get(script)
+        return None if path is None else signed_messages.sign(self._keys.internal_secret(path), message)
 
     async def is_mine(self, address: str) -> bool:
         return script_of(address, self._keys.network) in self._addresses.paths

@@ -1,0 +1,19 @@
+"""Keys that are not in LND's API, where LND ignores them too. Each is logged once, since it may be a typo."""
+
+from lndapi.errors import MAX_NAME_LENGTH
+from node.inputs.text import printable
+from node.runtime import logs
+
+MAX_LOGGED = 1_000  # different keys in the life of a process
+
+log = logs.get("lnd-api")
+
+_logged: set[tuple[str, str]] = set()
+
+
+def ignore(call: str, key: str) -> None:
+    """Without its value, which may be a secret."""
+    key = printable(key[:MAX_NAME_LENGTH])
+    if (call, key) not in _logged and len(_logged) < MAX_LOGGED:
+        _logged.add((call, key))
+        log.warning("unknown_key_ignored", call=call, key=key)

@@ -1,0 +1,40 @@
+"""Which call a URL names, by the rules of grpc-gateway, LND's REST proxy.
+
+A path is matched segment by segment, and a variable takes any one segment, also an empty one. Nothing is redirected.
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from lndapi.calls import Call
+from lndapi.errors import Code, Failed
+
+
+class Match(NamedTuple):
+    call: Call
+    variables: dict[str, str]  # by the dotted path of a request field
+
+
+class Routes:
+    def __init__(self, calls: Iterable[Call]) -> None:
+        places = [(method, path, call) for call in calls for method, path in call.places]
+        places.sort(key=lambda place: place[1].count("{"))  # what is written out goes first
+        self._by_length: dict[int, list[tuple[str, list[str], Call]]] = {}
+        for method, path, call in places:
+            pattern = path.split("/")
+            self._by_length.setdefault(len(pattern), []).append((method, pattern, call))
+
+    def find(self, method: str, path: str) -> Match:
+        """`path` is unescaped. Raises Failed."""
+        segments, is_known = path.split("/"), False
+        for allowed, pattern, call in self._by_length.get(len(segments), ()):
+            pairs = list(zip(pattern, segments, strict=True))
+            if all(wanted == given or wanted.startswith("{") for wanted, given in pairs):
+                if allowed == method:
+                    return Match(call, {name[1:-1]: given for name, given in pairs if name.startswith("{")})
+                is_known = True
+        raise (
+            Failed(Code.UNIMPLEMENTED, "Method Not Allowed")
+            if is_known
+            else Failed(Code.NOT_FOUND, "Not Found")
+        )
