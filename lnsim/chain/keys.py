@@ -55,6 +55,12 @@ class Keys:
     def xpub(self, kind: str) -> str:
         return str(wally.bip32_key_to_base58(self._account(kind), wally.BIP32_FLAG_KEY_PUBLIC))
 
+    def private_descriptor_key(self, kind: str) -> str:
+        """The root's xprv with the account's path, as `listdescriptors` shows it."""
+        return (
+            f"{wally.bip32_key_to_base58(self._master, wally.BIP32_FLAG_KEY_PRIVATE)}/{PURPOSES[kind]}h/1h/0h"
+        )
+
     def public(self, place: KeyPlace) -> bytes:
         if place not in self._public:
             self._public[place] = bytes(wally.bip32_key_get_pub_key(self._key(place)))

@@ -307,6 +307,12 @@ class Wait(Enum):
         "Let it expire, and refund a held payment.",
         _LATER,
     )
+    ORDER_FUNDING = _bounded(
+        "order",
+        "bitcoind to accept its funding",
+        "`lsp.valid_s`",
+        "Fail the order, and refund a held payment. Until then, broadcast it with each block, and raise an alarm.",
+    )
     ORDER_FEE = Row(
         subject="order",
         awaited="its fee, with the channel funded",

@@ -4,22 +4,38 @@ A Taproot address signs with its internal key, as in LND.
 """
 
 import base64
+import re
 
 import wallycore as wally
 
 from node.bitcoin.scripts import OP_1, PUSH_32, p2wpkh
 from node.crypto.hashes import hash256
-from node.crypto.keys import recover, sign_recoverable
+from node.crypto.keys import public_key, recover, sign_recoverable
 
 PREFIX = b"Bitcoin Signed Message:\n"
 SIZE = 65
 # The first byte is one of these plus the recovery id. BIP 137 adds 35 and 39 for SegWit, which hardware wallets use.
 UNCOMPRESSED, COMPRESSED, LAST_HEADER = 27, 31, 42
+HARDENED = 1 << 31
+
+_RANGED_KEY = re.compile(r"([xt]prv\w+)((?:/\d+[h']?)*)/\*\)")
 
 
 def sign(secret: bytes, message: bytes) -> str:
     signature = sign_recoverable(secret, _digest(message))
     return base64.b64encode(bytes([COMPRESSED + signature[64]]) + signature[:64]).decode()
+
+
+def secret_in(descriptor: str, index: int, script: bytes) -> bytes | None:
+    """The key for `script`, if a private descriptor of one ranged key has it at this index."""
+    found = _RANGED_KEY.search(descriptor)
+    if found is None:
+        return None
+    steps = [int(each.rstrip("h'")) + HARDENED * (each[-1] in "h'") for each in found[2].split("/")[1:]]
+    root = wally.bip32_key_from_base58(found[1])
+    key = wally.bip32_key_from_parent_path(root, [*steps, index], wally.BIP32_FLAG_KEY_PRIVATE)
+    secret = bytes(wally.bip32_key_get_priv_key(key))
+    return secret if script in scripts_of(public_key(secret)) else None
 
 
 def signer(message: bytes, signature: str) -> bytes | None:

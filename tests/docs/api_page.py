@@ -219,7 +219,7 @@ async def responses(road: Road) -> dict[str, object]:
         .hash[::-1]
         .hex(),
     )
-    await ask("verifymessage", text="hello", **await ask("signmessage", text="hello"))
+    await _signatures(road, ask)
     await _payment_attempts(ask, road, made["payment_hash"])
     (public,) = (await ask("graph"))["channels"]
     await ask("graphchannel", short_channel_id=public["short_channel_id"])
@@ -258,6 +258,12 @@ async def responses(road: Road) -> dict[str, object]:
     bench.frontends[0].lose()
     await ask("alarms")
     return found | {name: found[other] for name, other in LIKE.items()}
+
+
+async def _signatures(road: Road, ask) -> None:
+    await ask("verifymessage", text="hello", **await ask("signmessage", text="hello"))
+    signed = {"text": "hello", "address": (await road.ask("newaddress"))["address"]}
+    await ask("verifywithaddress", **signed, **await ask("signwithaddress", **signed))
 
 
 async def _wallet_and_peers(road: Road, ask) -> object:

@@ -85,13 +85,19 @@ def listreceivedbyaddress(session: Session, minconf: int = 1, include_empty: boo
 
 
 @method
-def listdescriptors(session: Session) -> Any:
+def listdescriptors(session: Session, private: bool = False) -> Any:
     """Without checksums."""
     wallet, keys = session.wallet, session.wallet.keys
+    if private and wallet.needs_passphrase:
+        raise RpcError(
+            UNLOCK_NEEDED, "Error: Please enter the wallet passphrase with walletpassphrase first."
+        )
     descriptors = [
         {
             "desc": form.format(
-                f"[{keys.fingerprint.hex()}/{PURPOSES[kind]}h/1h/0h]{keys.xpub(kind)}/{branch}/*"
+                f"{keys.private_descriptor_key(kind)}/{branch}/*"
+                if private
+                else f"[{keys.fingerprint.hex()}/{PURPOSES[kind]}h/1h/0h]{keys.xpub(kind)}/{branch}/*"
             ),
             "active": True,
             "internal": bool(branch),

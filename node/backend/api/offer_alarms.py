@@ -6,7 +6,7 @@ from node.backend.api.node import Node
 from node.backend.offers.reach import Problem
 from node.backend.offers.shelf import Entry
 
-MAX_NAMED = 5  # in one alarm
+MAX_NAMED = 20  # in one alarm; the list of offers shows the others
 
 
 def offer_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:

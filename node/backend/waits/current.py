@@ -107,6 +107,9 @@ def _orders(node: Parts) -> Iterator[Waiting]:
                 not 0 <= now_s - order.expires_s <= KEPT_S
             ):  # else it has expired, and is only kept for its client
                 yield Waiting(Wait.ORDER_PAYMENT, order_id, order.node_id, due_s=order.expires_s)
+        elif order.awaits_broadcast:
+            due_s = order.opened_s + node.config.lsp.valid_s
+            yield Waiting(Wait.ORDER_FUNDING, order_id, order.node_id, due_s=due_s)
         elif order.state is State.OPENED:
             yield Waiting(Wait.ORDER_FEE, order_id, order.node_id, due_s=order.expires_s)
         elif order.state is State.FAILED:

@@ -23,12 +23,15 @@ def test_a_message_is_signed_by_an_address_or_by_the_node():
 
         signature = (await lnnode(alice, sign, text, address=hers)).strip()
         assert "is valid" in await lnnode(bob, verify, text, signature, address=hers)
+        assert "is valid" in await lnnode(
+            alice, verify, text, await lnnode(bob, sign, text, address=his), address=his
+        )
         for node, command, arguments, address, says in (
             (bob, verify, ("another text", signature), hers, "not that address's"),
             (bob, verify, (text, "AAAA"), hers, "signature: is not"),
             (alice, sign, (text,), his, "not this wallet's"),
             (alice, sign, (text,), "tea", "not a valid address on regtest"),
-            (bob, sign, (text,), his, "migrate-wallet"),
+            (bob, sign, (text,), hers, "not this wallet's"),
         ):
             with pytest.raises(Refused, match=says):
                 await lnnode(node, command, *arguments, address=address)

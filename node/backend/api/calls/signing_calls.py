@@ -5,7 +5,7 @@ from node.backend.api.views import View
 from node.bitcoin import signed_messages
 from node.bitcoin.addresses import script_of
 from node.crypto.signmessage import speaker
-from node.errors import Invalid, Refused
+from node.errors import Invalid
 from node.inputs.text import quoted
 
 MAX_TEXT = 4_096  # characters that are signed; bytes, if given in hex
@@ -32,17 +32,12 @@ class SigningCalls(Calls):
         return {"node_id": node_id.hex(), "known": node_id in self._node.graph.nodes}
 
     async def signwithaddress(self, *, address: str, text: str, is_hex: bool = False) -> View:
-        """Sign a message with the key of one of the built-in wallet's addresses, as mining pools ask for.
+        """Sign a message with the key of one of the wallet's addresses, as mining pools ask for.
 
         The signature is a "Bitcoin Signed Message" in base64, as LND and Electrum make it. `is_hex` is as for `signmessage`.
         """
-        script, message, wallets = self._script(address), _bytes(text, is_hex=is_hex), self._node.wallets
-        if wallets.kind != "builtin" or wallets.builtin is None:
-            raise Refused(
-                "this node uses bitcoind's wallet, which signs for no SegWit address; "
-                "`lnnode migrate-wallet` moves to the built-in wallet, whose addresses can"
-            )
-        signature = wallets.builtin.sign_message(script, message)
+        self._script(address)
+        signature = await self._node.wallet.sign_message(address.strip(), _bytes(text, is_hex=is_hex))
         if signature is None:
             raise Invalid(f"address: {quoted(address)} is not this wallet's; use one from `lnnode address`")
         return {"signature": signature}

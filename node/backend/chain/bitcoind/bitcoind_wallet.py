@@ -33,6 +33,7 @@ from node.backend.chain.bitcoind.values import (
     json_outpoint,
     sat_of,
 )
+from node.bitcoin import signed_messages
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.scripts import is_witness_program
@@ -246,6 +247,18 @@ class BitcoindWallet:
 
     async def has_wallets(self) -> bool:
         return bool((await self.rpc.call("listwalletdir"))["wallets"])
+
+    async def sign_message(self, address: str, message: bytes) -> str | None:
+        """Bitcoind's `signmessage` takes only legacy addresses, so the key is derived here, and not kept."""
+        info = await self.rpc.call("getaddressinfo", address)
+        index = info.get("hdkeypath", "").rpartition("/")[2]
+        if not info["ismine"] or not index.isdecimal():
+            return None
+        script = bytes.fromhex(info["scriptPubKey"])
+        for each in (await self.rpc.call("listdescriptors", True))["descriptors"]:
+            if secret := signed_messages.secret_in(each["desc"], int(index), script):
+                return signed_messages.sign(secret, message)
+        return None
 
     async def is_mine(self, address: str) -> bool:
         return bool((await self.rpc.call("getaddressinfo", address))["ismine"])

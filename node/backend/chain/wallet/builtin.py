@@ -128,9 +128,8 @@ class BuiltinWallet:
             raise Refused(f"address: {address!r:.100} is not a valid address on {self._keys.network}")
         return script
 
-    def sign_message(self, script: bytes, message: bytes) -> str | None:
-        """None unless the script is the wallet's."""
-        path = self._addresses.paths.get(script)
+    async def sign_message(self, address: str, message: bytes) -> str | None:
+        path = self._addresses.paths.get(await self.script_of(address))
         return None if path is None else signed_messages.sign(self._keys.internal_secret(path), message)
 
     async def is_mine(self, address: str) -> bool:

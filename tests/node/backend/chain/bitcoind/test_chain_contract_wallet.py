@@ -19,6 +19,7 @@ from contract_kit import (
 from ledgers import sat
 
 from lnsim.chain.keys import address_of
+from node.bitcoin.signed_messages import secret_in
 from node.bitcoin.transaction import Output
 
 ADDRESS = address_of(ELSEWHERE)
@@ -68,6 +69,15 @@ def test_handed_out_addresses_are_listed_and_counted_by_their_descriptor(ledger,
     descriptors = wallet("listdescriptors")["descriptors"]
     used = {each["internal"]: each["next"] for each in descriptors if each["desc"].startswith("wpkh([")}
     assert used == {False: 2, True: 1}
+
+
+@pytest.mark.parametrize("kind", ["bech32", "bech32m", "p2sh-segwit"])
+def test_the_private_descriptors_have_the_key_of_an_address(wallet, kind):
+    wallet("getrawchangeaddress", kind)
+    info = wallet("getaddressinfo", wallet("getrawchangeaddress", kind))
+    index, script = int(info["hdkeypath"].rpartition("/")[2]), bytes.fromhex(info["scriptPubKey"])
+    descriptors = wallet("listdescriptors", True)["descriptors"]
+    assert sum(secret_in(each["desc"], index, script) is not None for each in descriptors) == 1
 
 
 def test_an_unconfirmed_coin_is_safe_only_if_every_input_was_ours(ledger, wallet):
