@@ -90,7 +90,7 @@ def listdescriptors(session: Session, private: bool = False) -> Any:
     wallet, keys = session.wallet, session.wallet.keys
     if private and wallet.needs_passphrase:
         raise RpcError(
-            UNLOCK_NEEDED, "Error: Please enter the wallet passphrase with walletpassphrase first."
+            WALLET_UNLOCK_NEEDED, "Error: Please enter the wallet passphrase with walletpassphrase first."
         )
     descriptors = [
         {

@@ -1,5 +1,6 @@
 """The node as a whole: its identity, state, blocks, signatures and macaroons."""
 
+import base64
 import hmac
 
 from lndapi.table import CALLS
@@ -11,7 +12,17 @@ TOWER = {"pubkey": b"\2" * 33}
 
 
 async def tell(story):
-    for part in (identity, blocks, signatures, default_macaroons, baking, checking, towers):
+    for part in (
+        identity,
+        blocks,
+        signatures,
+        address_signatures,
+        gateway,
+        default_macaroons,
+        baking,
+        checking,
+        towers,
+    ):
         await part(story)
 
 
@@ -51,6 +62,50 @@ async def signatures(story):
     await story.step("no zbase32", "VerifyMessage", msg=b"tea", signature="yyl!")
     await story.step("nothing to sign", "SignMessage")
     await story.step("nothing to verify", "VerifyMessage", **theirs)
+
+
+async def address_signatures(story):
+    for kind in ("WITNESS_PUBKEY_HASH", "TAPROOT_PUBKEY"):
+        for label, signer, verifier in (("ours", story.me, story.alice), ("hers", story.alice, story.me)):
+            address = (await signer.call("NewAddress", type=kind))["address"]
+            signed = await signer.call("SignMessageWithAddr", msg=b"tea\xff", addr=address)
+            seen = [
+                (await verifier.call("VerifyMessageWithAddr", msg=message, addr=address, **signed))["valid"]
+                for message in (b"tea\xff", b"coffee")
+            ]
+            story.record(f"{label}, {kind}", seen)
+
+
+async def gateway(story):
+    """What is not in the declarations: how URLs are matched, which unknown keys count, and WebSockets."""
+    made = await story.me.call("AddInvoice", value=21)
+    name = base64.urlsafe_b64encode(base64.b64decode(made["r_hash"])).decode()
+    requests = {
+        "an empty variable": ("GET", f"/v1/invoice/?r_hash={name}", None),
+        "no variable": ("GET", f"/v1/invoice?r_hash={name}", None),
+        "an empty number": ("GET", "/v1/graph/edge/", None),
+        "a trailing slash": ("GET", "/v1/getinfo/", None),
+        "two slashes": ("GET", "/v1//getinfo", None),
+        "another method": ("PUT", "/v1/getinfo", None),
+        "HEAD": ("HEAD", "/v1/getinfo", None),
+        "unknown in a query": ("GET", "/v1/payments?pending_only=True&a.b=1&c[d]=2", None),
+        "within a number": ("GET", "/v1/payments?max_payments.a=1", None),
+        "unknown in the body of a GET": ("GET", "/v1/payments", {"unknown": 1}),
+        "unknown in the body of a POST": ("POST", "/v1/invoices", {"unknown": 1}),
+        "unknown in the query of a POST": ("POST", "/v1/invoices?unknown=1", {}),
+    }
+    for label, (verb, path, body) in requests.items():
+        story.record(label, await story.me.status(verb, path, json=body))
+    sockets = {
+        "one answer": ("/v1/state", None, "admin"),
+        "a body": ("/v1/verifymessage?method=POST", {"msg": "AA==", "signature": "yyyy"}, "admin"),
+        "a stream": ("/v1/state/subscribe?method=GET", None, "admin"),
+        "no permission": ("/v1/invoices?method=POST", {}, "readonly"),
+        "no permission for a stream": ("/v2/router/htlcinterceptor?method=POST", None, "readonly"),
+        "no such call": ("/v1/nothing", None, "admin"),
+    }
+    for label, asked in sockets.items():
+        story.record(f"WebSocket, {label}", await story.me.websocket(*asked))
 
 
 def narrowed(macaroon: str, caveat: str) -> str:

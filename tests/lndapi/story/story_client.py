@@ -117,16 +117,41 @@ class Client:
         self._streams.append(made)
         return made
 
-    async def _messages(self, name, macaroon, fields):
+    async def status(self, verb, path, **more) -> int:
+        """Of a request as it is written."""
+        headers = {"Grpc-Metadata-macaroon": self.macaroon()}
+        url = f"https://{self.rest}{path}"
+        async with self._http().request(
+            verb, url, headers=headers, allow_redirects=False, **more
+        ) as response:
+            return response.status
+
+    async def websocket(self, path, body=None, role="admin") -> list:
+        """The messages, until the server closes the socket or is silent for a second."""
+        protocols, found = [f"Grpc-Metadata-Macaroon+{self.macaroon(role)}"], []
+        async with self._http().ws_connect(f"https://{self.rest}{path}", protocols=protocols) as socket:
+            if body is not None:
+                await socket.send_json(body)
+            with suppress(TimeoutError):
+                while (
+                    message := await socket.receive(1 if found else ANSWER_S)
+                ).type is aiohttp.WSMsgType.TEXT:
+                    found.append(message.json())
+        return found
+
+    def _http(self):
         if self._session is None:
             trust = ssl.create_default_context(cafile=self.directory / "tls.cert")
             connector = aiohttp.TCPConnector(ssl=trust, limit=0)
             self._session = aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout())
+        return self._session
+
+    async def _messages(self, name, macaroon, fields):
         method = declared(name)
         verb, path, more = _request(method, plain(fields))
         macaroon = self.macaroon() if macaroon is None else macaroon
         more["headers"] = {"Grpc-Metadata-macaroon": macaroon} if macaroon else {}
-        async with self._session.request(verb, f"https://{self.rest}{path}", **more) as response:
+        async with self._http().request(verb, f"https://{self.rest}{path}", **more) as response:
             if response.status != 200:
                 refusal = json.loads(await response.read())
                 yield {"error": refusal.get("error", refusal) | {"status": response.status}}
