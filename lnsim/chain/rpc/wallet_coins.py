@@ -6,7 +6,7 @@ from typing import Any
 from lnsim.chain.consensus import is_coinbase
 from lnsim.chain.keys import BECH32, BECH32M, P2SH_SEGWIT, PURPOSES, address_of
 from lnsim.chain.model import MAX_MONEY_SAT, Outpoint
-from lnsim.chain.rpc.errors import MISC, NO_KEY, PARAMETER, TYPE, WALLET, RpcError
+from lnsim.chain.rpc.errors import MISC, NO_KEY, PARAMETER, TYPE, WALLET, WALLET_UNLOCK_NEEDED, RpcError
 from lnsim.chain.rpc.protocol import method
 from lnsim.chain.rpc.session import Session
 from lnsim.chain.rpc.values import address_script, amount, outpoint_of, sat_of, show

@@ -47,10 +47,10 @@ class FrontDoor:
                 "open a channel with one, or leave it out",
                 error_code=ErrorCode.CHANNEL_UNAVAILABLE,
             )
-        if not paths and not ways.will_be_public and not all(map(ways.is_connected, ways.channel_peers())):
+        if not paths and not ways.will_be_public and ways.has_lost_peer:
             raise Refused(
-                "no payer could reach this node: it has no announced channel, and no public channel peer is connected; "
-                "retry once one is, or set blinded to false for payers that connect to this node",
+                "no payer could reach this node: it has no announced channel, and no public peer is connected and has an open channel; "
+                "retry once one does, or set blinded to false for payers that connect to this node",
                 error_code=ErrorCode.CHANNEL_UNAVAILABLE,
             )
         return paths

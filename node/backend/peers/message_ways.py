@@ -1,7 +1,7 @@
 """How an onion message gets to a node, and how answers get back: over the graph, or by a new connection."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from itertools import islice
 
 from node.backend.channels.channels import Channels
@@ -74,8 +74,13 @@ class MessageWays:
         records = self._channels.of_peer(NodeId(node_id))
         return self.has_channel(node_id) and any(each.channel.phase in STEADY for each in records)
 
-    def is_connected(self, node_id: bytes) -> bool:
-        return self._switchboard.session_of(NodeId(node_id)) is not None
+    @property
+    def has_lost_peer(self) -> bool:
+        """Whether a channel's peer is offline, or has closed its last channel."""
+        return any(
+            self._switchboard.session_of(each) is None or not self.has_open_channel(each)
+            for each in filter(self.has_channel, self._channels.by_peer)
+        )
 
     def is_present(self, node_id: bytes) -> bool:
         """Of a channel peer: whether it is connected, or will be within seconds."""
@@ -89,9 +94,6 @@ class MessageWays:
     @property
     def will_be_public(self) -> bool:
         return any(r.channel.announce and r.channel.phase in STEADY for r in self._channels.by_id.values())
-
-    def channel_peers(self) -> Iterator[NodeId]:
-        return filter(self.has_open_channel, self._channels.by_peer)
 
     def peer_behind(self, short_channel_id: int) -> NodeId | None:
         """The other end of our channel with this id or alias."""
@@ -169,12 +171,13 @@ class MessageWays:
         own = [self._node_id] if self._relays(self._node_id) and self.is_public and not hidden else []
         if own and self._has_clearnet_address(self._node_id):
             return own
-        connected = filter(self.session_of, self.channel_peers())
-        public = list(islice(filter(self._relays, connected), MAX_CANDIDATES))
+        relays = list(islice(filter(self._relays, self._channels.by_peer), MAX_CANDIDATES))
+        public = [each for each in relays if self.session_of(each) and self.has_open_channel(each)]
         if own or public:
             return [*own, *sorted(public, key=self._rank)][:count]
-        only = list(islice(self.channel_peers(), 2))
-        if len(only) == 1 and self.session_of(only[0]):  # a wallet, whose provider the graph does not show
+        only = list(islice(filter(self.has_open_channel, self._channels.by_peer), 2))
+        # a wallet, whose provider the graph does not show; beside a public peer, it would be a customer
+        if len(only) == 1 and not relays and self.session_of(only[0]):
             return [only[0], self._node_id][:count]
         peers = (
             [] if lasting else list(islice(filter(self.session_of, self._switchboard.peers), MAX_CANDIDATES))

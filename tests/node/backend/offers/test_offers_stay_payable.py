@@ -63,6 +63,10 @@ def test_paths_begin_at_open_channels_and_an_alarm_follows_them():
         await line["dave"].disableoffer(offer_id=old.offer_id.hex())
         assert [await alarm_for(line, "dave", each) for each in (old, new)] == ["", ""]
 
+        await close(line, "dave", "alice")
+        with pytest.raises(Refused, match="no payer could reach this node"):
+            await offer_of(line, "dave")
+
     on_a_line(story)
 
 
