@@ -86,7 +86,7 @@ def _depth(entry: dict[str, Any]) -> str:
     """Only a confirmed conflict makes it safe to pay again."""
     if not entry["replaced"]:
         return str(entry["confirmations"])
-    return "replaced" if entry["confirmations"] < 0 else "replaced, not final"
+    return "replaced" if entry["confirmations"] < 0 else "replaced (not final)"
 
 
 def label(
