@@ -71,7 +71,7 @@ def issue_member(
     """Issue a member's certificate and key. Use the same name again to renew it."""
     place = place.expanduser()
     role = role or _role_of(place, name)
-    if role in (Role.SHARED, Role.TOR) or name in ("authority", "revoked", "shared"):
+    if role in (Role.SHARED, Role.TOR, Role.BALANCER) or name in ("authority", "revoked", "shared"):
         raise Refused(
             f'cannot issue "{name}" as {role.value}: the role must be backend or frontend, and the names '
             "authority, revoked and shared are reserved; for a shared certificate use `init --shared`"

@@ -25,6 +25,7 @@ from node.inputs.files import read_secret
 from node.inputs.settings import documented_defaults
 from node.operations.commands import register
 from node.runtime import collector, logs
+from node.runtime.config.cluster import ClusterConfig
 from node.runtime.config.default_files import config_of
 from node.runtime.config.loading import KINDS, load, load_backend
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
@@ -283,6 +284,7 @@ async def _backend(
         settings.admin,
         parts,
         lambda: _self_check(None if parts else settings, runtime, has_api=servers.has_api),
+        settings.cluster,
     )
     watched.push_async_callback(servers.stop)
     leading = lead(settings, runtime, store or open_store, standby=standby, on_waiting=servers.stand_by)
@@ -387,11 +389,14 @@ async def _self_check(
     return await answer(settings, runtime.now(), has_api=has_api, socks=socks)
 
 
-async def _watched(address: str, parts: "Sequence[Part]", check: "Check | None" = None) -> AsyncExitStack:
+async def _watched(
+    address: str, parts: "Sequence[Part]", check: "Check | None" = None, cluster: ClusterConfig | None = None
+) -> AsyncExitStack:
     """The admin listener, where one is wanted, until the stack is closed; `parts` may be added to."""
     stack = AsyncExitStack()
     if address:
         from node.runtime.http.admin import admin
+        from node.runtime.membership.files import scrape_targets
         from node.runtime.metrics import registry
 
         def complaints() -> list[str]:
@@ -403,6 +408,7 @@ async def _watched(address: str, parts: "Sequence[Part]", check: "Check | None" 
                 complaints,
                 registry(lambda: chain.from_iterable(gather() for _, gather in parts)),
                 check,
+                partial(scrape_targets, cluster.path) if cluster and cluster.is_managed else None,
             )
         )
         logs.get("process").info("admin", address=place)

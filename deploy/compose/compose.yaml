@@ -4,7 +4,7 @@
 name: lnnode
 
 x-process: &process
-  image: "lnnode"
+  image: "localhost/lnnode"
   restart: unless-stopped
   read_only: true
   tmpfs: [/tmp]
@@ -40,7 +40,6 @@ services:
       LNNODE_BITCOIND__ZMQ: tcp://${BITCOIND_HOST:-host.docker.internal}:28332
       LNNODE_BITCOIND__USER: ${BITCOIND_USER:?set it in .env}
       LNNODE_BITCOIND__PASSWORD: ${BITCOIND_PASSWORD:?set it in .env}
-      LNNODE_BITCOIND__WALLET: ${BITCOIND_WALLET:-lnnode}
       # Empty means SQLite. For PostgreSQL, mount its CA certificate and name it in the URL with sslrootcert.
       LNNODE_DATABASE: ${DATABASE_URL:-}
       PGSSLMODE: verify-full

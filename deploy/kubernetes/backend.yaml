@@ -13,7 +13,7 @@ data:
     link: 0.0.0.0:9736
     admin: 0.0.0.0:9740
     tls: {certificate: /tls/shared.pem, key: /tls/shared.key, authority: /tls/shared.pem}
-    bitcoind: {url: "http://bitcoind:38332", zmq: "tcp://bitcoind:28332", wallet: lnnode}
+    bitcoind: {url: "http://bitcoind:38332", zmq: "tcp://bitcoind:28332"}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -44,7 +44,8 @@ spec:
       initContainers:
         # Secrets are mounted readable to the group, and the node refuses such a key.
         - name: seed
-          image: "lnnode"
+          image: "localhost/lnnode"
+          imagePullPolicy: Never
           command:
             - sh
             - -ec
@@ -59,7 +60,8 @@ spec:
             - {name: data, mountPath: /var/lib/lnnode}
       containers:
         - name: backend
-          image: "lnnode"
+          image: "localhost/lnnode"
+          imagePullPolicy: Never
           args: [backend, --standby, /etc/lnnode/backend.yaml]
           envFrom: [{secretRef: {name: lnnode-backend}}]
           env:

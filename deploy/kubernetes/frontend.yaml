@@ -30,7 +30,8 @@ spec:
       initContainers:
         # Secrets are mounted readable to the group, and the node refuses such a key.
         - name: tls
-          image: "lnnode"
+          image: "localhost/lnnode"
+          imagePullPolicy: Never
           command: [sh, -ec, install -m 600 /secret-tls/* /tls]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
@@ -38,7 +39,8 @@ spec:
             - {name: tls, mountPath: /tls}
       containers:
         - name: frontend
-          image: "lnnode"
+          image: "localhost/lnnode"
+          imagePullPolicy: Never
           args: [frontend, /etc/lnnode/frontend.yaml]
           env: [{name: LNNODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
           ports: [{name: peers, containerPort: 9735}, {name: admin, containerPort: 9740}]

@@ -152,6 +152,7 @@ class Backend:
             runtime, self.journal, config, seed, self.node_id, self.switchboard.links
         )
         self.membership.load(store)
+        self.recovery.backups.on_sealed = self.membership.offer_backup
         self._endpoint = JoinEndpoint(
             runtime, self.journal, config, self.membership, seed, self.may_speak, self.commands.onion_address
         )

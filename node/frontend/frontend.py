@@ -42,6 +42,7 @@ from node.link.messages import (
 from node.peer.session import SessionRules
 from node.runtime import logs, node_key
 from node.runtime.config.model import FrontendConfig
+from node.runtime.membership.files import ports_of
 from node.runtime.membership.join_protocol import Roster
 from node.runtime.membership.joining import links_of
 from node.runtime.membership.sync import MemberSync
@@ -86,7 +87,9 @@ class Frontend:
         self.connections: dict[int, PeerConnection] = {}
         self.uplink = Uplink(runtime, self, frontend_id, version)
         self.uplink.addresses = (config.listen,)
-        self.sync = MemberSync(runtime, config) if config.cluster.is_managed else None
+        self.sync = (
+            MemberSync(runtime, config.cluster.path, ports_of(config)) if config.cluster.is_managed else None
+        )
         self._backends = list(config.backends)
         self.tls = tls.load(config.tls, Role.FRONTEND, runtime.now)
         self._key = node_key.load(config.node_key) if config.handshakes == "frontend" else None

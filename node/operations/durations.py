@@ -2,11 +2,11 @@
 
 from node.errors import Refused
 
-UNITS_S = {"s": 1.0, "m": 60.0, "h": 3600.0}
+UNITS_S = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
 
 
 def seconds(text: str) -> float:
-    """60s, 5m, 1h, or seconds alone. Raises Refused."""
+    """60s, 5m, 1h, 30d, or seconds alone. Raises Refused."""
     unit = UNITS_S.get(text[-1:])
     number = text if unit is None else text[:-1]
     try:

@@ -16,7 +16,8 @@ from node.operations.daily import PIPED_WIDTH
 from node.operations.durations import seconds
 
 POLL_S = 0.25
-ROLES = ("frontend", "standby", "tor")
+SHOWN_DEPARTED = 5
+ROLES = ("frontend", "standby", "tor", "balancer")
 SEED_WARNING = "Whoever uses this token gets the seed and the database's credentials, and so all funds."
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
@@ -32,9 +33,12 @@ def register(app: typer.Typer) -> None:
 
 def token(
     node: Node,
-    role: Annotated[str, typer.Option(help="What the new member is: frontend, standby or tor.")] = "frontend",
+    role: Annotated[
+        str, typer.Option(help="What the new member is: frontend, standby, balancer or tor.")
+    ] = "frontend",
     ttl: Annotated[
-        str | None, typer.Option(help="How long it is valid. By default 1h, and 10m for a standby.")
+        str | None,
+        typer.Option(help="How long it is valid. By default 1h; 10m for a standby, and 30d if reusable."),
     ] = None,
     balancer: Annotated[
         list[str] | None, typer.Option(help="Also trust PROXY headers from this address. Repeatable.")
@@ -43,26 +47,42 @@ def token(
         bool, typer.Option("--yes", "-y", help="Release the seed to a standby without asking.")
     ] = False,
     as_json: AsJson = False,
+    max_members: Annotated[
+        int | None, typer.Option(help="Make it reusable, for so many frontends at a time. Needs --subnet.")
+    ] = None,
+    subnet: Annotated[str, typer.Option(help="Admit only hosts in this network, such as 10.0.0.0/24.")] = "",
+    remove_after: Annotated[
+        str | None,
+        typer.Option(
+            help="A frontend that is away so long leaves. By default 5m if reusable, and otherwise never."
+        ),
+    ] = None,
 ) -> None:
-    """Create a single-use token with which a host joins the cluster."""
+    """Create a token with which a host joins the cluster: single-use, or reusable for frontends that scale."""
     if role not in ROLES:
         raise Invalid(f"--role: {role!r:.80} is not a role; use one of {', '.join(ROLES)}")
     ttl_s = None if ttl is None else seconds(ttl)
+    scope = {"max_members": max_members, "subnet": subnet or None}
+    scope["remove_after_s"] = None if remove_after is None else int(seconds(remove_after))
     if role == "standby" and not yes:
         if not sys.stdin.isatty():
             raise Invalid(f"{SEED_WARNING} Confirm with --yes.")
         typer.confirm(f"{SEED_WARNING} Create it?", abort=True, err=True)
     if balancer:
         node("balancers", add=balancer)
-    made = node("token", role=role, ttl_s=ttl_s, confirm_seed=role == "standby")
+    given: dict[str, Any] = {
+        field: value for field, value in scope.items() if value is not None
+    }  # 0.3.0 knows none of them
+    made = node("token", role=role, ttl_s=ttl_s, confirm_seed=role == "standby", **given)
     if as_json:
         typer.echo(json.dumps(made))
         return
     for warning in made["warnings"]:
         typer.echo(f"warning: {warning}", err=True)
     command = "lntor init" if role == "tor" else "lnnode join"
+    use = f"for {max_members} frontends at a time in {made['subnet']}" if max_members else "once"
     typer.echo(
-        f"Valid once, until {_time(made['expires_s'])}. On the new host, run `{command}` with:", err=True
+        f"Valid {use}, until {_time(made['expires_s'])}. On the new host, run `{command}` with:", err=True
     )
     typer.echo(made["token"])
 
@@ -70,7 +90,7 @@ def token(
 def revoke_token(
     node: Node, token_id: Annotated[str, typer.Argument(help="Its id, as in `lnnode members`.")]
 ) -> None:
-    """Revoke a join token that was not used yet."""
+    """Revoke an unused or reusable join token. Members that have joined stay."""
     revoked = node("revoketoken", token_id=token_id)
     typer.echo(f"the {revoked['role']} token {revoked['id']} is revoked")
 
@@ -100,12 +120,26 @@ def members(node: Node, as_json: AsJson = False) -> None:
 
 def _notes(view: dict[str, Any]) -> list[str]:
     notes = [f"{each['name']}: {each['trouble']!r}" for each in view["members"] if each["trouble"]]
+    notes += [f"{each['name']}: {each['warning']!r}" for each in view["members"] if each.get("warning")]
+    if any(each.get("has_backup") is not None for each in view["members"]):
+        keepers = ", ".join(each["name"] for each in view["members"] if each["has_backup"])
+        notes.append(f"the newest static channel backup is on: {keepers or 'no frontend'}")
     if view["balancers"]:
         notes.append(f"balancers: {', '.join(view['balancers'])}")
-    if view["removed"]:
-        notes.append(f"removed: {', '.join(each['name'] for each in view['removed'])}")
+    if removed := [each["name"] for each in view["removed"] if not each.get("departed")]:
+        notes.append(f"removed: {', '.join(removed)}")
+    if departed := sorted(
+        (each["removed_s"], each["name"]) for each in view["removed"] if each.get("departed")
+    ):
+        more = f" and {len(departed) - SHOWN_DEPARTED} earlier" if len(departed) > SHOWN_DEPARTED else ""
+        notes.append(f"left by themselves: {', '.join(name for _, name in departed[-SHOWN_DEPARTED:])}{more}")
     for each in view["tokens"]:
-        if not each["used_s"]:
+        if each.get("max_members"):
+            notes.append(
+                f"reusable token {each['id']} for {each['subnet']}: {len(each['members'])} of "
+                f"{each['max_members']} frontends, valid until {_time(each['expires_s'])}"
+            )
+        elif not each["used_s"]:
             notes.append(f"unused {each['role']} token {each['id']}, valid until {_time(each['expires_s'])}")
         elif each["role"] == "standby":
             notes.append(
@@ -122,10 +156,13 @@ def remove(
     node: Node, name: Annotated[str, typer.Argument(help="Its name, as in `lnnode members`.")]
 ) -> None:
     """Remove a member and revoke its certificates. Drain a frontend first to move its peers gradually."""
-    role = node("remove", name=name)["role"]
+    removed = node("remove", name=name)
+    role = removed["role"]
     typer.echo(f"{name}: removed, and its certificates are revoked")
-    if role == "frontend":
-        typer.echo("take it out of the load balancer: `lnnode render haproxy`, then reload")
+    if role == "frontend" and node("balancers")["balancers"]:
+        typer.echo("a balancer that has not joined needs a new file: `lnnode render haproxy`, then reload")
+    if token_id := removed.get("token_id"):
+        typer.echo(f"its reusable token can admit it again; `lnnode revoke-token {token_id}` ends that")
     if role == "backend":
         typer.echo(
             "it still has the seed and the database's credentials: wipe the host, and change the password"
@@ -165,6 +202,8 @@ def rotate(node: Node, wait: Wait = "60s") -> None:
     """Replace the cluster's CA and all certificates, without closing a link."""
     wait_s = seconds(wait)
     node("rotate_ca")
+    if any(each.get("max_members") for each in node("members")["tokens"]):
+        typer.echo("warning: reusable tokens name the old CA, and end with it; make new ones", err=True)
 
     def pending(view: dict[str, Any]) -> list[str]:
         authority = view["authority"]

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
-from node.errors import Invalid, MalformedMessage, Refused
+from node.errors import Invalid, Refused
 from node.inputs.text import printable
 from node.operations.asking import Node, declare
 from node.operations.daily import Yes, ask_first
@@ -118,7 +118,10 @@ def recover(
     from_words: FromWords = False,
     words_file: WordsFile = None,
     backup_file: Annotated[
-        Path | None, typer.Option("--backup", help="The static channel backup, without naming CONFIG.")
+        Path | None,
+        typer.Option(
+            "--backup", help="The static channel backup, or a directory with those that a frontend kept."
+        ),
     ] = None,
     birthday: Annotated[
         int | None,
@@ -131,6 +134,7 @@ def recover(
     """Recover a node from its words and static channel backup, and show the progress. Safe to repeat.
 
     With words, on a host without a configuration, it sets the node up as `init` does, and takes the same options.
+    Without --backup, it then uses the backups that this host's frontends have kept.
     """
     if backup and backup_file:
         raise Invalid("--backup: a backup is named already; give one at a time")
@@ -141,9 +145,10 @@ def recover(
     has_words = from_words or words_file is not None
     if has_words and birthday is None and found is not None:
         birthday = _earlier_birthday(found)
-    follow = partial(_follow, backup=backup, peers=peer or (), birthday=birthday)
+    backups = _backups(backup, directory, has_words=has_words)
+    follow = partial(_follow, backups=backups, peers=peer or (), birthday=birthday)
     if has_words and config is None and (found is None or load_backend(found).cluster.is_managed):
-        _set_up(_checked(words_file, backup), birthday, follow, setup)
+        _set_up(_checked(words_file, backups), birthday, follow, setup)
         return
     if found is None:
         raise Refused(
@@ -151,8 +156,23 @@ def recover(
             "node here with --words"
         )
     _refuse_setup(setup, found)
-    if not has_words or _put_back(found, *_checked(words_file, backup), birthday):
+    if not has_words or _put_back(found, *_checked(words_file, backups), birthday):
         follow(found)
+
+
+def _backups(named: Path | None, directory: Path | None, *, has_words: bool) -> list[Path]:
+    from node.operations.launch import frontend_backups  # noqa: PLC0415 - a frontend never needs it
+
+    if named is None:
+        return frontend_backups.of_this_host(directory) if has_words else []
+    if not named.is_dir():
+        return [named]
+    if not (found := frontend_backups.below(named)):
+        raise Invalid(
+            f"--backup: {named} holds no channels-*.backup; name a file, or a copy of a frontend's "
+            "/var/lib/lnnode-frontend/NAME/cluster/backups"
+        )
+    return found
 
 
 def _refuse_setup(setup: dict[str, Any], config: Path) -> None:
@@ -168,25 +188,19 @@ def _refuse_setup(setup: dict[str, Any], config: Path) -> None:
         )
 
 
-def _checked(words_file: Path | None, backup: Path | None) -> tuple[bytes, bytes]:
-    """The seed, and the backup that it opens, before anything is written."""
-    from node.backend.recovery.static_backups import read_backup  # noqa: PLC0415 - a frontend never needs it
-    from node.backend.store.identity import backup_secret  # noqa: PLC0415 - as above
-    from node.channel.static_backup import unpack  # noqa: PLC0415 - as above
+def _checked(words_file: Path | None, backups: Sequence[Path]) -> tuple[bytes, bytes]:
+    """The seed, and one backup from all that it opens, before anything is written."""
+    from node.backend.store.identity import backup_secret  # noqa: PLC0415 - a frontend never needs it
     from node.crypto.derivation import node_secret  # noqa: PLC0415 - as above
     from node.crypto.keys import public_key  # noqa: PLC0415 - as above
+    from node.operations.launch.frontend_backups import merge  # noqa: PLC0415 - as above
     from node.operations.launch.words import read_seed  # noqa: PLC0415 - as above
 
-    sealed = read_backup(backup) if backup else b""
+    for each in backups:
+        each.stat()  # a mistyped path is reported before 24 words are typed
     seed = read_seed(words_file)
     typer.echo(f"the words are those of node {public_key(node_secret(seed)).hex()}")
-    if backup:
-        try:
-            count = len(unpack(backup_secret(seed), sealed).channels)
-        except MalformedMessage as error:
-            raise Invalid(f"{backup}: {error}; check that words and backup are of one node") from error
-        typer.echo(f"{backup} names {count} channels")
-    return seed, sealed
+    return seed, merge(backup_secret(seed), backups) if backups else b""
 
 
 def _set_up(
@@ -226,12 +240,12 @@ def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) 
     return True
 
 
-def _follow(config: Path, *, backup: Path | None, peers: Sequence[str], birthday: int | None) -> None:
+def _follow(config: Path, *, backups: Sequence[Path], peers: Sequence[str], birthday: int | None) -> None:
     node = Node("", config=config)
     status = node("walletstatus")
     if birthday is not None and (status["birthday_height"] is None or birthday < status["birthday_height"]):
         node("rescan", from_height=birthday)
-    channels = _import(node, backup)
+    channels = _import_all(node, backups)
     failures = _connect(node, peers)
     for _ in range(int(PEER_STORAGE_S / POLL_S) if len(failures) < len(peers) else 0):
         if channels := node("recover"):
@@ -256,16 +270,29 @@ def _follow(config: Path, *, backup: Path | None, peers: Sequence[str], birthday
         raise Refused("; ".join(failures))
 
 
-def _import(node: Node, backup: Path | None) -> list[dict[str, Any]]:
-    """The channels that are being recovered."""
+def _import_all(node: Node, backups: Sequence[Path]) -> list[dict[str, Any]]:
+    """The channels that are being recovered. Of several backups, one that can be read is enough."""
+    failures = []
+    for each in backups:
+        try:
+            _import(node, each)
+        except Refused as error:
+            failures.append((each, error))
+    if backups and len(failures) == len(backups):
+        raise failures[0][1]
+    for path, failure in failures:
+        typer.echo(printable(f"warning: {path} was not imported: {failure}"))
+    return list(node("recover"))
+
+
+def _import(node: Node, backup: Path) -> None:
     try:
-        return list(node("recover", source=str(backup.absolute()) if backup else ""))
+        node("recover", source=str(backup.absolute()))
     except Refused:
-        if backup is None or not backup.is_file():
+        if not backup.is_file():
             raise
         # the backend's user, or its unit, may not see the file
         node("restorebackup", backups=[backup.read_bytes().hex()])
-        return list(node("recover"))
 
 
 def _connect(node: Node, peers: Sequence[str]) -> list[str]:

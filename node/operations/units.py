@@ -14,6 +14,8 @@ FRONTEND_USER = "lnnode-frontend"
 CONFIG_DIR = Path("/etc/lnnode")
 BACKEND_STATE = Path("/var/lib/lnnode")
 FRONTEND_STATE = Path("/var/lib/lnnode-frontend")
+BALANCER_STATE = Path("/var/lib/lnnode-balancer")
+FIREWALL_STATE = Path("/var/lib/lnnode-firewall")
 BACKUPS = Path("/var/backups/lnnode")
 INSTANCE = re.compile(r"\w[\w.-]{0,199}", re.ASCII)
 
@@ -49,6 +51,18 @@ def frontend_template_unit(*, program: Path | None = None) -> Unit:
     config = CONFIG_DIR / "frontend.yaml"
     text = _text("frontend", FRONTEND_USER, program or installed("lnnode"), config, instance="%i")
     return Unit("lnnode-frontend@.service", text, FRONTEND_USER, config, FRONTEND_STATE)
+
+
+def balancer_unit(*, program: Path | None = None) -> Unit:
+    config = CONFIG_DIR / "balancer.yaml"
+    text = _text("balancer", "root", program or installed("lnnode"), config)
+    return Unit("lnnode-balancer.service", text, "root", config, BALANCER_STATE)
+
+
+def firewall_unit(*, program: Path | None = None) -> Unit:
+    """It reads the configuration of every member of its host."""
+    text = _text("firewall", "root", program or installed("lnnode"), CONFIG_DIR)
+    return Unit("lnnode-firewall.service", text, "root", CONFIG_DIR, FIREWALL_STATE)
 
 
 def lnd_api_unit(*, program: Path | None = None) -> Unit:

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, TypeVar
 from node.errors import ErrorCode, Refused
 from node.runtime.config.model import BackendConfig
 from node.runtime.membership import join_protocol
-from node.runtime.membership.files import read_roster
+from node.runtime.membership.files import ports_of, read_roster
 from node.runtime.membership.sync import MemberSync
 from node.runtime.runtime import Runtime
 from node.runtime.tls import mutual as tls
@@ -88,7 +88,7 @@ class Standby:
                 usable_s = self._runtime.monotonic()
 
     async def _follow_leader(self) -> None:
-        sync = MemberSync(self._runtime, self._config)
+        sync = MemberSync(self._runtime, self._config.cluster.path, ports_of(self._config))
         while True:
             await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
             await sync.once(self.trouble or self._settings_trouble)

@@ -120,7 +120,10 @@ async def member_responses(road: Road) -> dict[str, object]:
     await asyncio.to_thread(join, parse_token(found["token"]["token"]), directory / "f1", "f1")
     found["revoketoken"] = await node.revoketoken(token_id=(await node.token(role="tor"))["id"])
     found["remove"] = await node.remove(name="f1")
-    found |= {name: await getattr(node, name)() for name in ("balancers", "renew", "rotate_ca", "members")}
+    found |= {
+        name: await getattr(node, name)()
+        for name in ("balancers", "firewall", "renew", "rotate_ca", "members")
+    }
     await backend.stop()
     return found
 

@@ -1,10 +1,13 @@
 """`lnnode init` and `lnnode join` without root and without systemd; tests/cluster has them with both."""
 
 import re
+import shlex
+import subprocess
 
 import pytest
 import yaml
 from installed_host import BIN, PORT, Place, Terminal, lnnode, running, start
+from missing import installed
 from ports import free_port
 from typer.testing import CliRunner
 
@@ -251,3 +254,29 @@ def test_recover_at_a_terminal_asks_again_for_a_mistyped_word(host):
         assert 'word 3, "abondon"' in terminal.answer("Word 3: ", " ".join(words[2:]))
     assert terminal.status == 0, terminal.shown
     assert place.seed.read_text().strip() == "00" * 32
+
+
+def test_a_balancer_follows_frontends_that_share_a_token_and_a_host_name(host):
+    installed("haproxy")
+    first, balancer, edges = host(), host(), (host(), host())
+    flags = ("--config", first.config)
+    with start(first.init("--frontends", 0), "backend"):
+        token = token_in(lnnode("token", "--role", "balancer", *flags))
+        printed = balancer.join(token, "--listen", balancer.address)
+        token = token_in(lnnode("token", "--max-members", 2, "--subnet", "127.0.0.0/8", *flags))
+        joined = [each.join(token, "--listen", each.address, "--no-start") for each in edges]
+        names = [re.search(r"joined the node \w+ as (\S+)", each)[1] for each in joined]
+        assert [each.rpartition("-")[2] for each in names] == ["1", "2"]
+        lnnode("remove", names[0], *flags)
+        assert f"as {names[0]}" in edges[0].join(token, "--listen", edges[0].address, "--no-start")
+        assert "2 of 2 frontends" in lnnode("members", *flags)
+        (line,) = re.findall(r"^  (\S+ balancer .*)$", printed, re.MULTILINE)
+        with subprocess.Popen(shlex.split(line), stdout=subprocess.PIPE, text=True) as process:
+            try:
+                next(each for each in process.stdout if '"ready"' in each)
+                text = (balancer.directory / "balancer" / "haproxy.cfg").read_text()
+                assert re.findall(r"^    server (\S+)", text, re.MULTILINE) == names
+                assert "has the cluster's frontends" in lnnode("doctor", balancer.directory / "balancer.yaml")
+            finally:
+                process.terminate()
+        assert process.returncode == 0

@@ -3,10 +3,12 @@
 import asyncio
 import time
 
+import pytest
 import yaml
 from ports import free_port
 
 from node.backend.backend import Backend
+from node.errors import Refused
 from node.frontend.frontend import Frontend
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig, FrontendConfig
@@ -23,6 +25,12 @@ async def until(condition) -> None:
             turn = asyncio.Event()
             asyncio.get_running_loop().call_later(0.02, turn.set)
             await turn.wait()
+
+
+async def refusal(work) -> Refused:
+    with pytest.raises(Refused) as caught:
+        await work
+    return caught.value
 
 
 class ShiftedRuntime(SystemRuntime):
@@ -89,11 +97,12 @@ class JoinedCluster:
             "frontend": lambda: Ports(listen=free_port(), proxy_listen=free_port()),
             "standby": lambda: Ports(link=free_port(), join=free_port()),
             "tor": Ports,
+            "balancer": lambda: Ports(listen=free_port(), admin=free_port()),
         }[token.role]()
         return await asyncio.to_thread(join, token, self.directory / (directory or name), name, "", ports)
 
-    async def add_frontend(self, name: str) -> Frontend:
-        joined = await self.join(await self.token(), name)
+    async def add_frontend(self, name: str, token=None) -> Frontend:
+        joined = await self.join(token or await self.token(), name)
         listen = joined.settings["listen"].replace("0.0.0.0", "127.0.0.1")
         settings = joined.settings | {"listen": listen, "reconnect_s": 0.05}
         frontend = await self.start_frontend(name, self.config(FrontendConfig, name, settings))

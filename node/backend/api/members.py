@@ -6,11 +6,15 @@ from node.backend.api.node import Node
 from node.backend.api.views import View
 from node.backend.members.membership import DOWN_AFTER_S, Membership
 from node.backend.members.registry import addresses, day
-from node.backend.members.tokens import id_of
+from node.backend.members.tokens import command_for, id_of, members_of
 from node.backend.store.tables import MemberRow, TokenRow
+from node.inputs.text import printable
+from node.runtime.membership.files import firewall_failure
 from node.runtime.tls.mutual import DAY_S, EXPIRES_SOON_DAYS
 
 URGENT_DAYS = 7
+BACKUP_LATE_S = 60
+TOKEN_NOTICE_S = 7 * DAY_S
 
 
 def members(node: Node) -> View:
@@ -21,13 +25,16 @@ def members(node: Node) -> View:
         "network": node.config.network,
         "managed": membership.is_managed,
         "balancers": list(membership.balancers),
+        "service_discovery": membership.is_managed,
         "members": [_member(node, row) for row in registry.active],
         "removed": [
-            {"name": row.name, "role": row.role, "removed_s": removed_s}
+            {"name": row.name, "role": row.role, "removed_s": removed_s, "departed": bool(row.departed)}
             for row in registry.rows.values()
             if (removed_s := registry.removed_s(row))
         ],
-        "tokens": [_token(row) for row in tokens.rows.values() if row.used_s or tokens.is_open(row)],
+        "tokens": [
+            _token(row, registry.active) for row in tokens.rows.values() if row.used_s or tokens.is_open(row)
+        ],
         "authority": authority(membership) if membership.is_managed else None,
     }
 
@@ -53,6 +60,9 @@ def _member(node: Node, row: MemberRow) -> View:
         "source": row.source,
         "state": state,
         "trouble": report.trouble if report else "",
+        "warning": _warning(membership, row),
+        "has_backup": membership.has_backup(row),
+        "remove_after_s": row.remove_after_s or None,
         "joined_s": row.joined_s,
         "seen_s": int(node.runtime.now()) if is_here else int(report.at_s) if report else None,
         **addresses(row),
@@ -62,7 +72,14 @@ def _member(node: Node, row: MemberRow) -> View:
     }
 
 
-def _token(row: TokenRow) -> View:
+def _warning(membership: Membership, row: MemberRow) -> str:
+    if row.name == membership.name:
+        return firewall_failure() if membership.is_managed else ""
+    report = membership.reports.get(row.name)
+    return report.warning if report else ""
+
+
+def _token(row: TokenRow, active: list[MemberRow]) -> View:
     return {
         "id": id_of(row),
         "role": row.role,
@@ -71,6 +88,9 @@ def _token(row: TokenRow) -> View:
         "used_s": row.used_s or None,
         "used_by": row.used_by,
         "used_from": row.used_from,
+        "max_members": row.max_members or None,
+        "subnet": row.subnet,
+        "members": members_of(row, active),
     }
 
 
@@ -95,9 +115,51 @@ def troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
             report = membership.reports.get(row.name)
             why = report.trouble if report and report.trouble else "it does not call the leader"
             yield f'the standby "{row.name}" could not take over: {why}', _start_or_remove(row.name), False
+        if row.role == "balancer" and membership.state(row) == "down":
+            yield (
+                f'the balancer "{row.name}" does not follow the membership',
+                _start_or_remove(row.name),
+                False,
+            )
+        if warning := _warning(membership, row):
+            yield (
+                f'"{row.name}" reports: {printable(warning)}',
+                "fix that on its host; it retries by itself",
+                False,
+            )
+    yield from _backup_missing(node)
+    yield from _token_expiring(node)
     for name in membership.issuer.waiting_for:
         if membership.state(membership.registry.rows[name]) == "down":
             yield f'the CA rotation waits for "{name}", which is down', _start_or_remove(name), False
+
+
+def _backup_missing(node: Node) -> Iterator[tuple[str, str, bool]]:
+    membership = node.membership
+    own = membership.registry.rows[membership.name].host
+    kept = [membership.has_backup(row) for row in membership.registry.active if row.host != own]
+    if False in kept and True not in kept and node.runtime.now() - membership.backup_since_s > BACKUP_LATE_S:
+        yield (
+            "no frontend on another host keeps the newest static channel backup",
+            "start or upgrade a frontend; `lnnode members` shows why one fails",
+            False,
+        )
+
+
+def _token_expiring(node: Node) -> Iterator[tuple[str, str, bool]]:
+    """Otherwise an autoscaling group finds out when it next adds a frontend."""
+    membership = node.membership
+    reusable = [row for row in membership.tokens.rows.values() if row.max_members]
+    for row in reusable:
+        notice_s = min(TOKEN_NOTICE_S, (row.expires_s - row.created_s) / 4)
+        is_last = not any(each.subnet == row.subnet and each.expires_s > row.expires_s for each in reusable)
+        left_s = row.expires_s - node.runtime.now()
+        if left_s < notice_s and is_last and members_of(row, membership.registry.active):
+            yield (
+                f"the reusable token {id_of(row)} {'expires' if left_s > 0 else 'expired'} on {day(row.expires_s)}",
+                f"give new frontends one from `{command_for(row)}`, or run `lnnode revoke-token {id_of(row)}`",
+                False,
+            )
 
 
 def _expiring(node: Node, own_s: float) -> Iterator[tuple[str, str, bool]]:

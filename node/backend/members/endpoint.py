@@ -10,16 +10,18 @@ from node.backend.members import tokens
 from node.backend.members.membership import Membership, Report
 from node.backend.members.registry import certified, with_ports
 from node.backend.members.standby_settings import standby_settings, standby_warnings
+from node.backend.members.tokens import MAX_MEMBERS
 from node.backend.store.journal import Journal
 from node.backend.store.tables import MemberRow, TokenRow
 from node.crypto.hashes import sha256
-from node.errors import ErrorCode, Invalid, Refused
+from node.errors import ErrorCode, Invalid, Missing, Refused
 from node.runtime import logs
 from node.runtime.config.cluster import check_host, check_name
 from node.runtime.config.model import BackendConfig
 from node.runtime.http.https_port import Request, Response
 from node.runtime.membership.join_protocol import (
     DEFAULT_PORTS,
+    Backup,
     Joined,
     JoinRequest,
     OnionRequest,
@@ -32,10 +34,9 @@ from node.runtime.membership.join_protocol import (
 from node.runtime.runtime import Runtime
 from node.runtime.tls.certificates import Role, member_of, read_certificate, requested_key
 
-MAX_MEMBERS = 256
 MAX_TROUBLE = 300  # characters
-ROLES = {"frontend": Role.FRONTEND, "standby": Role.BACKEND, "tor": Role.TOR}
-NEEDED_PORTS = {"frontend": ("listen",), "backend": ("link", "join"), "tor": ()}
+ROLES = {"frontend": Role.FRONTEND, "standby": Role.BACKEND, "tor": Role.TOR, "balancer": Role.BALANCER}
+NEEDED_PORTS = {"frontend": ("listen",), "backend": ("link", "join"), "tor": (), "balancer": ("listen",)}
 STATUSES = {
     ErrorCode.UNAUTHORIZED: 401,
     ErrorCode.FORBIDDEN: 403,
@@ -99,7 +100,12 @@ class JoinEndpoint:
             case "POST", "/join":
                 return self._join(_body(request, JoinRequest), request.source)
             case "POST", "/sync":
-                return self._sync(self._caller(request), _body(request, SyncRequest), request.source)
+                report = _body(request, SyncRequest)
+                if not report.probe:
+                    self._readmit(request)
+                return self._sync(self._caller(request), report, request.source)
+            case "POST", "/backup":
+                return self._backup(self._caller(request))
             case "POST", "/renew":
                 return self._renew(self._caller(request), _body(request, RenewRequest))
             case "POST", "/onion_address":
@@ -118,6 +124,19 @@ class JoinEndpoint:
         self._registry.admit(request.member)
         return self._registry.rows[request.member.name]
 
+    def _readmit(self, request: Request) -> None:
+        departures = self._membership.departures
+        if request.member and (row := departures.departed(request.member)):
+            self._check_size()
+            departures.readmit(row, request.source)
+
+    def _backup(self, caller: MemberRow) -> Backup:
+        if caller.role != Role.FRONTEND.value:
+            raise Refused("only a frontend keeps the static channel backup", error_code=ErrorCode.FORBIDDEN)
+        if (backup := self._membership.backup) is None:
+            raise Missing("there is no static channel backup yet")
+        return backup
+
     def _join(self, request: JoinRequest, source: str) -> Joined:
         """Without a pause between check and use, so that of two callers with one token one fails."""
         membership, key = self._membership, requested_key(request.csr)
@@ -128,12 +147,21 @@ class JoinEndpoint:
         check_name(request.name)
         check_host(host)
         _check_ports(role.value, ports)
-        self._check_place(token, request.name)
+        if self._is_repeated(token, request.name, key_hash):
+            tokens.check_subnet(token, source, host)
+        else:
+            membership.tokens.check_room(token, self._registry.active, source, host)
+            self._check_place(request.name)
         certificate = membership.issuer.sign(key, request.name, role)
         row = MemberRow(request.name, role.value, 1, int(self._runtime.now()), host, source)
+        row = row._replace(remove_after_s=token.remove_after_s)
+        if token.max_members:
+            row = row._replace(token_id=tokens.id_of(token), joining_key=key_hash.hex())
+        else:
+            membership.tokens.use(token, row.name, key_hash, source)
         row = certified(with_ports(row, ports), member_of(read_certificate(certificate, request.name)))
         self._registry.keep(row)
-        membership.tokens.use(token, row.name, key_hash, source)
+        membership.departures.seen(row.name)
         membership.issuer.trusts(row.name, ())
         log.info("member_joined", member=row.name, role=token.role, address=source, token=tokens.id_of(token))
         if role is not Role.BACKEND:
@@ -147,18 +175,27 @@ class JoinEndpoint:
             standby_warnings(self._config),
         )
 
-    def _check_place(self, token: TokenRow, name: str) -> None:
+    def _is_repeated(self, token: TokenRow, name: str, key_hash: bytes) -> bool:
+        """The same key again, whose first answer may have been lost. Raises Refused for a used token otherwise."""
         row = self._registry.rows.get(name)
-        if token.used_s:  # the same key again: its first answer may have been lost
-            is_same = row is not None and name == token.used_by and row.joined_s <= token.used_s
-            if row is None or not is_same or row.removed_s or name in self._membership.reports:
-                raise tokens.used(token)
-        elif row is not None and not row.removed_s:
+        is_same = row is not None and not row.removed_s and name not in self._membership.reports
+        if row is not None and token.max_members:
+            return is_same and (row.token_id, row.joining_key) == (tokens.id_of(token), key_hash.hex())
+        if token.used_s and not (row and is_same and name == token.used_by and row.joined_s <= token.used_s):
+            raise tokens.used(token)
+        return bool(token.used_s)
+
+    def _check_place(self, name: str) -> None:
+        row = self._registry.rows.get(name)
+        if row is not None and not row.removed_s:
             raise Refused(
                 f'name: "{name}" is a member already; choose another, or run `lnnode remove {name}` on the backend',
                 error_code=ErrorCode.NAME_TAKEN,
             )
-        elif len(self._registry.active) >= MAX_MEMBERS:
+        self._check_size()
+
+    def _check_size(self) -> None:
+        if len(self._registry.active) >= MAX_MEMBERS:
             raise Refused(
                 f"the cluster has {MAX_MEMBERS} members; `lnnode remove` those that are gone",
                 error_code=ErrorCode.LIMIT_REACHED,
@@ -169,7 +206,13 @@ class JoinEndpoint:
             if request.ports is not None:
                 row = with_ports(row, request.ports)
             self._registry.keep(row._replace(source=source))
-            self._membership.reports[row.name] = Report(self._runtime.now(), request.trouble[:MAX_TROUBLE])
+            self._membership.reports[row.name] = Report(
+                self._runtime.now(),
+                request.trouble[:MAX_TROUBLE],
+                request.warning[:MAX_TROUBLE],
+                request.backup_id,
+            )
+            self._membership.departures.seen(row.name)
             self._membership.issuer.trusts(row.name, request.trusts)
         return self._membership.roster(row)
 

@@ -1,14 +1,18 @@
 """The leader's side of membership: its own certificate, what members are told, and who is removed."""
 
 import asyncio
-import ipaddress
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+import msgspec
+
 from node.backend.link.links import FrontendLink
+from node.backend.members import firewall
+from node.backend.members.departures import Departures
 from node.backend.members.issuer import Issuer
+from node.backend.members.networks import checked_network, normal_ip
 from node.backend.members.registry import Registry, addresses, certified, with_ports
 from node.backend.members.tokens import Tokens
 from node.backend.store.journal import Journal
@@ -20,7 +24,7 @@ from node.runtime.addresses import join_address, split_address
 from node.runtime.config.cluster import check_host
 from node.runtime.config.model import BackendConfig
 from node.runtime.membership import files as member_files
-from node.runtime.membership.join_protocol import BackendEntry, FrontendEntry, Roster
+from node.runtime.membership.join_protocol import DEFAULT_PORTS, BackendEntry, Backup, FrontendEntry, Roster
 from node.runtime.runtime import Runtime
 from node.runtime.tls.certificates import Member, Role, member_of, new_key, read_certificate
 from node.runtime.tls.mutual import Tls, load
@@ -28,7 +32,9 @@ from node.runtime.tls.mutual import Tls, load
 UPKEEP_INTERVAL_S = 1.0
 DOWN_AFTER_S = 10.0  # without a call
 MAX_BALANCERS = 64
-BALANCERS = "balancers"
+BALANCERS, FIREWALL = "balancers", "firewall"
+JOBS = {"frontend": "lnnode-frontend", "backend": "lnnode-backend", "tor": "lntor", "balancer": "haproxy"}
+TAG_SIZE = 8
 
 log = logs.get("members")
 
@@ -38,6 +44,8 @@ class Report(NamedTuple):
 
     at_s: float
     trouble: str
+    warning: str = ""
+    backup_id: str = ""
 
 
 class Membership:
@@ -63,7 +71,11 @@ class Membership:
         self.registry = Registry(runtime, journal, is_managed=self.is_managed)
         self.tokens = Tokens(runtime, journal)
         self.reports: dict[str, Report] = {}
-        self.balancers: tuple[str, ...] = ()
+        self.departures = Departures(runtime, self.registry, self.tokens)
+        self.balancers: tuple[str, ...] = ()  # those that are no members
+        self.firewall = firewall.Policy()
+        self.backup: Backup | None = None
+        self.backup_since_s = 0.0
         self.name = ""  # this backend's, where it has a certificate
         self.failure = ""  # why its own files cannot be written
         self.since_s = runtime.now()
@@ -83,6 +95,7 @@ class Membership:
         self.registry.load(store)
         self.tokens.load(store)
         self.balancers = tuple((store.meta(BALANCERS) or b"").decode().split())
+        self.firewall = msgspec.json.decode(store.meta(FIREWALL) or b"{}", type=firewall.Policy)
         if self.is_managed:
             self.name = self._own_name()
             self._issuer = Issuer(self._runtime, self._journal, store, self.registry, self._seed)
@@ -126,6 +139,8 @@ class Membership:
         while self.tls is not None:
             await asyncio.sleep(UPKEEP_INTERVAL_S)
             if self.is_managed:
+                for name in self.departures.sweep(self._links.__contains__):
+                    self.reports.pop(name, None)
                 self.issuer.advance()
                 await self._keep_own_files()
             self.tls.sweep()
@@ -174,6 +189,9 @@ class Membership:
         backends = sorted(self.registry.of_role(Role.BACKEND), key=lambda each: each.name != self.name)
         is_frontend = row.role == Role.FRONTEND.value
         tors = tuple(dict.fromkeys(each.source for each in self.registry.of_role(Role.TOR)))
+        joined = firewall.sources(self.registry.of_role(Role.BALANCER))
+        balancers = tuple(dict.fromkeys((*self.balancers, *joined)))
+        joining = [each.subnet for each in self.tokens.open if each.subnet]
         return Roster(
             row.name,
             row.role,
@@ -184,18 +202,46 @@ class Membership:
                 BackendEntry(each.name, addresses(each)["link"], addresses(each)["join"]) for each in backends
             ),
             renew=self.issuer.is_due(row),
-            frontends=self._frontends() if row.role == Role.TOR.value else (),
-            proxy_from=tuple(dict.fromkeys((*self.balancers, *tors))) if is_frontend else (),
+            frontends=self._frontends_for(row),
+            proxy_from=tuple(dict.fromkeys((*balancers, *tors))) if is_frontend else (),
             limits_exempt=tors if is_frontend else (),
+            openings=firewall.openings(row, self.registry, self.firewall, balancers, joining),
+            firewall_on_join=self.firewall.on_join,
+            targets=self._targets() if row.role == Role.BACKEND.value else {},
+            backup_id=self.backup.id if self.backup and is_frontend else "",
         )
 
-    def _frontends(self) -> tuple[FrontendEntry, ...]:
-        found = {
-            row.name: FrontendEntry(
-                row.name, *(addresses(row)[each] for each in ("listen", "proxy_listen", "admin"))
-            )
-            for row in self.registry.of_role(Role.FRONTEND)
-        }
+    def _targets(self) -> dict[str, tuple[str, ...]]:
+        found: dict[str, list[str]] = {job: [] for job in JOBS.values()}
+        for row in self.registry.active:
+            found[JOBS[row.role]].append(addresses(row)["admin"])
+        port = DEFAULT_PORTS["balancer"].admin
+        found[JOBS["balancer"]] += [join_address(each, port) for each in self.balancers if "/" not in each]
+        return {job: tuple(dict.fromkeys(filter(None, each))) for job, each in found.items() if any(each)}
+
+    def offer_backup(self, digest: bytes, sealed: bytes) -> None:
+        """The static channel backup, for frontends to keep. `digest`: of the channels in it."""
+        if not self.is_managed:
+            return
+        run = self.backup.run if self.backup else self._runtime.entropy(TAG_SIZE).hex()
+        backup = Backup(digest[:TAG_SIZE].hex(), run, sealed)
+        if self.backup is None or backup.id != self.backup.id:
+            self.backup, self.backup_since_s = backup, self._runtime.now()
+
+    def has_backup(self, row: MemberRow) -> bool | None:
+        """Whether this frontend keeps the newest static channel backup; None where there is nothing to keep."""
+        if self.backup is None or row.role != Role.FRONTEND.value:
+            return None
+        report = self.reports.get(row.name)
+        return report is not None and report.backup_id == self.backup.id and self.state(row) != "down"
+
+    def _frontends_for(self, member: MemberRow) -> tuple[FrontendEntry, ...]:
+        if member.role == Role.BALANCER.value:  # one name that does not resolve would stop HAProxy
+            rows = self.registry.of_role(Role.FRONTEND)
+            return tuple(_entry(row._replace(host=normal_ip(row.host) or row.source)) for row in rows)
+        if member.role != Role.TOR.value:
+            return ()
+        found = {row.name: _entry(row) for row in self.registry.of_role(Role.FRONTEND)}
         for name, link in self._links.items():  # on the Unix socket, and so on this host
             if name not in self.registry.rows and (listen := self._on_this_host(link.address)):
                 found.setdefault(listen, FrontendEntry(name, listen))
@@ -235,7 +281,8 @@ class Membership:
             raise Refused(
                 "members have no certificates of their own here, so none can be removed; stop it instead"
             )
-        row = self.registry.named(name)
+        known = self.registry.rows.get(name)
+        row = known if known and known.departed else self.registry.named(name)
         self.registry.remove(row)
         self.reports.pop(name, None)
         if link := self._links.get(name):
@@ -248,8 +295,8 @@ class Membership:
         """Raises Refused."""
         _ = self.issuer
         added, removed = (
-            [_network(each, "add") for each in add],
-            [_network(each, "remove") for each in remove],
+            [checked_network(each, "add", "a balancer's IP address") for each in add],
+            [checked_network(each, "remove", "a balancer's IP address") for each in remove],
         )
         if unknown := [each for each in removed if each not in self.balancers]:
             raise Invalid(
@@ -262,16 +309,16 @@ class Membership:
             self.balancers = changed
             self._journal.write(META.put, BALANCERS, " ".join(changed).encode())
 
+    def change_firewall(self, policy: firewall.Policy) -> None:
+        """Raises Refused."""
+        _ = self.issuer
+        self.firewall = policy
+        self._journal.write(META.put, FIREWALL, msgspec.json.encode(policy))
+
+
+def _entry(row: MemberRow) -> FrontendEntry:
+    return FrontendEntry(row.name, *(addresses(row)[each] for each in ("listen", "proxy_listen", "admin")))
+
 
 def _member(certificate: bytes) -> Member:
     return member_of(read_certificate(certificate, "the new certificate"))
-
-
-def _network(text: str, field: str) -> str:
-    try:
-        network = ipaddress.ip_network(text.strip(), strict=False)
-    except ValueError:
-        network = None
-    if network is None or not network.prefixlen or "%" in text:
-        raise Invalid(f"{field}: {text!r:.80} is not a balancer's IP address; use 10.0.0.5 or 10.0.0.0/24")
-    return str(network.network_address if network.num_addresses == 1 else network)

@@ -58,7 +58,12 @@ class Registry:
 
     def remove(self, row: MemberRow) -> None:
         now_s = int(self._runtime.now())
-        self.keep(row._replace(removed_s=now_s, revoked_until_s=max(now_s, row.issued_s)))
+        self.keep(row._replace(removed_s=now_s, revoked_until_s=max(now_s, row.issued_s), departed=0))
+
+    def forget(self, row: MemberRow) -> None:
+        """Of a removed member of the managed CA, which admits no certificate without a row."""
+        del self.rows[row.name]
+        self._journal.write(MEMBERS.delete, row.name)
 
     def import_revocations(self, listed: Mapping[int, dt.datetime]) -> None:
         """From the offline CA's list, for the next leader, whose copy may be older or missing."""
@@ -95,6 +100,8 @@ class Registry:
             return f"was removed on {day(row.revoked_until_s)}" if row and is_revoked else ""
         if row is None or row.role != member.role.value:
             return f"is not a {member.role.value} of this cluster"
+        if row.departed:
+            return f"left on {day(row.removed_s)}, after {row.remove_after_s} s without contact"
         if row.removed_s:
             return f"was removed on {day(row.removed_s)}"
         # A newer one than we know is admitted: it may have been issued after the backup that we run on.

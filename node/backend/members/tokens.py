@@ -1,10 +1,15 @@
-"""Join tokens: stored hashed, valid once and for a short time. Used ones stay as the record of who joined."""
+"""Join tokens, stored hashed. Used ones stay as the record of who joined.
+
+A token is valid once and for a short time, unless it is reusable: that kind admits only frontends, from one subnet.
+"""
 
 import hmac
+from collections.abc import Iterable
 
+from node.backend.members.networks import checked_network, is_in
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import TOKENS, TokenRow
+from node.backend.store.tables import TOKENS, MemberRow, TokenRow
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Invalid, Missing, Refused
 from node.runtime.bucket import Bucket
@@ -13,6 +18,9 @@ from node.runtime.runtime import Runtime
 SECRET_SIZE = 32
 TTL_S, MAX_TTL_S = 3_600, 7 * 86_400
 STANDBY_TTL_S, MAX_STANDBY_TTL_S = 600, 900  # it brings the seed
+REUSABLE_TTL_S, MAX_REUSABLE_TTL_S = 30 * 86_400, 365 * 86_400
+REMOVE_AFTER_S, MIN_REMOVE_AFTER_S, MAX_REMOVE_AFTER_S = 300, 10, 30 * 86_400
+MAX_MEMBERS = 256
 MAX_OPEN_TOKENS = 100
 MAX_TOKENS = 1_000  # beyond, the oldest are forgotten: last of all those that released the seed
 MAX_FAILURES, FAILURE_EVERY_S = 10, 6.0  # of one address: at once, and from then on
@@ -31,9 +39,21 @@ class Tokens:
             row.secret_hash: row for row in sorted(TOKENS.all.read(store), key=lambda row: row.created_s)
         }
 
-    def create(self, role: str, ttl_s: float | None) -> tuple[str, TokenRow]:
-        """The secret, which is kept nowhere, and its row. Raises Refused."""
+    def create(
+        self,
+        role: str,
+        ttl_s: float | None,
+        max_members: int | None = None,
+        subnet: str = "",
+        remove_after_s: float | None = None,
+    ) -> tuple[str, TokenRow]:
+        """The secret, which is kept nowhere, and its row. With `max_members` it is reusable. Raises Refused."""
+        subnet = subnet and checked_network(subnet, "subnet")
+        _check_scope(role, max_members, subnet, remove_after_s)
         usual_s, most_s = (STANDBY_TTL_S, MAX_STANDBY_TTL_S) if role == "standby" else (TTL_S, MAX_TTL_S)
+        if max_members:
+            usual_s, most_s = REUSABLE_TTL_S, MAX_REUSABLE_TTL_S
+            remove_after_s = remove_after_s or REMOVE_AFTER_S
         ttl_s = usual_s if ttl_s is None else ttl_s
         if not 1 <= ttl_s <= most_s:
             raise Invalid(f"ttl_s: {ttl_s:g} is out of range for a {role} token; use 1 to {most_s}")
@@ -50,11 +70,14 @@ class Tokens:
             self._journal.write(TOKENS.delete, oldest.secret_hash)
         secret = self._runtime.entropy(SECRET_SIZE).hex()
         row = TokenRow(sha256(secret.encode()), role, now_s, now_s + int(ttl_s))
+        row = row._replace(
+            max_members=max_members or 0, subnet=subnet, remove_after_s=int(remove_after_s or 0)
+        )
         self._keep(row)
         return secret, row
 
     def revoke(self, token_id: str) -> TokenRow:
-        """Forget an unused one. Raises Refused."""
+        """Forget an unused or reusable one. Raises Refused."""
         rows = [row for row in self.rows.values() if id_of(row) == token_id.lower()]
         if not rows:
             raise Missing(f"token_id: no token has the id {token_id!r:.16}; `members` lists the unused ones")
@@ -69,6 +92,23 @@ class Tokens:
 
     def is_open(self, row: TokenRow) -> bool:
         return not row.used_s and self._runtime.now() < row.expires_s
+
+    @property
+    def open(self) -> list[TokenRow]:
+        return [row for row in self.rows.values() if self.is_open(row)]
+
+    def reusable(self, token_id: str) -> TokenRow | None:
+        return next((row for row in self.rows.values() if row.max_members and id_of(row) == token_id), None)
+
+    def check_room(self, row: TokenRow, members: Iterable[MemberRow], source: str, host: str) -> None:
+        """For one more member. Its `host` counts too, since the balancer sends peers there. Raises Refused."""
+        check_subnet(row, source, host)
+        if row.max_members and len(members_of(row, members)) >= row.max_members:
+            raise Refused(
+                f"token: has its limit of {row.max_members} members, and one that is gone leaves after "
+                f"{row.remove_after_s} s; retry then, `lnnode remove` one, or make a token with a higher --max-members",
+                error_code=ErrorCode.LIMIT_REACHED,
+            )
 
     def check(self, secret: str, role: str, key_hash: bytes, source: str) -> TokenRow:
         """The token, if it is unused or this key has used it. Raises Refused."""
@@ -107,6 +147,7 @@ class Tokens:
         if row.used_s and (is_expired or row.key_hash != key_hash):
             raise used(row)
         if is_expired:
+            remedy = f"make a new one with `{command_for(row)}`"
             ago_s = int(self._runtime.now()) - row.expires_s
             raise Refused(f"token: expired {ago_s} s ago; {remedy}", error_code=ErrorCode.TOKEN_EXPIRED)
         return row
@@ -123,6 +164,43 @@ class Tokens:
     def _keep(self, row: TokenRow) -> None:
         self.rows[row.secret_hash] = row
         self._journal.write(TOKENS.put, *row)
+
+
+def _check_scope(role: str, max_members: int | None, subnet: str, remove_after_s: float | None) -> None:
+    for field, value in (("max_members", max_members), ("remove_after_s", remove_after_s)):
+        if value is not None and role != "frontend":
+            raise Invalid(f"{field}: is for frontend tokens only, and this one is for a {role}; leave it out")
+    if max_members is not None and not 1 <= max_members <= MAX_MEMBERS:
+        raise Invalid(f"max_members: {max_members} is out of range; use 1 to {MAX_MEMBERS}")
+    if max_members and not subnet:
+        raise Invalid(
+            "subnet: is missing; a reusable token needs its frontends' network, such as 10.0.0.0/24"
+        )
+    if remove_after_s is not None and not MIN_REMOVE_AFTER_S <= remove_after_s <= MAX_REMOVE_AFTER_S:
+        raise Invalid(
+            f"remove_after_s: {remove_after_s:g} is out of range; use {MIN_REMOVE_AFTER_S} to {MAX_REMOVE_AFTER_S}"
+        )
+
+
+def check_subnet(row: TokenRow, source: str, host: str) -> None:
+    """Raises Refused."""
+    for what, address in (("this host calls from", source), ("--address is", host)):
+        if row.subnet and not is_in(address, row.subnet):
+            raise Refused(
+                f"token: is for hosts in {row.subnet}, and {what} {address}; use an IP address in that subnet, "
+                "or make a token with another --subnet",
+                error_code=ErrorCode.FORBIDDEN,
+            )
+
+
+def members_of(row: TokenRow, members: Iterable[MemberRow]) -> list[str]:
+    return [each.name for each in members if each.token_id == id_of(row)]
+
+
+def command_for(row: TokenRow) -> str:
+    """That makes another token of its kind."""
+    scope = f" --max-members {row.max_members} --subnet {row.subnet}" if row.max_members else ""
+    return f"lnnode token --role {row.role}{scope}"
 
 
 def id_of(row: TokenRow) -> str:

@@ -1,4 +1,4 @@
-"""The backup that never gets old, wherever it goes: a file, a command of the operator's, the peers.
+"""The backup that never gets old, wherever it goes: a file, a command of the operator's, the frontends, the peers.
 
 It holds what `node.channel.static_backup` says of each channel. Written once what it tells of is durable, beside
 everything else: nothing waits for it, and what fails is tried again. No copy is replaced by one that knows less: the file
@@ -78,6 +78,8 @@ class StaticBackups:
         self._directory = directory
         self._config = self._wanted = config
         self._has_begun = False
+        # called with the digest of an edition's channels, and the edition
+        self.on_sealed: Callable[[bytes, bytes], None] = lambda _digest, _sealed: None
         self._take_up = take_up
         self._in_file = b""  # digest of what we last read or wrote there
         self._delivered = b""  # digest of the command, and the channels that it last took
@@ -226,7 +228,10 @@ class StaticBackups:
             await self._read_first()
             while self._written != self._edition:
                 self._written = self._edition
-                keep = partial(self._keep, self._remains_height, self._remains)
+                seal = partial(self._seal, self._remains_height, self._remains)
+                data, timeless = await self._runtime.run_blocking("static backup", seal)
+                self.on_sealed(sha256(timeless), data)  # first: the file or the command may fail
+                keep = partial(self._keep, data, timeless)
                 if digest := await self._runtime.run_blocking("static backup", keep):
                     self._delivered = digest
                     self._journal.write(META.put, DELIVERED, digest)
@@ -273,9 +278,12 @@ class StaticBackups:
         if not records or any(record.channel.unproven for record in records):
             self.pause()
 
-    def _keep(self, height: int, channels: tuple[Remains, ...]) -> bytes:
+    def _seal(self, height: int, channels: tuple[Remains, ...]) -> tuple[bytes, bytes]:
+        """The backup, and the same without its height, which changes only with the channels."""
+        return pack(self._secret, height, channels), pack(self._secret, 0, channels)
+
+    def _keep(self, data: bytes, timeless: bytes) -> bytes:
         """In a thread of its own; the digest of what the command took, if it was run. Raises Refused."""
-        data = pack(self._secret, height, channels)
         try:
             write_durably(self.file, data)
         except OSError as error:
@@ -283,7 +291,7 @@ class StaticBackups:
         self._in_file = sha256(data)
         if not self._command or self._is_paused:
             return b""
-        digest = sha256(self._command.encode() + pack(self._secret, 0, channels))
+        digest = sha256(self._command.encode() + timeless)
         if digest == self._delivered:
             return b""  # a start from a machine snapshot would replace a newer copy with it
         self._run(data)

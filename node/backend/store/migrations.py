@@ -225,6 +225,13 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "CREATE INDEX payments_settled ON payments (made) WHERE settled = 1",
         "CREATE INDEX forwarded_in ON forwarded (in_channel, number)",
         "CREATE INDEX forwarded_out ON forwarded (out_channel, number)",
+        "ALTER TABLE members ADD COLUMN token_id TEXT NOT NULL DEFAULT ''",
+        "ALTER TABLE members ADD COLUMN joining_key TEXT NOT NULL DEFAULT ''",
+        "ALTER TABLE members ADD COLUMN remove_after_s INTEGER NOT NULL DEFAULT 0",
+        "ALTER TABLE members ADD COLUMN departed INTEGER NOT NULL DEFAULT 0",
+        "ALTER TABLE join_tokens ADD COLUMN max_members INTEGER NOT NULL DEFAULT 0",
+        "ALTER TABLE join_tokens ADD COLUMN subnet TEXT NOT NULL DEFAULT ''",
+        "ALTER TABLE join_tokens ADD COLUMN remove_after_s INTEGER NOT NULL DEFAULT 0",
     ),
 }
 

@@ -112,11 +112,13 @@ CREATE TABLE members (
     name TEXT PRIMARY KEY, role TEXT NOT NULL, managed INTEGER NOT NULL, joined_s INTEGER NOT NULL,
     host TEXT NOT NULL, source TEXT NOT NULL, ports TEXT NOT NULL, serial TEXT NOT NULL, issuer TEXT NOT NULL,
     issued_s INTEGER NOT NULL, expires_s INTEGER NOT NULL, must_renew INTEGER NOT NULL, removed_s INTEGER NOT NULL,
-    revoked_until_s INTEGER NOT NULL
+    revoked_until_s INTEGER NOT NULL, token_id TEXT NOT NULL DEFAULT '', joining_key TEXT NOT NULL DEFAULT '',
+    remove_after_s INTEGER NOT NULL DEFAULT 0, departed INTEGER NOT NULL DEFAULT 0
 ) WITHOUT ROWID;
 CREATE TABLE join_tokens (
     secret_hash BLOB PRIMARY KEY, role TEXT NOT NULL, created_s INTEGER NOT NULL, expires_s INTEGER NOT NULL,
-    used_s INTEGER NOT NULL, used_by TEXT NOT NULL, used_from TEXT NOT NULL, key_hash BLOB NOT NULL
+    used_s INTEGER NOT NULL, used_by TEXT NOT NULL, used_from TEXT NOT NULL, key_hash BLOB NOT NULL,
+    max_members INTEGER NOT NULL DEFAULT 0, subnet TEXT NOT NULL DEFAULT '', remove_after_s INTEGER NOT NULL DEFAULT 0
 ) WITHOUT ROWID;
 CREATE TABLE revocations (serial TEXT PRIMARY KEY, revoked_s INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE peer_storage (node_id BLOB PRIMARY KEY, gone_height INTEGER NOT NULL, blob BLOB NOT NULL)

@@ -257,7 +257,7 @@ class SeenOnionRow(NamedTuple):
 
 
 class MemberRow(NamedTuple):
-    """A backend, frontend or Tor host, and the certificate that it uses."""
+    """A backend, frontend, balancer or Tor host, and the certificate that it uses."""
 
     name: str
     role: str
@@ -273,6 +273,10 @@ class MemberRow(NamedTuple):
     must_renew: int = 0
     removed_s: int = 0
     revoked_until_s: int = 0  # certificates of an offline CA that were issued until then are refused
+    token_id: str = ""  # of the reusable token that it joined with
+    joining_key: str = ""  # hash of the key that presented that token, in hex
+    remove_after_s: int = 0  # of absence; 0: never
+    departed: int = 0  # 1: it was removed for its absence, and may return
 
 
 class TokenRow(NamedTuple):
@@ -284,6 +288,9 @@ class TokenRow(NamedTuple):
     used_by: str = ""
     used_from: str = ""
     key_hash: bytes = b""  # of the key that used it
+    max_members: int = 0  # at a time; 0 for a single-use token
+    subnet: str = ""
+    remove_after_s: int = 0
 
 
 class RevocationRow(NamedTuple):

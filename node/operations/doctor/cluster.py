@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 from typing import Any
 
+from node.inputs.text import printable
 from node.operations import self_check
 from node.operations.doctor import handshake as doctor_handshake
 from node.operations.doctor.checks import MIN_DAYS
@@ -26,6 +27,9 @@ async def examine(
     everyone = members["members"]
     links = {each["name"]: each["link"] for each in everyone if each["role"] == "backend"}
     balancers = through or [join_address(each, PEER_PORT) for each in members["balancers"] if "/" not in each]
+    if not through:
+        joined = [each["listen"] for each in everyone if each["role"] == "balancer"]
+        balancers = list(dict.fromkeys((*balancers, *joined)))
     checks: list[Awaitable[list[Finding]]] = [
         *(_all(_member(each, info, links, now_s)) for each in everyone),
         *(_all(_balancer(each, node_id)) for each in balancers),
@@ -56,12 +60,26 @@ def _whole(info: View, members: View) -> Iterator[Finding]:
 
 async def _member(member: View, info: View, links: dict[str, str], now_s: float) -> AsyncIterator[Finding]:
     name = member["name"]
+    if member["state"] == "down" and (after_s := member.get("remove_after_s")):
+        remedy = f"expected after a scale-in; otherwise run `lnnode doctor` on {member['host']}"
+        yield warn(f"{name}: is down, and leaves the membership after {after_s} s", remedy)
+        return
     if member["state"] == "down":
         yield bad(f"{name}: is down", f"run `lnnode doctor` on {member['host']}, or `lnnode remove {name}`")
         return
     if member["expires_s"] and (days := (member["expires_s"] - now_s) / DAY_S) < MIN_DAYS:
         yield warn(f"{name}: its certificate expires in {days:.0f} days", f"lnnode certs renew {name}")
-    if member["role"] == "tor":
+    if member.get("warning"):
+        yield warn(f"{name}: {printable(member['warning'])}", "fix that on its host; it retries by itself")
+    if member.get("has_backup"):
+        yield good(f"{name}: keeps the newest static channel backup")
+    elif member.get("has_backup") is not None:
+        yield warn(
+            f"{name}: lacks the newest static channel backup", "it takes seconds; otherwise upgrade it"
+        )
+    if member["role"] == "balancer":
+        yield good(f"{name}: follows the membership")
+    elif member["role"] == "tor":
         yield good(f"{name}: lntor reports to the leader over mutual TLS")
     elif member["role"] == "frontend" and member["listen"]:
         async for finding in _frontend(member, bytes.fromhex(info["node_id"]), links):
@@ -128,7 +146,7 @@ async def _balancer(address: str, node_id: bytes) -> AsyncIterator[Finding]:
     if why := await doctor_handshake.failure(address, node_id):
         yield bad(
             f"balancer: no BOLT 8 handshake through {address}: {why}",
-            "install `lnnode render haproxy` there and reload it; name another port with --through",
+            "check HAProxy there, and that it has joined or has a current `lnnode render haproxy`; name another port with --through",
         )
     else:
         yield good(f"balancer: BOLT 8 handshake through {address}")

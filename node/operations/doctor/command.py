@@ -55,7 +55,10 @@ def doctor(
     paths = (
         [config] if config else [path for each in ([kind] if kind else KINDS) for path in find_configs(each)]
     )
-    if not paths:
+    named = [config] if config else [] if kind else find_configs("balancer")
+    balancers = [each for each in named if each.name == "balancer.yaml"]
+    paths = [each for each in paths if each not in balancers]
+    if not (paths or balancers):
         raise Refused(
             f"no configuration in {USER_DIRECTORY} or {SYSTEM_DIRECTORY}; name a file, or run `lnnode init`"
         )
@@ -71,10 +74,18 @@ def doctor(
         found += _shown(
             "" if config and not cluster else str(path), asyncio.run(examine(who, now())), quiet=quiet
         )
+    for path in balancers:
+        found += _shown(str(path), _balancer(path), quiet=quiet)
     if cluster and backend:
         found += _shown("cluster", _cluster(backend, through or [], socks, now()), quiet=quiet)
     if worst(found) is Level.BAD:
         raise typer.Exit(1)
+
+
+def _balancer(path: Path) -> list[Finding]:
+    from node.operations.doctor.balancer import examine  # noqa: PLC0415 - only here
+
+    return list(examine(path))
 
 
 def _cluster(config: BackendConfig, through: list[str], socks: str, now_s: float) -> list[Finding]:

@@ -33,7 +33,7 @@ async def backends(config: FrontendConfig) -> AsyncIterator[Finding]:
             yield warn(f"no backend answers at {address}: {why(error)}", "start it, or open its port")
     if None not in errors:
         yield bad("no backend can be reached", OPEN_IT)
-    elif config.cluster.is_managed:
+    if config.cluster.is_managed:  # also then: a backend's firewall shuts a removed frontend out
         yield await asyncio.to_thread(membership, config.cluster.path)
 
 

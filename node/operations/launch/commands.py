@@ -12,6 +12,7 @@ import typer
 
 from node.errors import Refused
 from node.operations.asking import declare
+from node.operations.launch import host_commands
 from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import BitcoindConfig, FallbackConfig
 
@@ -27,9 +28,7 @@ Name = Annotated[str, typer.Option(help="This member's name. By default, from th
 Address = Annotated[
     str, typer.Option(help="IP address at which other members reach this host. Detected by default.")
 ]
-Listen = Annotated[
-    str, typer.Option(help="The one IP address on which frontends accept peers. By default, all.")
-]
+Listen = Annotated[str, typer.Option(help="The one IP address on which peers are accepted. By default, all.")]
 Port = Annotated[
     int, typer.Option(min=1, max=MAX_PORT, help="Port for peers. The other listeners use the ports above it.")
 ]
@@ -92,6 +91,7 @@ def register(app: typer.Typer) -> None:
     declare(command, init_options())
     for each in (command, join):
         app.command(rich_help_panel="Setup")(each)
+    host_commands.register(app)
 
 
 def init_options() -> list[inspect.Parameter]:
@@ -181,8 +181,14 @@ def join(
     directory: Directory = None,
     start: Start = True,
     wait_s: Wait = WAIT_S,
+    firewall: Annotated[
+        bool | None,
+        typer.Option(
+            help="Enable this host's firewall. By default, if `lnnode firewall enable` was run on a backend."
+        ),
+    ] = None,
 ) -> None:
-    """Set up and start a frontend or a standby on this host. A standby gets the leader's settings, unless flags replace them."""
+    """Set up and start a frontend, a standby or a balancer on this host. A standby gets the leader's settings, unless flags replace them."""
     from node.operations.launch import join as steps  # noqa: PLC0415 - loads much
     from node.operations.launch.host import Host  # noqa: PLC0415 - as above
 
@@ -199,6 +205,7 @@ def join(
         port=port,
         database=database,
         bitcoind={field: value for field, value in bitcoind.items() if value},
+        firewall=firewall,
         start=start,
         wait_s=wait_s,
     )

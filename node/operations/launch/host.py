@@ -18,6 +18,7 @@ from node.errors import Refused
 from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+COMMAND_S = 300  # stopping a frontend takes its drain
 SIOCGIFADDR = 0x8915
 IFREQ_ADDRESS = slice(20, 24)
 # Bridges of containers and virtual machines: other hosts cannot reach their addresses.
@@ -131,16 +132,28 @@ def _give(directory: Path, user: pwd.struct_passwd) -> None:
         os.close(handle)
 
 
-def run(program: str, *arguments: str) -> None:
-    """An administrator's command. Raises Refused with what it printed."""
+def program_path(program: str, package: str = "") -> str:
+    """Raises Refused."""
     found = shutil.which(program) or shutil.which(program, path=SYSTEM_PATH)
-    if found is None:
+    if found is None and program in ("useradd", "systemctl"):
         raise Refused(
             f"{program} is not installed; install it, or use --dir to set up without users and units"
         )
-    done = subprocess.run([found, *arguments], check=False, capture_output=True, text=True)  # noqa: S603 - our own words
+    if found is None:
+        raise Refused(f"{program} is not installed; on Debian: apt-get install {package or program}")
+    return found
+
+
+def run(program: str, *arguments: str) -> str:
+    """An administrator's command, and its output. Raises Refused with what it printed."""
+    argv, shown = [program_path(program), *arguments], " ".join((program, *arguments))
+    try:
+        done = subprocess.run(argv, check=False, capture_output=True, text=True, timeout=COMMAND_S)  # noqa: S603 - our own words
+    except subprocess.TimeoutExpired:
+        raise Refused(f"{shown}: did not end within {COMMAND_S} s") from None
     if done.returncode:
-        raise Refused(f"{program} {' '.join(arguments)}: {(done.stderr or done.stdout).strip()}")
+        raise Refused(f"{shown}: {(done.stderr or done.stdout).strip()}")
+    return done.stdout
 
 
 def own_addresses() -> list[str]:

@@ -244,7 +244,8 @@ def _start(
         if wishes.balancers:
             call(api, "balancers", add=list(wishes.balancers))
         members = call(api, "members")
-        frontends = join.frontends_of(service.host)
+        present = join.frontends_of(service.host)
+        frontends = list(present)
         usual = 0 if members["balancers"] or members["removed"] or len(members["members"]) > 1 else 1
         for _ in range((usual if wishes.frontends is None else wishes.frontends) - len(frontends)):
             token = parse_token(call(api, "token", role="frontend")["token"])
@@ -253,6 +254,11 @@ def _start(
                 address=config.cluster.host, listen=wishes.listen, port=wishes.port, is_admin_local=is_private
             )
             frontends.append(join.enrol_frontend(service.host, token, asked))
+        known = {each["name"] for each in members["members"]}
+        for each in present if restore else ():
+            if each.name not in known:  # of the lost cluster, whose CA is gone
+                token = parse_token(call(api, "token", role="frontend")["token"])
+                join.enrol_frontend(service.host, token, join.Wishes(name=each.name, port=wishes.port))
         for each in frontends:
             join.serve(each, stack, wishes.wait_s)
         if rescan_from is not None:

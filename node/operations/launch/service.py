@@ -26,6 +26,7 @@ POLL_S = 0.1
 STOP_S = 60.0
 LOG_LINES = 5
 HEADER = "# `lnnode check-config {kind} --defaults` lists every setting. Restart the {kind} after a change.\n"
+BALANCER_HEADER = "# Restart `lnnode balancer` after a change.\n"
 
 
 class Service:
@@ -49,6 +50,10 @@ class Service:
     def frontend(cls, host: Host, name: str) -> Self:
         return cls(host, "frontend", units.frontend_unit(name), Path("frontends", name))
 
+    @classmethod
+    def balancer(cls, host: Host) -> Self:
+        return cls(host, "balancer", units.balancer_unit(), Path("balancer"))
+
     def prepare(self) -> None:
         """Its user and directories. Raises Refused where that user could not run it."""
         self.host.make_user(self.user, self.directory if self.kind == "backend" else self.directory.parent)
@@ -64,7 +69,11 @@ class Service:
 
     def configure(self, settings: dict[str, Any]) -> None:
         text = yaml.safe_dump(settings, sort_keys=False, allow_unicode=True)
-        self.host.write(self.config, HEADER.format(kind=self.kind) + text, self.user)
+        self.host.write(
+            self.config,
+            (BALANCER_HEADER if self.kind == "balancer" else HEADER.format(kind=self.kind)) + text,
+            self.user,
+        )
         say(f"wrote {self.config}")
 
     def install(self) -> None:

@@ -22,6 +22,12 @@ Members = Annotated[
 ]
 Port = Annotated[int, typer.Option(min=1, max=65_535, help="The balancer's port for peers.")]
 Image = Annotated[str, typer.Option(help="The image built from deploy/container/Containerfile.")]
+Wallet = Annotated[
+    str,
+    typer.Option(
+        help="Use this wallet of bitcoind instead of the built-in one. Files of 0.3.0 had `lnnode`."
+    ),
+]
 Network = Annotated[str, typer.Option(help="Render a new node on this Bitcoin network, without asking one.")]
 Frontends = Annotated[
     int | None, typer.Option(min=1, max=256, help="Number of frontends. By default, as many as have joined.")
@@ -108,11 +114,25 @@ def nftables(
     _emit(render(_membership(node, example, members), wall), out)
 
 
-def prometheus(node: Node, out: Out = None, example: Example = False, members: Members = None) -> None:
+def prometheus(
+    node: Node,
+    out: Out = None,
+    example: Example = False,
+    members: Members = None,
+    alertmanager: Annotated[
+        list[str] | None,
+        typer.Option(help="HOST or HOST:PORT of an Alertmanager. Repeatable. By default, localhost:9093."),
+    ] = None,
+    static: Annotated[
+        bool, typer.Option("--static", help="List today's members, instead of using HTTP service discovery.")
+    ] = False,
+) -> None:
     """Render prometheus.yml; with --out, also the alert rules and the Grafana dashboard."""
     from node.operations.render.prometheus import prometheus as render
 
-    files, notes = render(_membership(node, example, members))
+    files, notes = render(
+        _membership(node, example, members), alertmanagers=alertmanager or (), static=static
+    )
     if out is None:
         files = {"prometheus.yml": files["prometheus.yml"]}
         notes += ("it loads alerts.yml from its directory; --out writes that too",)
@@ -139,32 +159,45 @@ def systemd(
 
 def kubernetes(
     node: Node,
-    image: Image = "lnnode",
+    image: Image = "localhost/lnnode",
     network: Network = "",
     frontends: Frontends = None,
     out: Out = None,
     example: Example = False,
     members: Members = None,
+    join: Annotated[
+        bool,
+        typer.Option("--join", help="Only frontends, which join a running cluster with a reusable token."),
+    ] = False,
+    wallet: Wallet = "",
 ) -> None:
     """Render Kubernetes manifests: backends on PostgreSQL, and frontends behind a LoadBalancer."""
-    from node.operations.render.containers import kubernetes as render
+    from node.operations.render import containers
 
-    _emit(render(_membership(node, example, members, network), image=image, frontends=frontends), out)
+    if join and wallet:
+        raise Refused("--wallet: is for backends, and --join renders only frontends; leave one out")
+    cluster = _membership(node, example, members, network)
+    if join:
+        _emit(containers.kubernetes_joining(cluster, image=image, frontends=frontends), out)
+    else:
+        _emit(containers.kubernetes(cluster, image=image, frontends=frontends, wallet=wallet), out)
 
 
 def compose(
     node: Node,
-    image: Image = "lnnode",
+    image: Image = "localhost/lnnode",
     network: Network = "",
     frontends: Frontends = None,
     out: Out = None,
     example: Example = False,
     members: Members = None,
+    wallet: Wallet = "",
 ) -> None:
     """Render compose.yaml: a backend, frontends and HAProxy on one Docker host."""
     from node.operations.render.containers import compose as render
 
-    _emit(render(_membership(node, example, members, network), image=image, frontends=frontends), out)
+    cluster = _membership(node, example, members, network)
+    _emit(render(cluster, image=image, frontends=frontends, wallet=wallet), out)
 
 
 def _membership(node: Node, example: bool, members: Path | None, network: str = "") -> Membership:

@@ -3,17 +3,19 @@
 import re
 
 from node.errors import Refused
-from node.operations.render.haproxy import MAX_CONNECTIONS, PEER_PORT, server
+from node.operations.render.haproxy import CHECK_OPTIONS, MAX_CONNECTIONS, PEER_PORT, server
 from node.operations.render.membership import NETWORKS, Member, Membership, Rendered
 from node.operations.templating import filled
 
-IMAGE = "lnnode"
+IMAGE = "localhost/lnnode"  # a bare name would be pulled from Docker Hub, where it is not ours
 RPC_PORTS = {"mainnet": 8332, "testnet": 18332, "testnet4": 48332, "signet": 38332, "regtest": 18443}
 DEFAULT_FRONTENDS = 2
 
 
-def kubernetes(cluster: Membership, *, image: str = IMAGE, frontends: int | None = None) -> Rendered:
-    values = _values(cluster, image, frontends)
+def kubernetes(
+    cluster: Membership, *, image: str = IMAGE, frontends: int | None = None, wallet: str = ""
+) -> Rendered:
+    values = _values(cluster, image, frontends, wallet)
     backends = max(2, len(cluster.with_role("backend")))
     files = {
         f"{part}.yaml": filled(f"kubernetes-{part}.yaml", backends=backends, **values)
@@ -22,7 +24,16 @@ def kubernetes(cluster: Membership, *, image: str = IMAGE, frontends: int | None
     return Rendered(files)
 
 
-def compose(cluster: Membership, *, image: str = IMAGE, frontends: int | None = None) -> Rendered:
+def kubernetes_joining(cluster: Membership, *, image: str = IMAGE, frontends: int | None = None) -> Rendered:
+    """Frontends that join a running cluster with a reusable token."""
+    return Rendered(
+        {"frontend.yaml": filled("kubernetes-joining.yaml", **_values(cluster, image, frontends))}
+    )
+
+
+def compose(
+    cluster: Membership, *, image: str = IMAGE, frontends: int | None = None, wallet: str = ""
+) -> Rendered:
     names = [f"frontend-{number + 1}" for number in range(_count(cluster, frontends))]
     balancer = filled(
         "haproxy.cfg",
@@ -33,10 +44,14 @@ def compose(cluster: Membership, *, image: str = IMAGE, frontends: int | None = 
         ],
         metrics=":8404",
         max_connections=MAX_CONNECTIONS,
+        check_options=CHECK_OPTIONS,
+        followed=None,
         in_container=True,
         by_hand=False,
     )
-    text = filled("compose.yaml", names=names, balancer=balancer, **_values(cluster, image, frontends))
+    text = filled(
+        "compose.yaml", names=names, balancer=balancer, **_values(cluster, image, frontends, wallet)
+    )
     has_standby = len(cluster.with_role("backend")) > 1
     notes = ("Compose runs on one host, so the standby is left out",) if has_standby else ()
     return Rendered({"compose.yaml": text}, notes)
@@ -52,12 +67,27 @@ def _count(cluster: Membership, frontends: int | None) -> int:
     return frontends or len(cluster.with_role("frontend")) or DEFAULT_FRONTENDS
 
 
-def _values(cluster: Membership, image: str, frontends: int | None) -> dict[str, object]:
+def _is_latest(image: str) -> bool:
+    """For which Kubernetes pulls at every start by default."""
+    return image.endswith(":latest") or ":" not in image.rpartition("/")[2]
+
+
+def _values(cluster: Membership, image: str, frontends: int | None, wallet: str = "") -> dict[str, object]:
+    if not re.fullmatch(r"[\w ./-]{0,255}", wallet):
+        raise Refused(
+            f"--wallet: {wallet!r:.80} is not a wallet's name; use letters, digits, spaces and ._/-"
+        )
     if not re.fullmatch(r"\w[\w.:/@-]{0,511}", image, re.ASCII):
         raise Refused(f"--image: {image!r:.80} is not an image; use [REGISTRY/]NAME[:TAG]")
     return {
         "network": cluster.network,
         "rpc_port": RPC_PORTS[cluster.network],
         "image": image,
+        "wallet": wallet,
+        "pull_policy": "Never"
+        if image.startswith("localhost/")
+        else "Always"
+        if _is_latest(image)
+        else "IfNotPresent",
         "frontends": _count(cluster, frontends),
     }

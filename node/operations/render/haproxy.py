@@ -10,6 +10,7 @@ from node.runtime.addresses import join_address
 PEER_PORT = 9735
 METRICS_PORT = 8404
 MAX_CONNECTIONS = 40_000
+CHECK_OPTIONS = "inter 1s fall 2 rise 1 on-marked-down shutdown-sessions"
 
 
 def haproxy(
@@ -32,6 +33,8 @@ def haproxy(
         servers=[server(each) for each in frontends],
         metrics=checked_address(metrics or _metrics_host(cluster), "--metrics", METRICS_PORT),
         max_connections=max_connections,
+        check_options=CHECK_OPTIONS,
+        followed=None,
         in_container=False,
         by_hand=not cluster.managed,
     )
@@ -56,17 +59,17 @@ def server(frontend: Member) -> str:
 
 def balancer_hosts(cluster: Membership) -> list[str]:
     """Those that are one host, not a network."""
-    bare = (each.removesuffix("/128" if ":" in each else "/32") for each in cluster.balancers)
+    bare = (each.removesuffix("/128" if ":" in each else "/32") for each in cluster.all_balancers)
     return [each for each in bare if "/" not in each]
 
 
 def _metrics_host(cluster: Membership) -> str:
     hosts = balancer_hosts(cluster)
-    return hosts[0] if len(hosts) == len(cluster.balancers) == 1 else "127.0.0.1"
+    return hosts[0] if len(hosts) == len(cluster.all_balancers) == 1 else "127.0.0.1"
 
 
 def _notes(cluster: Membership, frontends: Sequence[Member], wildcard_port: int | None) -> Iterator[str]:
-    if not cluster.balancers:
+    if not cluster.all_balancers:
         yield "frontends trust no balancer yet, and will refuse its connections: run `lnnode balancers --add IP`"
     taken = {join_address(host, wildcard_port) for host in balancer_hosts(cluster) if wildcard_port}
     for each in cluster.with_role("frontend"):

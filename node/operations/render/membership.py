@@ -39,6 +39,12 @@ class Membership(Struct, frozen=True):
     members: tuple[Member, ...]
     managed: bool = True
     balancers: tuple[Annotated[str, Meta(pattern=r"^[0-9A-Fa-f.:]+(/[0-9]{1,3})?\Z")], ...] = ()
+    service_discovery: bool = False
+
+    @property
+    def all_balancers(self) -> tuple[str, ...]:
+        """Those that have joined, too."""
+        return tuple(dict.fromkeys((*self.balancers, *(each.source for each in self.with_role("balancer")))))
 
     def with_role(self, role: str) -> list[Member]:
         return sorted((each for each in self.members if each.role == role), key=lambda each: each.name)

@@ -10,6 +10,7 @@ from node.errors import Refused
 from node.operations.render.haproxy import METRICS_PORT, PEER_PORT
 from node.operations.render.membership import Member, Membership, Rendered, ports_of
 from node.operations.templating import filled
+from node.runtime.membership import join_protocol
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 SSH_PORT = 22
@@ -58,6 +59,7 @@ def nftables(cluster: Membership, wall: Firewall) -> Rendered:
     text = filled(
         "nftables.conf",
         host=wall.host,
+        followed=False,
         chains={name: _rules(found) for name, found in chains.items()},
         ssh=_rules([Opening([SSH_PORT], _networks(wall.operators, "--operators"))]),
         guarded=_set({port for found in chains.values() for each in found for port in each.ports}),
@@ -66,6 +68,16 @@ def nftables(cluster: Membership, wall: Firewall) -> Rendered:
     if not wall.subnet and cluster.managed and "backend" in chains:
         notes.append("a member that joins later is shut out until you render again; --subnet lets it in")
     return Rendered({"nftables.conf": text}, tuple(notes))
+
+
+def followed(openings: Sequence[join_protocol.Opening]) -> str:
+    """The rules of `lnnode firewall`, from what the leader has told this host's members."""
+    found = [
+        Opening([each.port], None if each.sources is None else _networks(each.sources, "the roster"))
+        for each in openings
+    ]
+    guarded = _set(each.port for each in openings)
+    return filled("nftables.conf", followed=True, chains={"members": _rules(found)}, ssh=[], guarded=guarded)
 
 
 def bitcoind_ports(urls: Iterable[str], host: str) -> list[int]:
@@ -84,7 +96,7 @@ def _chains(cluster: Membership, wall: Firewall) -> dict[str, list[Opening]]:
     if host and host[0].num_addresses > 1:
         raise Refused(f"--host: {wall.host} is a network; give the address of one host")
     subnet, monitoring = _networks(wall.subnet, "--subnet"), _networks(wall.monitoring, "--monitoring")
-    balancers = _networks(cluster.balancers, "balancers")
+    balancers = _networks(cluster.all_balancers, "balancers")
     backends, frontends, tors = (_sources(cluster.with_role(role)) for role in ("backend", "frontend", "tor"))
     callers = [*balancers, *tors, *backends, *subnet]
 

@@ -18,12 +18,18 @@ from node.runtime.http.server import HttpServer
 
 Complaints = Callable[[], list[str]]
 Check = Callable[[], Awaitable[bytes]]  # gives JSON
+Targets = Callable[[], bytes | None]  # gives JSON for Prometheus's HTTP service discovery
 
 UNAVAILABLE = 503
 CHECK_INTERVAL_S = 1.0  # a self-check calls the database and bitcoind, and anybody may ask for one
 
 
-def application(complaints: Complaints, registry: CollectorRegistry, check: Check | None = None) -> Starlette:
+def application(
+    complaints: Complaints,
+    registry: CollectorRegistry,
+    check: Check | None = None,
+    targets: Targets | None = None,
+) -> Starlette:
     """`complaints` are the reasons why this process should not be sent any work."""
 
     async def healthy(_: Request) -> Response:
@@ -38,7 +44,15 @@ def application(complaints: Complaints, registry: CollectorRegistry, check: Chec
     async def metrics(_: Request) -> Response:
         return Response(generate_latest(registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
 
+    async def scrape_targets(_: Request) -> Response:
+        found = targets() if targets else None
+        if found is None:  # an empty list would make Prometheus drop the targets that it has
+            return PlainTextResponse("no members are known yet\n", UNAVAILABLE)
+        return Response(found, media_type="application/json")
+
     routes = [Route("/healthz", healthy), Route("/readyz", ready), Route("/metrics", metrics)]
+    if targets:
+        routes.append(Route("/targets", scrape_targets))
     return Starlette(routes=routes if check is None else [*routes, Route("/checkz", _Checks(check).answer)])
 
 
@@ -64,10 +78,14 @@ class _Checks:
 
 @asynccontextmanager
 async def admin(
-    address: str, complaints: Complaints, registry: CollectorRegistry, check: Check | None = None
+    address: str,
+    complaints: Complaints,
+    registry: CollectorRegistry,
+    check: Check | None = None,
+    targets: Targets | None = None,
 ) -> AsyncIterator[str]:
     """Serve meanwhile; yields the address. Raises Refused where it can't be had."""
-    server = HttpServer(application(complaints, registry, check), address)
+    server = HttpServer(application(complaints, registry, check, targets), address)
     await server.start()
     try:
         yield server.address

@@ -13,6 +13,7 @@ from node.runtime.private_files import write_private
 from node.runtime.tls.certificates import Key, Member, key_pem, member_of, read_certificate
 
 ROSTER_FILE = "cluster.json"
+FIREWALL_FAILURE = Path("/run/lnnode-firewall/failure")  # written by `lnnode firewall follow`
 
 
 def make_directory(directory: Path) -> None:
@@ -54,6 +55,25 @@ def keep_roster(directory: Path, roster: Roster) -> None:
             is_current = False
         if not is_current:
             write_private(directory / name, data)
+
+
+def firewall_failure() -> str:
+    """Why this host's firewall does not follow the membership; empty if it does, or was never asked to."""
+    try:
+        text = FIREWALL_FAILURE.read_text(errors="replace").strip()
+    except OSError:
+        return ""
+    return text and f"its firewall is out of date: {text}"
+
+
+def scrape_targets(directory: Path) -> bytes | None:
+    """In the format of Prometheus's HTTP service discovery; None while this backend knows none."""
+    roster = read_roster(directory)
+    if roster is None or not roster.targets:
+        return None
+    return msgspec.json.encode(
+        [{"targets": found, "labels": {"job": job}} for job, found in roster.targets.items()]
+    )
 
 
 def read_member(directory: Path) -> Member | None:

@@ -15,17 +15,19 @@ TOKEN_PREFIX = "lnjoin1."  # noqa: S105 - names the format
 SYNC_INTERVAL_S = 2.0
 MAX_AUTHORITIES = 8
 
-TokenRole = Literal["frontend", "standby", "tor"]
+TokenRole = Literal["frontend", "standby", "tor", "balancer"]
 Port = Annotated[int, Meta(ge=0, le=65_535)]
+Tag = Annotated[str, Meta(pattern=r"^[0-9a-f]{0,32}\Z")]  # becomes part of a file name
 
 
-class Token(Struct, frozen=True):
+class Token(Struct, frozen=True, omit_defaults=True):
     """`ca`: SHA-256 of each CA certificate that is trusted. `backends`: their join endpoints."""
 
     role: TokenRole
     secret: str
     ca: Annotated[tuple[str, ...], Meta(min_length=1)]
     backends: Annotated[tuple[str, ...], Meta(min_length=1)]
+    reusable: bool = False  # for `lnnode join`; the leader goes by its own record
 
     @property
     def text(self) -> str:
@@ -58,6 +60,7 @@ DEFAULT_PORTS = {
     "frontend": Ports(listen=9735, proxy_listen=9738, admin=9740),
     "standby": Ports(link=9736, join=9737, admin=9740),
     "tor": Ports(),
+    "balancer": Ports(listen=9735, admin=8404),
 }
 
 
@@ -74,6 +77,13 @@ class FrontendEntry(Struct, frozen=True):
     admin: str = ""
 
 
+class Opening(Struct, frozen=True):
+    """A port of this member, and the addresses and networks that may reach it. None: everybody."""
+
+    port: Port
+    sources: tuple[str, ...] | None
+
+
 class Roster(Struct, frozen=True):
     """What one member is told of the cluster."""
 
@@ -87,6 +97,18 @@ class Roster(Struct, frozen=True):
     frontends: tuple[FrontendEntry, ...] = ()
     proxy_from: tuple[str, ...] = ()
     limits_exempt: tuple[str, ...] = ()
+    openings: tuple[Opening, ...] | None = None  # None from a leader before 0.4.0
+    firewall_on_join: bool = False
+    targets: dict[str, tuple[str, ...]] = {}  # for backends: what Prometheus scrapes, by job
+    backup_id: Tag = ""  # for frontends: the static channel backup to keep
+
+
+class Backup(Struct, frozen=True):
+    """`id` changes with the channels in it, and `run` with every start of a leader."""
+
+    id: Tag
+    run: Tag
+    sealed: bytes
 
 
 class JoinRequest(Struct, frozen=True):
@@ -113,6 +135,8 @@ class SyncRequest(Struct, frozen=True):
     ports: Ports | None = None
     trouble: str = ""
     probe: bool = False  # a question by `doctor`, which says nothing about the member's process
+    warning: str = ""  # what fails on its host while it runs: its firewall, HAProxy, keeping the backup
+    backup_id: Tag = ""  # the leader's static channel backup, if it has that
 
 
 class RenewRequest(Struct, frozen=True):

@@ -16,6 +16,7 @@ from node.errors import ErrorCode, Refused
 from node.runtime.addresses import join_address, split_address
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, check_host, check_name
 from node.runtime.config.model import FrontendConfig
+from node.runtime.membership.backups import keep_backup
 from node.runtime.membership.files import (
     keep_member,
     keep_roster,
@@ -25,6 +26,7 @@ from node.runtime.membership.files import (
 )
 from node.runtime.membership.join_protocol import (
     DEFAULT_PORTS,
+    Backup,
     Joined,
     JoinRequest,
     Ports,
@@ -53,6 +55,7 @@ __all__ = ["Joined", "Ports", "frontend_backends", "join", "parse_token", "read_
 CONNECT_TIMEOUT_S = 3.0
 ANSWER_TIMEOUT_S = 10.0
 MAX_ANSWER_BYTES = 1 << 20
+MAX_BACKUP_BYTES = 1 << 26  # in base64: over 150,000 channels
 JOINING_KEYS = "joining-*.key"
 
 T = TypeVar("T")
@@ -155,14 +158,14 @@ def sync(directory: Path) -> Roster:
     return _first_answer(addresses, partial(_call, directory, "/sync", SyncRequest(probe=True), Roster))
 
 
-def keep_up(directory: Path, ports: Ports, trouble: str, address: str) -> Roster:
+def keep_up(directory: Path, report: SyncRequest, address: str) -> Roster:
     """Report to this backend, store what it says, and renew the certificate if it asks. Raises Refused."""
     path = directory / AUTHORITY_FILE
     try:
         trusts = tuple(map(fingerprint, read_authorities(path.read_bytes(), str(path))))
     except OSError as error:
         raise Refused(f"{path}: {error.strerror}; let this user read it, or join again") from error
-    roster = _call(directory, "/sync", SyncRequest(trusts, ports, trouble), Roster, address)
+    roster = _call(directory, "/sync", replace(report, trusts=trusts), Roster, address)
     keep_roster(directory, roster)
     for key_file in directory.glob(JOINING_KEYS):
         key_file.unlink(missing_ok=True)
@@ -171,6 +174,11 @@ def keep_up(directory: Path, ports: Ports, trouble: str, address: str) -> Roster
         renewed = _call(directory, "/renew", RenewRequest(signing_request(key)), Renewed, address)
         keep_member(directory, key, renewed.certificate.encode())
     return roster
+
+
+def fetch_backup(directory: Path, address: str) -> None:
+    """Store the leader's static channel backup. Raises Refused."""
+    keep_backup(directory, _call(directory, "/backup", {}, Backup, address))
 
 
 def frontend_backends(config: FrontendConfig) -> tuple[str, ...]:
@@ -225,7 +233,7 @@ def _exchange(address: str, context: ssl.SSLContext, path: str, request: object)
             body = None if request is None else msgspec.json.encode(request)
             connection.request("GET" if body is None else "POST", path, body)
             response = connection.getresponse()
-            answer = response.read(MAX_ANSWER_BYTES)
+            answer = response.read(MAX_BACKUP_BYTES if path == "/backup" else MAX_ANSWER_BYTES)
         finally:
             connection.close()
     except (OSError, ValueError, http.client.HTTPException) as error:

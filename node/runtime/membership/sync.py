@@ -1,29 +1,32 @@
-"""How a frontend or a standby follows the cluster: it polls the leader, and renews its certificate when asked."""
+"""How a frontend, standby or balancer follows the cluster: it polls the leader, and renews its certificate when asked."""
 
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 from node.errors import ErrorCode, Refused
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.membership import join_protocol
-from node.runtime.membership.files import ports_of, required_roster
-from node.runtime.membership.join_protocol import Roster
-from node.runtime.membership.joining import Unreachable, keep_up
+from node.runtime.membership.backups import has_backup
+from node.runtime.membership.files import firewall_failure, required_roster
+from node.runtime.membership.join_protocol import Ports, Roster, SyncRequest
+from node.runtime.membership.joining import Unreachable, fetch_backup, keep_up
 from node.runtime.runtime import Runtime
 
 log = logs.get("cluster")
 
 
 class MemberSync:
-    def __init__(self, runtime: Runtime, config: BackendConfig | FrontendConfig) -> None:
+    def __init__(self, runtime: Runtime, directory: Path, ports: Ports) -> None:
         """Raises Refused on a host that has not joined."""
         self._runtime = runtime
-        self._directory = config.cluster.path
-        self._ports = ports_of(config)
+        self._directory = directory
+        self._ports = ports
         self._leader = ""
         self._failure = ""
+        self._backup_failure = ""
+        self.warning = ""  # for the leader's alarms
         self.roster = required_roster(self._directory)
         self.removed = ""  # the leader's words, while it refuses this member
 
@@ -41,7 +44,7 @@ class MemberSync:
         others = [each.join for each in self.roster.backends if each.name != self.roster.name]
         failures = []
         for address in sorted(others, key=lambda each: each != self._leader):
-            ask = partial(keep_up, self._directory, self._ports, trouble, address)
+            ask = partial(self._keep_up, trouble, address)
             try:
                 self.roster = await self._runtime.run_blocking("cluster", ask)
             except (Unreachable, OSError) as error:
@@ -58,3 +61,21 @@ class MemberSync:
         if failure != self._failure:
             log.warning("cluster_sync_failed", error=failure)
         self._failure = failure
+
+    def _keep_up(self, trouble: str, address: str) -> Roster:
+        """Blocks. Raises Refused."""
+        known = self.roster.backup_id
+        report = SyncRequest(
+            ports=self._ports,
+            trouble=trouble,
+            warning="; ".join(filter(None, (self.warning, self._backup_failure, firewall_failure()))),
+            backup_id=known if known and has_backup(self._directory, known) else "",
+        )
+        roster, failure = keep_up(self._directory, report, address), ""
+        if roster.backup_id and not has_backup(self._directory, roster.backup_id):
+            try:
+                fetch_backup(self._directory, address)
+            except Refused as error:
+                failure = f"it cannot keep the static channel backup: {error}"
+        self._backup_failure = failure
+        return roster

@@ -29,6 +29,7 @@ REVOCATION_LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL----
 USAGES = {
     "backend": (ExtendedKeyUsageOID.SERVER_AUTH,),
     "frontend": (ExtendedKeyUsageOID.CLIENT_AUTH,),
+    "balancer": (ExtendedKeyUsageOID.CLIENT_AUTH,),
     "tor": (ExtendedKeyUsageOID.CLIENT_AUTH,),
     "shared": (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
 }
@@ -39,6 +40,7 @@ class Role(Enum):
     FRONTEND = "frontend"
     SHARED = "shared"
     TOR = "tor"
+    BALANCER = "balancer"
 
 
 class Member(Struct, frozen=True):

@@ -166,11 +166,50 @@ def test_prometheus_scrapes_every_member(render, tmp_path):
     assert "alerts.yml" in check("promtool", "check", "config", tmp_path / "prometheus.yml")
 
 
+def test_prometheus_discovers_the_members_at_every_backend_and_alerts_somebody(render, tmp_path):
+    render("prometheus", "--out", tmp_path, "--alertmanager", "10.1.0.31", service_discovery=True)
+    config = yaml.safe_load((tmp_path / "prometheus.yml").read_text())
+    (job,) = config["scrape_configs"]
+    assert [each["url"] for each in job["http_sd_configs"]] == [
+        f"http://10.1.0.{n}:9740/targets" for n in (21, 22)
+    ]
+    assert config["alerting"]["alertmanagers"] == [{"static_configs": [{"targets": ["10.1.0.31:9093"]}]}]
+    check("promtool", "check", "config", tmp_path / "prometheus.yml")
+    static = render("prometheus", "--static", service_discovery=True).stdout
+    assert ("http_sd_configs" in static, "localhost:9093" in static) == (False, True)
+
+
+def test_a_balancer_that_has_joined_counts_as_one(render):
+    joined = {"name": "lb", "role": "balancer", "host": "10.1.0.6", "source": "10.1.0.6"}
+    text = render("nftables", "--host", "10.1.0.11", balancers=[], members=[*MEMBERS, joined]).stdout
+    assert "        tcp dport { 9735, 29735 } accept" not in text
+    assert "10.1.0.6" in text
+
+
+@pytest.mark.parametrize("kind", ["compose", "kubernetes"])
+def test_containers_get_the_seeds_wallet_and_no_image_of_a_public_registry(render, kind):
+    text = render(kind).stdout
+    assert "wallet:" not in text.lower()
+    assert set(re.findall(r'image: "(.*)"', text)) == {"localhost/lnnode"}
+    assert re.search('wallet: "old"', render(kind, "--wallet", "old").stdout, re.IGNORECASE)
+
+
+def test_pods_that_join_hold_the_token_only_while_they_join(render):
+    pod = yaml.safe_load(render("kubernetes", "--join").stdout)["spec"]["template"]["spec"]
+    (joining,), (frontend,) = pod["initContainers"], pod["containers"]
+    assert ("lnnode-token" in json.dumps(joining), "lnnode-token" in json.dumps(frontend)) == (True, False)
+    assert joining["imagePullPolicy"] == frontend["imagePullPolicy"] == "Never"
+    with pytest.raises(Refused, match="token: does not begin"):  # so its options are known
+        CliRunner().invoke(app, [*joining["args"][:-3], "--no-start", "x"], catch_exceptions=False)
+
+
 def test_systemd_accepts_every_unit(render, tmp_path):
     render("systemd", "--out", tmp_path / "joined")
     render("systemd", "--out", tmp_path / "manual", managed=False)
     assert "backend --standby" in (tmp_path / "joined" / "lnnode-backend.service").read_text()
-    for folder, count in (("joined", 5), ("manual", 3)):
+    for unit in (units.balancer_unit(), units.firewall_unit()):
+        (tmp_path / "joined" / unit.name).write_text(unit.text)
+    for folder, count in (("joined", 7), ("manual", 3)):
         paths = sorted((tmp_path / folder).iterdir())
         assert len(paths) == count
         assert "lnnode" not in check("systemd-analyze", "verify", "--man=no", *paths)

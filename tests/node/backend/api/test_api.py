@@ -123,7 +123,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "openpsbt", "fundpsbt", "cancelpsbt", "revoketoken",
         "getconfig", "setconfig",
         "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",
-        "sendmessage", "messages", "token", "remove", "balancers", "renew", "rotate_ca",
+        "sendmessage", "messages", "token", "remove", "balancers", "firewall", "renew", "rotate_ca",
     }  # fmt: skip
     assert set(CALLS) >= READS
 

@@ -9,7 +9,7 @@ from subprocess import PIPE
 
 import pytest
 import yaml
-from joined_cluster import JoinedCluster, until
+from joined_cluster import refusal, until
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
@@ -31,32 +31,6 @@ pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnin
 DAY_S = 86_400
 
 
-@pytest.fixture(autouse=True)
-def _quick(monkeypatch):
-    monkeypatch.setattr("node.runtime.membership.join_protocol.SYNC_INTERVAL_S", 0.1)
-    monkeypatch.setattr("node.backend.members.membership.UPKEEP_INTERVAL_S", 0.05)
-
-
-async def started(directory, chain, database=""):
-    made = JoinedCluster(directory, chain, database)
-    await made.start_backend()
-    return made
-
-
-@pytest.fixture
-async def cluster(tmp_path, chain):
-    made = await started(tmp_path, chain)
-    yield made
-    await made.end()
-
-
-@pytest.fixture
-async def on_postgres(tmp_path, chain, postgres):
-    made = await started(tmp_path, chain, postgres.database())
-    yield made
-    await made.end()
-
-
 async def post(cluster, path, body, member=""):
     """As a client that follows no rules; `member`: whose certificate it shows."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -74,12 +48,6 @@ async def post(cluster, path, body, member=""):
             connection.close()
 
     return await asyncio.to_thread(ask)
-
-
-async def refusal(work) -> Refused:
-    with pytest.raises(Refused) as caught:
-        await work
-    return caught.value
 
 
 def csr() -> str:

@@ -1,0 +1,65 @@
+"""The cluster's firewall policy, and from it who may reach which port of a member."""
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+from msgspec import Struct
+
+from node.backend.members.networks import checked_network, normal_ip
+from node.backend.members.registry import Registry
+from node.backend.store.tables import MemberRow
+from node.errors import Invalid
+from node.runtime.membership.join_protocol import Opening, Ports
+from node.runtime.tls.certificates import Role
+
+MAX_NETWORKS = 64
+
+
+class Policy(Struct, frozen=True):
+    """What the membership does not know. Without `subnet`, anybody may reach the join port."""
+
+    subnet: tuple[str, ...] = ()
+    monitoring: tuple[str, ...] = ()
+    on_join: bool = False  # whether `lnnode join` enables the firewall of a new host
+
+
+def checked_networks(texts: Sequence[str], field: str) -> tuple[str, ...]:
+    """Raises Invalid."""
+    if len(texts) > MAX_NETWORKS:
+        raise Invalid(f"{field}: {len(texts)} are too many; name at most {MAX_NETWORKS}, or their network")
+    return tuple(dict.fromkeys(checked_network(each, field) for each in texts))
+
+
+def sources(rows: Iterable[MemberRow]) -> tuple[str, ...]:
+    """A host name is left to the address that the member calls from: a firewall must load without DNS."""
+    return tuple(dict.fromkeys(each for row in rows for each in (row.host, row.source) if normal_ip(each)))
+
+
+def openings(
+    row: MemberRow, registry: Registry, policy: Policy, balancers: Sequence[str], joining: Sequence[str]
+) -> tuple[Opening, ...]:
+    """`balancers`: all that frontends trust. `joining`: the subnets of tokens.
+
+    Backends reach every member, for `lnnode doctor --cluster`.
+    """
+    ports = msgspec.json.decode(row.ports, type=Ports)
+    backends = sources(registry.of_role(Role.BACKEND))
+    watchers = (*backends, *policy.monitoring)
+    found: list[tuple[int, tuple[str, ...] | None]] = []
+    if row.role == Role.FRONTEND.value:
+        callers = (*balancers, *sources(registry.of_role(Role.TOR)), *backends)
+        found = [
+            (ports.listen, callers if balancers else None),
+            (ports.proxy_listen, callers),
+            (ports.admin, (*callers, *policy.monitoring)),
+        ]
+    elif row.role == Role.BACKEND.value:
+        joiners = (*sources(registry.active), *policy.subnet, *joining)
+        found = [
+            (ports.link, (*sources(registry.of_role(Role.FRONTEND)), *backends)),
+            (ports.join, joiners if policy.subnet else None),
+            (ports.admin, watchers),
+        ]
+    elif row.role == Role.BALANCER.value:
+        found = [(ports.listen, None), (ports.admin, watchers)]
+    return tuple(Opening(port, who and tuple(dict.fromkeys(who))) for port, who in found if port)

@@ -1,0 +1,151 @@
+"""Exchanging a token for a certificate, for a member of any role. Repeating it resumes where it stopped."""
+
+import hashlib
+import re
+import shutil
+import socket
+from pathlib import Path
+from typing import Any
+
+from msgspec import Struct
+
+from node.errors import ErrorCode, Refused
+from node.operations.launch import seed
+from node.operations.launch.host import Host
+from node.operations.launch.ports import PEER
+from node.operations.launch.service import Service, say
+from node.runtime.config.balancer import BalancerConfig
+from node.runtime.config.loading import load
+from node.runtime.config.model import BackendConfig, FrontendConfig
+from node.runtime.config.section import Section
+from node.runtime.membership import backups, joining
+from node.runtime.membership.join_protocol import Ports, Token
+
+CLUSTER = "cluster"  # below a member's state directory
+TOKEN_HASH = "joined-with"  # noqa: S105 - a file's name
+MAX_HOST_NAME = 60  # a member's name has at most 64 characters, and frontends get a number
+KINDS: dict[str, type[Section]] = {
+    "backend": BackendConfig,
+    "frontend": FrontendConfig,
+    "balancer": BalancerConfig,
+}
+
+
+class Wishes(Struct, frozen=True, kw_only=True):
+    """The flags; an empty one was not given."""
+
+    name: str = ""
+    address: str = ""
+    listen: str = ""
+    port: int = PEER
+    is_admin_local: bool = False
+    database: str = ""
+    bitcoind: dict[str, str] = {}
+    start: bool = True
+    wait_s: float = 0.0
+    firewall: bool | None = None  # None: as the cluster says
+
+
+def enrol(service: Service, token: Token, name: str, wishes: Wishes, ports: Ports) -> joining.Joined:
+    """An earlier membership is replaced only once the new one exists."""
+    host, final = service.host, service.directory / CLUSTER
+    is_rejoining = service.config.exists()
+    if is_rejoining:
+        _check_replaceable(service, wishes)
+    service.prepare()
+    place = final.with_suffix(".new") if is_rejoining else final
+    with host.acting_as(service.user):
+        if not is_rejoining and (place / backups.DIRECTORY).is_dir():  # only its configuration is gone
+            raise Refused(
+                f"{place / backups.DIRECTORY} holds static channel backups; move it away, or choose another --name"
+            )
+        if not is_for(place, token):  # otherwise it has the key with which the token may be presented again
+            shutil.rmtree(place, ignore_errors=True)
+            place.mkdir(mode=0o700)
+            (place / TOKEN_HASH).write_text(_hash_of(token))
+        joined = joining.join(token, place, name, wishes.address, ports)
+    say(f"joined the node {joined.roster.node_id} as {name}")
+    for warning in joined.warnings:
+        say(f"warning: {warning}")
+    if joined.seed:
+        seed.write(service, service.directory, bytes.fromhex(joined.seed))
+    if is_rejoining:
+        service.stop()
+        with host.acting_as(service.user):
+            if (kept := final / backups.DIRECTORY).is_dir():  # after a recovery, they may be the only ones
+                shutil.copytree(kept, place / backups.DIRECTORY, dirs_exist_ok=True)
+            shutil.rmtree(final, ignore_errors=True)
+            place.rename(final)
+    return joined
+
+
+def _check_replaceable(service: Service, wishes: Wishes) -> None:
+    """A member that was removed, or whose certificate has expired, joins again and keeps its configuration."""
+    config: Any = load(KINDS[service.kind], service.config, {})
+    if config.cluster.directory != str(service.directory / CLUSTER):
+        raise Refused(
+            f"{service.config} was not written by `lnnode init` or `lnnode join`; move it away first"
+        )
+    _check_no_overrides(service, wishes)
+    try:
+        with service.host.acting_as(service.user):
+            roster = joining.sync(service.directory / CLUSTER)
+    except Refused:
+        return
+    raise Refused(f"{service.config} is that of the member {roster.name} already; the token is still unused")
+
+
+def _check_no_overrides(service: Service, wishes: Wishes) -> None:
+    if service.kind == "backend":
+        config = load(BackendConfig, service.config, {})
+        others = [
+            f"bitcoind.{key}"
+            for key, value in wishes.bitcoind.items()
+            if getattr(config.bitcoind, key) != value
+        ]
+        others += ["database"] if wishes.database not in ("", config.database) else []
+        if others:
+            raise Refused(
+                f"{service.config} exists with another {', '.join(others)}; edit it there, or leave the flag out"
+            )
+
+
+def has_used(service: Service, token: Token, wishes: Wishes) -> bool:
+    if not (service.config.exists() and is_for(service.directory / CLUSTER, token)):
+        return False
+    _check_no_overrides(service, wishes)
+    if token.reusable and _is_removed(service):
+        return False
+    say(f"this host has joined with this token; keeping {service.config}")
+    return True
+
+
+def _is_removed(service: Service) -> bool:
+    try:
+        with service.host.acting_as(service.user):
+            joining.sync(service.directory / CLUSTER)
+    except Refused as error:
+        return error.error_code is ErrorCode.MEMBER_REMOVED
+    return False
+
+
+def is_for(directory: Path, token: Token) -> bool:
+    path = directory / TOKEN_HASH
+    return path.exists() and path.read_text() == _hash_of(token)
+
+
+def _hash_of(token: Token) -> str:
+    return hashlib.sha256(token.secret.encode()).hexdigest()
+
+
+def frontends_of(host: Host) -> list[Service]:
+    files = sorted(host.config_directory.glob("frontend-*.yaml"))
+    return [Service.frontend(host, each.stem.removeprefix("frontend-")) for each in files]
+
+
+def host_name() -> str:
+    """As a member's name."""
+    return (
+        re.sub(r"[^A-Za-z0-9_-]", "-", socket.gethostname().partition(".")[0]).lstrip("_-")[:MAX_HOST_NAME]
+        or "host"
+    )
