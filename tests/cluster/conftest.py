@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 import pytest_asyncio
+from booted import own_cgroup
 from deployed import Deployed
 from hosts import Lan, give_up, lacking
 from machine import Machines, install_wheel
@@ -66,3 +67,16 @@ async def traffic(site):
     yield made
     made.leaving.set()
     await staying
+
+
+@pytest.fixture(scope="session")
+def can_boot():
+    """What hosts with systemd as their init need."""
+    if why := lacking():
+        give_up(why)
+    tools = TOOLS | {"prometheus-alertmanager": "prometheus-alertmanager", "pg_createcluster": "postgresql"}
+    tools |= {"systemctl": "systemd", "dbus-daemon": "dbus", "curl": "curl", "pgrep": "procps"}
+    if missing := sorted({package for tool, package in tools.items() if shutil.which(tool) is None}):
+        give_up(f"apt-get install {' '.join(missing)}")
+    if own_cgroup() is None:
+        give_up("systemd needs a cgroup v2 hierarchy")

@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import re
-import resource
 import socket
 import ssl
 import sys
@@ -38,7 +37,6 @@ DATABASE, BITCOIND = "10.0.0.23", "10.0.0.24"
 PEERS = tuple(f"198.51.100.{number}" for number in range(100, 201))
 FRONT_DOOR = ("203.0.113.7", 9735)
 LEASE_S = BackendConfig().lease_s
-BALANCER_FILES = 81_000  # that its default `maxconn` takes
 
 
 class HostChild(Child):
@@ -81,10 +79,6 @@ class Deployed:
         self.machines["mon"].run("install -d -o prometheus /var/lib/prometheus")
         passwords = {"DB_PASSWORD": self.database.password, "RPC_PASSWORD": self.chain.password}
         self.guide = Guide("multi-host.md", self.machines, **passwords)
-        if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < BALANCER_FILES:
-            self.guide.text = self.guide.text.replace(
-                "render haproxy", "render haproxy --max-connections 4000"
-            )
 
     async def follow(self, heading: str) -> str:
         """A section of the guide, while peers go on."""
@@ -101,6 +95,8 @@ class Deployed:
         machine = self.machines["mon"]
         config = yaml.safe_load(machine.path("/etc/prometheus/prometheus.yml").read_text())
         config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
+        for source in config["scrape_configs"][0]["http_sd_configs"]:
+            source["refresh_interval"] = "1s"
         rules = yaml.safe_load(machine.path("/etc/prometheus/alerts.yml").read_text())
         for rule in (rule for group in rules["groups"] for rule in group["rules"]):
             rule["for"] = a_tenth(rule["for"])

@@ -10,6 +10,11 @@ OURS = re.compile(r"\b(?:lnnode|lntor) [a-z]")
 SIGNET_RPC_PORT, REGTEST_RPC_PORT = "38332", "18443"
 
 
+def checked(script: str) -> str:
+    """It ends at the first line that fails; `set -e` overlooks the first command of `a && b`."""
+    return "".join(f"{line}\n(exit $?)\n" for line in script.splitlines())
+
+
 class Guide:
     def __init__(self, page: str, machines: dict, **placeholders: str) -> None:
         self.text = (DOCS / page).read_text()
@@ -38,9 +43,9 @@ class Guide:
         printed = ""
         for host, script in self.steps(heading):
             began_s = time.monotonic()
-            said = self._machines[instead.get(host, host)].run(self.filled(script)).stdout
+            said = self._machines[instead.get(host, host)].run(checked(self.filled(script))).stdout
             print(f"{instead.get(host, host)}# {script}{said}({time.monotonic() - began_s:.1f} s)")
             if tokens := TOKEN.findall(said):
-                self.placeholders["TOKEN"] = tokens[-1]
+                self.placeholders["FRONTEND_TOKEN" if "--max-members" in script else "TOKEN"] = tokens[-1]
             printed += said
         return printed

@@ -168,8 +168,8 @@ class Host:
 class Lan:
     """`with Lan() as lan: b = lan.host("b", "10.0.0.11")`. Raises Impossible where this machine has no such things."""
 
-    def __init__(self) -> None:
-        self.prefix = f"lnlan{os.getpid()}-{next(_numbers)}"
+    def __init__(self, prefix: str = "") -> None:
+        self.prefix = prefix or f"lnlan{os.getpid()}-{next(_numbers)}"
         self.hosts: dict[str, Host] = {}
         self.processes: list[subprocess.Popen] = []
 

@@ -10,6 +10,7 @@ from hosts import Host, Lan
 from systemd import Systemd
 
 ROOT = Path(__file__).parents[2]
+UV = Path(sys.executable).with_name("uv")
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 EMPTY = ("/var/lib", "/var/log", "/var/backups", "/run", "/usr/local/bin", "/opt", "/home", "/root")
 COMMAND_S = 200
@@ -34,14 +35,13 @@ exec nsenter --target "$(cat "/run/lan/$1")" --mount --uts --net sh -c "$2"
 """
 
 
-def install_wheel(directory: Path) -> Path:
-    """A virtualenv with the wheel and what it declares, and nothing of the checkout."""
-    source, venv, uv = directory / "source", directory / "venv", Path(sys.executable).with_name("uv")
+def build_wheel(directory: Path, checkout: Path = ROOT) -> Path:
+    source = directory / "source"
     unwanted = shutil.ignore_patterns(".*", "__pycache__", "node_modules", "tests", "build", "*.egg-info")
-    shutil.copytree(ROOT, source, ignore=unwanted)
+    shutil.copytree(checkout, source, ignore=unwanted)
     subprocess.run(
         [
-            uv,
+            UV,
             "build",
             "-q",
             "--wheel",
@@ -55,7 +55,13 @@ def install_wheel(directory: Path) -> Path:
         check=True,
     )
     (wheel,) = directory.glob("*.whl")
-    subprocess.run([uv, "venv", "-q", "--relocatable", "--python", sys.executable, venv], check=True)
+    return wheel
+
+
+def install_wheel(directory: Path, checkout: Path = ROOT, python: str = sys.executable) -> Path:
+    """A virtualenv with the wheel and what it declares, and nothing of the checkout."""
+    wheel, venv = build_wheel(directory, checkout), directory / "venv"
+    subprocess.run([UV, "venv", "-q", "--relocatable", "--python", python, venv], check=True)
     subprocess.run([ROOT / ".ci" / "install", venv, "--quiet", f"{wheel}[postgres,tor]"], check=True)
     # The units' users cannot write bytecode, and compiling all of scipy would take longer than this.
     subprocess.run([venv / "bin" / "python", "-I", "-c", f"import {', '.join(IMPORTED)}"], check=True)

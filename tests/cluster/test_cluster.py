@@ -30,6 +30,7 @@ async def test_it_comes_up_as_the_guide_says(site):
     site.node_id = (await site.api.call("getinfo"))["node_id"]
     for proof in (
         "be2: could take over",
+        "lb-balancer: follows the membership",
         "fe1-1: BOLT 8",
         "fe2-1: reaches every backend",
         "balancer: BOLT 8",
@@ -42,6 +43,7 @@ async def test_it_comes_up_as_the_guide_says(site):
         "be2": "standby",
         "fe1-1": "serving",
         "fe2-1": "serving",
+        "lb-balancer": "up",
         "tor-tor": "up",
     }
     assert all(site.unit(host).is_enabled for host in ("be1", "be2", "fe1", "fe2"))
@@ -81,11 +83,12 @@ async def test_idle_peers_spread_over_both_frontends(site, traffic):
 
 async def test_the_doctor_is_content_behind_the_firewalls_and_through_tor(site, traffic):
     async with undisturbed(site, traffic):
-        await site.follow("Firewall and monitoring")
+        await site.follow("Monitoring")
         await asyncio.to_thread(site.hurry_prometheus)
         said = (await site.run("be1", f"lnnode doctor --cluster --socks {site.tor.socks}")).stdout
         print(said)
         assert f"ok    announced: BOLT 8 handshake at {site.onion}" in said
+        assert "ok    fe2-1: keeps the newest static channel backup" in said
         assert "WARN" not in said
 
 
@@ -103,9 +106,8 @@ async def test_the_doctor_fails_a_standby_that_could_not_take_over(site):
     assert re.findall("BAD   (.*?) at", said.stdout) == ["fe1-1: could not follow be2"], said.stdout
 
 
-async def test_another_frontend_takes_two_commands_and_a_reload(site, traffic):
-    _token, _join, reload = site.guide.commands_of_ours("Add a frontend")
-    assert "reload haproxy" in reload
+async def test_another_frontend_takes_one_command_on_its_own_host(site, traffic):
+    assert site.guide.steps("Add a frontend") == [("fe3", "lnnode join FRONTEND_TOKEN\n")]
     async with undisturbed(site, traffic):
         await site.follow("Add a frontend")
         await until(lambda: taken_in(site, "fe3-1"), 60, "the balancer takes all three")
@@ -126,7 +128,7 @@ async def test_every_certificate_is_renewed_and_the_ca_rotated_with_no_session_l
 
 async def test_a_removed_frontend_is_out_at_once(site, traffic):
     async with undisturbed(site, traffic):
-        await site.follow("Remove a frontend")
+        await site.follow("Remove a member at once")
         await until(lambda: serving(site), 60, "only the first two serve")
         await until(lambda: taken_in(site), 60, "the balancer has only the first two")
 
@@ -229,6 +231,8 @@ async def test_the_leader_is_killed_the_standby_leads_and_a_held_payment_comes_t
 
 async def test_the_removed_frontend_stays_out_after_the_failover(site):
     await asyncio.to_thread(site.unit("fe3").kill)
+    assert "10.0.0.13" not in (await site.run(site.leader, "nft list table inet lnnode")).stdout
+    await site.run(site.leader, "lnnode firewall disable")  # or it would not get as far as the link
     await site.restart("fe3")
     said = await site.run("fe3", "lnnode doctor", check=False)
     assert said.returncode == 1
@@ -242,6 +246,7 @@ async def test_the_removed_frontend_stays_out_after_the_failover(site):
     assert await serving(site)
     assert "fe3-1" not in await site.members()
     site.unit("fe3").kill()
+    await site.run(site.leader, "lnnode firewall enable")
 
 
 async def test_the_onion_service_and_the_old_leader_follow_the_new_one(site):
