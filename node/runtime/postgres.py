@@ -180,7 +180,8 @@ def _discard(late: futures.Future[Connection]) -> None:
 
 
 def _connect(host: Host, name: str) -> Connection:
-    ours = {"application_name": name, "connect_timeout": CONNECT_TIMEOUT_S, **TCP}
+    # A server without a locale makes SQL_ASCII databases, whose text psycopg would return as bytes.
+    ours = {"application_name": name, "connect_timeout": CONNECT_TIMEOUT_S, "client_encoding": "UTF8", **TCP}
     conninfo = make_conninfo("", **(host | {key: str(value) for key, value in ours.items()}))
     try:
         db = Connection.connect(conninfo, autocommit=True)

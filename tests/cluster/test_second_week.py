@@ -50,8 +50,11 @@ def rules(site, host: str) -> str:
     return site.run(host, "nft list table inet lnnode", check=False)
 
 
-def test_the_guide_runs_line_by_line(site):
+def test_postgresql_is_prepared(site):
     site.follow("Prepare PostgreSQL")
+
+
+def test_the_guide_runs_line_by_line(site):
     printed = site.follow("Start the cluster")
     for proof in ("be2: could take over", "fe2-1: reaches every backend", "balancer: BOLT 8"):
         assert f"ok    {proof}" in printed

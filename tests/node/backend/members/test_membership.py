@@ -9,7 +9,7 @@ from subprocess import PIPE
 
 import pytest
 import yaml
-from joined_cluster import refusal, until
+from joined_cluster import JoinedCluster, refusal, until
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
@@ -364,3 +364,12 @@ async def test_the_commands_over_an_api_whose_ca_is_rotated(cluster):
     listed = await lnnode("members")
     await server.stop()
     assert all(each in listed for each in ("serving", "leader", "balancers: 10.0.0.5", "removed: f2"))
+
+
+async def test_a_database_of_a_server_without_a_locale_holds_members_too(tmp_path, chain, postgres):
+    postgres.execute("CREATE DATABASE no_locale ENCODING SQL_ASCII TEMPLATE template0")
+    cluster = JoinedCluster(tmp_path, chain, postgres.url("no_locale"))
+    await cluster.stop(await cluster.start_backend())
+    await cluster.start_backend()
+    assert list(cluster.serials()) == ["main"]
+    await cluster.end()
