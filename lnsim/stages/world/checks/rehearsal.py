@@ -3,7 +3,7 @@
 Real closes are few, and little is in flight when they come. A channel is a pure function, so that nobody notices these.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -125,14 +125,19 @@ def _unheard(end: _End, ended: Channel) -> Iterator[str]:
     yield from (f"does not hear the preimage of HTLC {each}" for each in asked.keys() - heard)
 
 
-def _untold(end: _End, ended: Channel, ours: Iterable[Claim]) -> Iterator[str]:
+def _untold(end: _End, ended: Channel, ours: Sequence[Claim]) -> Iterator[str]:
     """What we took back ourselves is failed upstream, while there is time."""
     after, told = ended, list[fx.Effect]()
     for claim in ours:
         after, effects = _step(end, after, _spend(ended, claim.output_index, b""))
         told += effects
-    _, effects = _step(end, after, ev.Block(ended.height + SETTLED_BLOCKS + 1))
+    after, effects = _step(end, after, ev.Block(ended.height + SETTLED_BLOCKS + 1))
     failed = {effect.htlc_id for effect in (*told, *effects) if isinstance(effect, fx.HtlcFailed)}
+    # a payment of our own without an output has nothing upstream, and may reach its payee until it expires
+    left = set(_open(ended)) - failed - {claim.htlc_id for claim in ours}
+    if own := {each: ended.offered[each].cltv_expiry for each in left if ended.offered[each].is_own_payment}:
+        _, effects = _step(end, after, ev.Block(max(after.height + 1, *own.values())))
+        failed |= {effect.htlc_id for effect in effects if isinstance(effect, fx.HtlcFailed)} & own.keys()
     yield from (f"never fails HTLC {each}, which it took back" for each in set(_open(ended)) - failed)
 
 
