@@ -33,6 +33,10 @@ class ErrorCode(StrEnum):
     MISCONFIGURED = "misconfigured", "A configuration value does not fit the node's state or environment."
     DATABASE_UNAVAILABLE = "database_unavailable", "The database does not answer. Retry later."
     STOPPING = "stopping", "The backend is stopping. What the call started continues after the restart."
+    STARTING = (
+        "starting",
+        "The backend is waiting for bitcoind before it starts. Nothing was done; retry later.",
+    )
     NOT_LEADER = "not_leader", "This backend stands by and reaches no leader. Nothing was done; ask another."
     SETTINGS_CHANGED = "settings_changed", "The settings have changed since `if_version`. Nothing was stored."
     INTERNAL_ERROR = "internal_error", "A bug in the node. The call may have taken effect; see the log."

@@ -8,6 +8,7 @@ from node.backend.api.page import Page
 from node.backend.api.spending import SPENDS, LimitedCommands
 from node.backend.api.standby_api import StandbyApi
 from node.backend.backend import Backend
+from node.backend.wait_table import Wait
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
@@ -17,6 +18,8 @@ from node.runtime.runtime import Runtime
 from node.runtime.socket_files import is_listened_on
 from node.runtime.standby import Leader
 
+START_ALARM_S = Wait.BITCOIND_START.row.alarm.s
+
 log = logs.get("api")
 
 
@@ -25,12 +28,16 @@ class Servers:
 
     def __init__(self, config: BackendConfig, runtime: Runtime) -> None:
         self._config = config
+        self._runtime = runtime
         self._tls = (config.tls.certificate, config.tls.key) if config.api_tls else None
         self._standby = StandbyApi(config, runtime)
         self._running: list[HttpServer] = []
         self._bound: list[HttpServer] = []
+        self._closed_api: HttpServer | None = None  # has its address, and does not listen yet
         self._forwarded: ForwardedCalls | None = None
         self._obstacle = ""
+        self._early: asyncio.Task[None] | None = None
+        self._opening = asyncio.Lock()
         self.has_api = False  # as a standby
 
     async def stand_by(self, leader: Leader) -> None:
@@ -58,16 +65,35 @@ class Servers:
         limited = Limited(config.allowance.password, SPENDS, LimitedCommands(node, node.allowance))
         passwords = (config.api_password, config.api_read_password, config.api_onion_password)
         self._api = Api(node.commands, *passwords, limited=limited)
+        self._api.starting = lambda: node.waits_for or "it is loading its state"
+        self._early = self._runtime.spawn(self._answer_early(), "early API")
         if not self.has_api:
-            self._bound.append(HttpServer(self._api.application, config.api_address, self._tls))
+            self._closed_api = HttpServer(self._api.application, config.api_address, self._tls)
         if config.web.listen:
             self._bound.append(
                 HttpServer(Page(node.commands, config.web).application, config.web.listen, self._tls)
             )
 
+    async def _answer_early(self) -> None:
+        """While bitcoind keeps the node from starting, `alarms` has to say so."""
+        while self._api.starting is not None:
+            await asyncio.sleep(START_ALARM_S)
+            if self._node.waits_for:
+                await self._open_api()
+                return
+
+    async def _open_api(self) -> None:
+        async with self._opening:
+            self._standby.lead(self._api)
+            if (server := self._closed_api) is not None:
+                self._closed_api = None
+                self._running.append(server)
+                await server.start()
+
     async def start(self) -> None:
         """Once the node has started."""
-        self._standby.lead(self._api)
+        self._api.starting = None
+        await self._open_api()
         if self._node.join_port is not None:
             self._forwarded = ForwardedCalls(self._node, self._api)
             self._node.join_port.forwarded = self._forwarded.accept
@@ -75,6 +101,8 @@ class Servers:
             await server.start()
 
     async def stop(self) -> None:
+        if self._early is not None:
+            self._early.cancel()
         parts: list[HttpServer | ForwardedCalls] = [*self._running, *self._bound]
-        parts += [self._forwarded] if self._forwarded else []
+        parts += [each for each in (self._closed_api, self._forwarded) if each]
         await asyncio.gather(*(each.stop() for each in parts))

@@ -67,6 +67,7 @@ _BY_CODE: dict[str, type[ApiError]] = {
     ErrorCode.ALREADY_PAID: AlreadyExists,
     ErrorCode.PAYMENT_IN_FLIGHT: AlreadyExists,
     ErrorCode.NOT_LEADER: Unreachable,
+    ErrorCode.STARTING: Unreachable,
     ErrorCode.OUTCOME_UNKNOWN: OutcomeUnknown,
     ErrorCode.DATABASE_UNAVAILABLE: OutcomeUnknown,
     ErrorCode.STOPPING: OutcomeUnknown,

@@ -77,6 +77,40 @@ async def test_it_waits_for_its_bitcoind_and_goes_on_by_itself(tmp_path):
     assert b"bitcoind_is_there" in said
 
 
+async def test_an_alarm_says_what_keeps_it_from_starting(tmp_path):
+    path, config = written(tmp_path)
+    process = await started(path)
+
+    async def lnnode(name: str) -> tuple[int, str]:
+        asked = await asyncio.create_subprocess_exec(
+            *command("lnnode"),
+            name,
+            "--config",
+            str(path),
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
+        )
+        said, _ = await asked.communicate()
+        return asked.returncode, said.decode()
+
+    async def has_alarm() -> bool:
+        status, said = await lnnode("alarms")
+        return status == 1 and said.startswith("the backend has not started: waiting for bitcoind at")
+
+    try:
+        await wait_until(has_alarm, 2 * PATIENCE_S, "it raises an alarm", 4.0)
+        status, said = await lnnode("channels")
+        assert status
+        assert "waiting for bitcoind" in said
+        async with chain(tmp_path, config):
+            await asyncio.wait_for(process.stdout.readline(), PATIENCE_S)
+            assert "has not started" not in (await lnnode("alarms"))[1]
+    finally:
+        process.send_signal(signal.SIGTERM)
+        await asyncio.wait_for(process.communicate(), PATIENCE_S)
+    assert process.returncode == 0
+
+
 async def test_it_can_be_stopped_while_it_waits(tmp_path):
     path, config = written(tmp_path)
     process = await started(path)

@@ -18,6 +18,7 @@ from starlette.routing import Route
 
 from node.backend.api.commands import CALLS, LISTS, READS, TELLS, Commands
 from node.backend.api.listing import encoded
+from node.backend.api.wait_views import start_alarm
 from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.inputs.amounts import parse_field
 from node.runtime import logs
@@ -112,6 +113,7 @@ class Api:
         }
         if limited is not None:
             self._opens[Rights.ALLOWANCE] = Opened(limited.calls, limited.commands)
+        self.starting: Callable[[], str] | None = None  # until the backend has started: what it waits for
         self._listing = asyncio.Lock()
         self._signatures = {name: inspect.signature(getattr(commands, name)) for name in CALLS}
 
@@ -134,6 +136,8 @@ class Api:
             return error_response(
                 f"{name}: this password {opens}; use api_password", ErrorCode.FORBIDDEN, 403
             )
+        if self.starting is not None:
+            return _before_the_start(name, self.starting())
         try:
             arguments = self._arguments(await body(), name)
             async with self._listing if name in LISTS else contextlib.nullcontext():
@@ -169,6 +173,13 @@ class Api:
         """What whoever asks may do; None for nobody."""
         rights = await self._passwords.rights(request)
         return None if rights is None else self._opens[rights]
+
+
+def _before_the_start(name: str, why: str) -> Response:
+    alarm = start_alarm(why)
+    if name == "alarms":
+        return _answer(msgspec.json.encode([alarm]), 200)
+    return error_response(f"{name}: {alarm['text']}; {alarm['remedy']}", ErrorCode.STARTING, 503)
 
 
 def _checked(signature: inspect.Signature, arguments: dict[str, Any]) -> dict[str, Any]:

@@ -28,6 +28,12 @@ def wait(node: Node, timed: Timed) -> View:
     }
 
 
+def start_alarm(why: str) -> View:
+    """The only one of a backend that has not started."""
+    row = Wait.BITCOIND_START.row
+    return {"text": f"the backend has not started: {why}", "remedy": row.remedy, "urgent": row.is_urgent}
+
+
 def wait_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
     """Each as text, remedy and whether it is urgent."""
     by_wait: dict[Wait, list[Timed]] = {}

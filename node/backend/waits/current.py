@@ -124,8 +124,3 @@ def _syncs(node: Parts) -> Iterator[Waiting]:
     if blocks := node.chain.outlook.lost_blocks:
         detail = f"it is at block {node.chain.height}, not {node.chain.height + blocks}"
         yield Waiting(Wait.BITCOIND_HEIGHT, detail=detail)
-
-
-def start_wait(why: str) -> Waiting:
-    """Of a backend that has not started, and so has none of the other waits."""
-    return Waiting(Wait.BITCOIND_START, detail=why)

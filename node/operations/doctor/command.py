@@ -97,7 +97,7 @@ def _cluster(config: BackendConfig, through: list[str], socks: str, now_s: float
         info, members = (call(api_of(config), name) for name in ("getinfo", "members"))
         stored, role = (doctor_backend.ask_if_known(config, name) for name in ("getconfig", "role"))
     except NobodyAnswers as error:
-        why = f": {error}" if error.error_code is ErrorCode.NOT_LEADER else ""
+        why = f": {error}" if error.error_code in (ErrorCode.NOT_LEADER, ErrorCode.STARTING) else ""
         return [bad(f"no backend leads on this host{why}", "start it, or run this on the leader's host")]
     socks = socks or (stored["values"]["tor.socks"] if stored else config.tor.socks)
     found = asyncio.run(doctor_cluster.examine(info, members, through, socks, now_s))

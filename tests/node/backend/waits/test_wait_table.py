@@ -9,6 +9,7 @@ import typer.main
 
 import node.cli
 from node.backend import waits
+from node.backend.api import wait_views
 from node.backend.wait_table import Limit, Wait
 from node.channel.updates import debts
 
@@ -16,7 +17,9 @@ NODE = Path(node.cli.__file__).parent
 
 
 def test_something_finds_each_row():
-    sources = "".join(path.read_text() for path in Path(waits.__file__).parent.glob("*.py"))
+    sources = "".join(
+        path.read_text() for path in (*Path(waits.__file__).parent.glob("*.py"), Path(wait_views.__file__))
+    )
     named = {
         *re.findall(r"Wait\.([A-Z_]+)", sources),
         *(str(each).upper() for each in debts.__code__.co_consts),
