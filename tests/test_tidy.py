@@ -71,7 +71,12 @@ BANS = [
         ("node",),
         but=("node/backend/store/", "node/operations/"),
     ),
-    Ban(r"\b(grpc|protobuf)\b", "the link's own messages", CODE, but=("lndapi/",)),
+    Ban(
+        r"\b(grpc|protobuf)\b",
+        "the link's own messages",
+        CODE,
+        but=("lndapi/", "lnsim/peers/foreign/running/", "lnsim/commands/importer/polar.py"),  # decision 50
+    ),
     # monkeypatch may lower a named limit, so that a test reaches it, or move temporary files; not replace behaviour.
     Ban(
         r"\bunittest\b|\bMagicMock\b|\bmonkeypatch\.setattr\((?![\w.]*tempfile,|(\w+, ['\"]|['\"][\w.]+\.)[A-Z_]+['\"])",

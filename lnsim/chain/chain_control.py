@@ -4,6 +4,7 @@ Both forms say the same RPC calls, so a foreign bitcoind on regtest serves as we
 Blocks pay nobody: what they earn is in no wallet, so wallets change by payments and fees alone.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from decimal import Decimal
 from functools import partial
@@ -37,6 +38,7 @@ ESTIMATE_TARGETS = (
     504,
     1_008,
 )  # blocks; a change holds for all that a node may ask
+MAX_RPC_CALLS = 4  # at once: as many as Bitcoin Core before 29 has threads; its queue holds 16
 FIRST_TIP = bytes(32)  # before any reorg
 # Of getbalances: together, all that can be spent. The last came after version 31, and is negative.
 BALANCES = ("trusted", "untrusted_pending", "immature", "nonmempool")
@@ -165,10 +167,12 @@ def over_rpc(url: str, user: str, password: str) -> ChainControl:
 
 
 def rpc_calls(url: str, user: str, password: str) -> Call:
+    slots = asyncio.Semaphore(MAX_RPC_CALLS)
 
     async def call(wallet: str | None, method: str, *params: Any) -> Any:
         name = None if wallet is None else quote(wallet, safe="")
-        return await ChainRpc(url, user, password, name).call(method, *params)
+        async with slots:
+            return await ChainRpc(url, user, password, name).call(method, *params)
 
     return call
 

@@ -54,7 +54,7 @@ COMMANDS = {
     "compare": Command(
         "lnsim.commands.report",
         "compare",
-        "Test two sets of runs for significant changes. Make five runs a side.",
+        "Test two sets of runs for significant changes. Runs with the same seed are compared in pairs.",
     ),
     "scenarios": Command(
         "lnsim.scenario.library", "scenarios", "List the built-in scenarios, which `lnsim run NAME` runs."
@@ -73,7 +73,7 @@ COMMANDS = {
     "import": Command(
         "lnsim.commands.importer.command",
         "import_network",
-        "Turn one node's neighbourhood into a scenario, with each channel's capacity and fees.",
+        "Turn one node's neighbourhood, a sim-ln file or a Polar network into a scenario.",
     ),
 }
 

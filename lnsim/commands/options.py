@@ -25,6 +25,12 @@ ChainUrl = Annotated[
 ChainCookie = Annotated[
     Path | None, typer.Option(help="bitcoind's .cookie file, instead of a user and password.")
 ]
+Prometheus = Annotated[
+    str,
+    typer.Option(
+        metavar="[HOST:]PORT", help="Serve live metrics for Prometheus here; a port alone is on loopback."
+    ),
+]
 Seed = Annotated[int | None, typer.Option(help="RNG seed. Default: the file's, or a random one.")]
 Overrides = Annotated[
     list[str] | None, typer.Option("--set", help="Override a scenario field: PATH=VALUE. Repeatable.")

@@ -21,6 +21,12 @@ def compare(
     run2: Annotated[Path, typer.Argument(help="The run or runs to compare it with.")],
     *,
     report: Annotated[Path | None, typer.Option(help="Write an HTML comparison into this directory.")] = None,
+    metric: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Make this a key metric, in place of the usual ones. Any percentile works. Repeatable."
+        ),
+    ] = None,
     fail_on_regression: Annotated[
         bool,
         typer.Option(
@@ -35,10 +41,10 @@ def compare(
         ),
     ] = 0.0,
 ) -> None:
-    """Test two sets of runs for significant changes. Make five runs a side."""
+    """Test two sets of runs for significant changes. Runs with the same seed are compared in pairs."""
     if tolerance and not fail_on_regression:
         raise typer.BadParameter("has no effect alone; add --fail-on-regression", param_hint="--tolerance")
-    comparison = compare_results(directory.read_all(run1), directory.read_all(run2))
+    comparison = compare_results(directory.read_all(run1), directory.read_all(run2), metric or ())
     if report is not None:
         directory.write_file(compare_page.render(comparison).encode(), report / PAGE)
     Console().print(compare_table.render(comparison))

@@ -31,8 +31,9 @@ MAX_REASON = 160  # characters
 FAILURES, OTHER = "failures.", "other reasons"
 OF_ONE_CASE = re.compile(r"\b[0-9a-f]{8,}\b|\b\d[\d,]{3,}\b")  # hashes, ids, amounts
 FRONTEND = re.compile(r"f[1-9]\d*\.(.+)")  # series of one frontend, also told of all together
-PERCENTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99}  # of every histogram; any other is there for the asking
-PERCENTILE = re.compile(r"(?P<name>.+)\.p(?P<percent>\d{1,2}(?:\.\d{1,3})?)_(?P<unit>[a-z]+)")
+# Of every histogram; any other is there for the asking.
+PERCENTILES = {"p50": 0.5, "p90": 0.9, "p95": 0.95, "p99": 0.99, "p99.9": 0.999}
+PERCENTILE = re.compile(r"(?P<name>.+)\.p(?P<percent>100|\d{1,2}(?:\.\d{1,6})?)_(?P<unit>[a-z]+)")
 
 MarkKind = Literal["fault", "info", "good", "bad"]
 
@@ -120,6 +121,10 @@ class Recorder:
         for window in self._open():
             window.sample(name, value)
 
+    def plot(self, name: str, value: float, at_s: float) -> None:
+        """A last point of a series that is no sample of its gauge, since it covers only part of an interval."""
+        self._samples.setdefault(name, _Samples()).tail = [(at_s, value)]
+
     def put(self, name: str, value: float) -> None:
         """A metric as it is: a ratio or a rate that its caller computed."""
         self._put[name] = value
@@ -138,7 +143,7 @@ class Recorder:
         """A copy: what is recorded afterwards does not change it."""
         return Snapshot(
             dict(self._counters),
-            {name: Measured(it.unit, it.histogram.copy()) for name, it in self._histograms.items()},
+            {name: Measured(it.unit, it.histogram.copy()) for name, it in self._histograms.copy().items()},
         )
 
     def merge(self, snapshot: Snapshot) -> None:
@@ -159,7 +164,7 @@ class Recorder:
         for name, measured in self._histograms.items():
             metrics |= _of_histogram(name, measured)
         for name, samples in self._samples.items():
-            metrics |= samples.metrics(name)
+            metrics |= samples.metrics(name) if samples.count else {}
         for name, parts in self._frontends().items():
             metrics |= _Samples.together(parts).metrics(f"frontend.{name}")
         return dict(sorted((metrics | self._put).items()))
@@ -170,11 +175,12 @@ class Recorder:
             return self._put[name]
         if name in self._counters:
             return self._counters[name]
-        if asked := PERCENTILE.fullmatch(name):
-            measured = self._histograms.get(asked["name"])
-            if measured is not None and measured.unit == asked["unit"] and measured.histogram.count:
-                return measured.histogram.percentile(float(asked["percent"]) / 100)
-        return self.metrics().get(name)
+        found = percentile(self._histograms, name)
+        return self.metrics().get(name) if found is None else found
+
+    def latest(self) -> dict[str, float]:
+        """The last sample of each gauge. Another thread may call this, and `snapshot`."""
+        return {name: samples.last for name, samples in self._samples.copy().items() if samples.count}
 
     def _open(self, at_s: float | None = None) -> "Iterator[Recorder]":
         """Of the windows that somebody asked for, those that a moment is in."""
@@ -198,6 +204,15 @@ class Recorder:
         return found
 
 
+def percentile(histograms: Mapping[str, Measured], metric: str) -> float | None:
+    """Any percentile, by a name such as ping.p99.9_s. None without samples, or for another name."""
+    if asked := PERCENTILE.fullmatch(metric):
+        measured = histograms.get(asked["name"])
+        if measured is not None and measured.unit == asked["unit"] and measured.histogram.count:
+            return measured.histogram.percentile(float(asked["percent"]) / 100)
+    return None
+
+
 def failures(metrics: Mapping[str, float]) -> dict[str, float]:
     """How many there were for each reason, the most frequent first."""
     found = (
@@ -214,6 +229,7 @@ class _Samples:
         self.total = 0.0
         self.minimum = self.maximum = self.last = 0.0
         self._points: list[tuple[float, float]] = []
+        self.tail: list[tuple[float, float]] = []
         self._stride = 1  # so many samples become one point
         self._waiting: list[tuple[float, float]] = []
 
@@ -240,7 +256,7 @@ class _Samples:
         return max(points, key=lambda point: abs(point[1] - mean))
 
     def series(self) -> Series:
-        points = self._points + self._waiting
+        points = self._points + self._waiting + self.tail
         return Series([at_s for at_s, _ in points], [value for _, value in points])
 
     def metrics(self, name: str) -> dict[str, float]:

@@ -1,5 +1,6 @@
 """Small asynchronous clients: the HTTP API of a node of ours, and the RPC of the chain."""
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from itertools import count
@@ -14,6 +15,8 @@ from node.rpc.protocol import Api, Endpoint
 
 STOPPING = 503  # the node's answer to who still waits when it ends
 CALL_TIMEOUT_S = 120.0  # above any timeout that a call takes as its argument
+QUEUE_FULL = 503  # bitcoind's answer to a call that it did not take
+FIRST_PAUSE_S, MAX_PAUSE_S = 0.02, 1.0
 
 
 class CallFailed(Exception):  # noqa: N818 - the answer, not a fault of ours
@@ -37,9 +40,9 @@ class Node(Protocol):
 class NodeApi:
     """The API of a backend or a standalone node, at "unix:PATH" or "HOST:PORT"."""
 
-    def __init__(self, address: str, password: str = "") -> None:
+    def __init__(self, address: str, password: str = "", authority: str = "") -> None:
         # Without a limit: a call that waited for a connection would distort the offered load.
-        self._connection = Connection(Endpoint(Api(address, password)), max_connections=0)
+        self._connection = Connection(Endpoint(Api(address, password, authority)), max_connections=0)
         self._pool = AsyncExitStack()
 
     async def keep_alive(self) -> None:
@@ -75,14 +78,23 @@ class ChainRpc:
         """The same with arguments in a row or by their names."""
         request = {"jsonrpc": "1.0", "id": next(self._ids), "method": method, "params": params}
         try:
-            connection = Connection(Endpoint(self._api))
-            status, body = await connection.post(self._path, msgspec.json.encode(request), CALL_TIMEOUT_S)
+            status, body = await self._post(msgspec.json.encode(request))
         except ApiError as error:
             raise Unreachable(f"{method}: {error}") from error
         answer = _decoded(body, status)
         if not isinstance(answer, dict) or answer.get("error") is not None or "result" not in answer:
             raise CallFailed(f"{method}: {_words(answer, status)}")
         return answer["result"]
+
+    async def _post(self, request: bytes) -> tuple[int, bytes]:
+        """Others share bitcoind's queue, so it may be full however few calls are ours. Raises ApiError."""
+        waited_s, pause_s = 0.0, FIRST_PAUSE_S
+        while True:
+            status, body = await Connection(Endpoint(self._api)).post(self._path, request, CALL_TIMEOUT_S)
+            if status != QUEUE_FULL or waited_s >= CALL_TIMEOUT_S:
+                return status, body
+            await asyncio.sleep(pause_s)
+            waited_s, pause_s = waited_s + pause_s, min(2 * pause_s, MAX_PAUSE_S)
 
 
 def _decoded(body: bytes, status: int) -> Any:

@@ -1,17 +1,21 @@
 """Two sets of runs: which metrics changed significantly, and whether that is a regression."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from operator import methodcaller
 from typing import Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from lnsim.report.noise import MAX_OTHERS_SHARE, MIN_RUNS, Interval, Shift, holm, means, others_share, shift
-from lnsim.report.quantity import Direction, direction
+from lnsim.report.quantity import Direction, direction, number
 from lnsim.report.result import RunResult
 from lnsim.scenario.expectation import AT_LEAST, AT_MOST, Expectation, parse
 from lnsim.scenario.load import settings
+from lnsim.scenario.metrics import nearest
+from node.errors import Refused
 
 MAX_NOTABLE = 24  # of figures that are told first
 # What a person asks first of two runs, after what the scenario expects.
@@ -21,6 +25,7 @@ FIRST_ASKED = (
     "payments.p50_s",
     "payments.p99_s",
     "reconnect.p99_s",
+    "forwards.hub.fees_msat",
 )
 # The chance of any false alarm in a comparison is at most their sum. The few key metrics get most of it.
 KEY_ALPHA, OTHER_ALPHA = 0.025, 0.005
@@ -31,16 +36,18 @@ MAX_SETTINGS = 12  # that differ: with more of them it is another scenario
 # Told by others well enough: one frontend by all of them, a series of percentiles by the percentiles, payments by their
 # rate and how many of them succeed.
 REPEATS = re.compile(
-    r"^f\d+\.|\.(min|last|count)$|\.(p90|mean)_s$|\.p[\d.]+_s\.|_(s|share|ms)\.max$|payments\.(attempted|settled|failed|unknown)$"
+    r"^f\d+\.|\.(min|last|count)$|\.(p90|p95|p99\.9|mean)_s$|\.p[\d.]+_s\.|_(s|share|ms)\.max$|payments\.(attempted|settled|failed|unknown)$"
 )
 
-Judgement = Literal["better", "worse", "same", "unsure", "other"]
+SIGNIFICANT = ("better", "worse", "changed")
+Judgement = Literal["better", "worse", "changed", "same", "unsure", "other"]
 
 
 class Difference(Struct, frozen=True):
     """One metric, or one expectation with whether it held in every run. `change` and its `interval` are relative.
 
-    `unsure`: too few runs to tell. `other`: neither good nor bad, or missing on one side.
+    `changed`: a key metric that is neither good nor bad. `unsure`: too few runs to tell. `other`: any other such
+    metric, or one that is missing on one side.
     """
 
     metric: str
@@ -75,6 +82,12 @@ class Comparison(Struct, frozen=True):
     differences: list[Difference]
     runs: tuple[int, int] = (1, 1)
     broken: list[str] = []  # checks that every first run passed, and every second run failed
+    pairs: int = 0  # seeds that both sides have
+    asked: tuple[str, ...] = ()  # metrics that are the key ones in place of FIRST_ASKED
+
+    @property
+    def key_metrics(self) -> tuple[str, ...]:
+        return self.asked or FIRST_ASKED
 
 
 class _Samples(Struct, frozen=True):
@@ -84,16 +97,25 @@ class _Samples(Struct, frozen=True):
     ones: list[float]
     twos: list[float]
     way: Direction
+    pairs: list[tuple[float, float]]
 
 
-def compare(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> Comparison:
-    """Each side is one or more runs of one set-up."""
+def compare(ones: Sequence[RunResult], twos: Sequence[RunResult], asked: Sequence[str] = ()) -> Comparison:
+    """Each side is one or more runs of one set-up. Raises Refused for an `asked` metric that no run has."""
+    check_metrics([*ones, *twos], asked)
+    pairs = _same_seed(ones, twos)
+
+    def sampled(metric: str, value: Callable[[RunResult], float | None], way: Direction) -> _Samples:
+        first, second = ([x for x in map(value, side) if x is not None] for side in (ones, twos))
+        both = [
+            (x, y) for one, two in pairs if (x := value(one)) is not None and (y := value(two)) is not None
+        ]
+        return _Samples(metric, first, second, way, both)
+
     others = {check.text for check in twos[0].expectations}
     wanted = {check.text: parse(check.text) for check in ones[0].expectations if check.text in others}
-    names = sorted({name for run in (*ones, *twos) for name in run.metrics})
-    samples = {
-        name: _Samples(name, _values(name, ones), _values(name, twos), direction(name)) for name in names
-    }
+    names = sorted({*asked, *(name for run in (*ones, *twos) for name in run.metrics)})
+    samples = {name: sampled(name, methodcaller("figure", name), direction(name)) for name in names}
     tested_as = {}  # an expectation on the whole run is tested once, as its metric
     for text, each in wanted.items():
         if each.window is None and each.metric in samples:
@@ -101,8 +123,8 @@ def compare(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> Comparison:
             samples[each.metric] = replace(samples[each.metric], way=_wished(each))
         else:
             tested_as[text] = text
-            samples[text] = _Samples(each.metric, _found(text, ones), _found(text, twos), _wished(each))
-    found = _differences(samples, {*FIRST_ASKED, *tested_as.values()})
+            samples[text] = sampled(each.metric, partial(_found, text), _wished(each))
+    found = _differences(samples, {*(asked or FIRST_ASKED), *tested_as.values()})
     expected = [
         replace(found[name], metric=text, held=(_held(ones, text), _held(twos, text)))
         for text, name in tested_as.items()
@@ -110,9 +132,26 @@ def compare(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> Comparison:
     one, two = _typical(ones), _typical(twos)
     conditions = [*_conditions(one, two), *_mixed(ones, twos)]
     runs = len(ones), len(twos)
-    return Comparison(
-        one, two, conditions, expected, [found[name] for name in names], runs, _broken(ones, twos)
+    differences, broken = [found[name] for name in names], _broken(ones, twos)
+    key = tuple(dict.fromkeys(asked))
+    return Comparison(one, two, conditions, expected, differences, runs, broken, len(pairs), key)
+
+
+def check_metrics(runs: Sequence[RunResult], asked: Sequence[str]) -> None:
+    """Raises Refused for a --metric that no run has."""
+    for name in asked:
+        if all(run.figure(name) is None for run in runs):
+            similar = nearest(name, {known for run in runs for known in run.metrics}) or "none"
+            raise Refused(f"--metric {name}: no run has it; similar: {similar}")
+
+
+def _same_seed(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> list[tuple[RunResult, RunResult]]:
+    """A seed that a side repeats makes no pair."""
+    first, second = (
+        {run.seed: run for run in side if sum(other.seed == run.seed for other in side) == 1}
+        for side in (ones, twos)
     )
+    return [(run, second[seed]) for seed, run in first.items() if seed in second]
 
 
 def regressions(comparison: Comparison, tolerance: float = 0.0) -> list[str]:
@@ -136,10 +175,11 @@ def headline(comparison: Comparison) -> str:
         return f"{' and '.join(each.metric for each in lost[:MAX_IN_HEADLINE])} no longer holds{hair}."
     if comparison.broken:
         return f"The second run failed: {comparison.broken[0]}."
-    told = [each for each in notable(comparison) if each.judgement in ("better", "worse")]
-    first = [each for each in told if _is_key(each)][:MAX_IN_HEADLINE]
+    told = [each for each in notable(comparison) if each.judgement in SIGNIFICANT]
+    first = [each for each in told if each.held is not None or each.metric in comparison.key_metrics]
+    first = sorted(first, key=lambda each: each.metric.split()[0] not in comparison.asked)[:MAX_IN_HEADLINE]
     others = [each.judgement for each in told if each not in first]
-    counts = [f"{others.count(which)} {which}" for which in ("better", "worse") if which in others]
+    counts = [f"{others.count(which)} {which}" for which in SIGNIFICANT if which in others]
     if not told:
         return _no_change(comparison)
     if not first:
@@ -158,13 +198,11 @@ def _no_change(comparison: Comparison) -> str:
     return "No significant change."
 
 
-def _is_key(each: Difference) -> bool:
-    return each.held is not None or each.metric in FIRST_ASKED
-
-
 def _moved(each: Difference) -> str:
     if each.change is None:
-        return f"is {each.judgement}"
+        return "changed" if each.judgement == "changed" else f"is {each.judgement}"
+    if each.change >= 2:
+        return f"rose to {number(each.change + 1)} times as much ({each.judgement})"
     way = "fell" if each.change < 0 else "rose"
     return f"{way} by {abs(each.change):.0%} ({each.judgement})".replace("%", " %")
 
@@ -173,14 +211,15 @@ def notable(comparison: Comparison) -> list[Difference]:
     """Expectations, then payments, then what changed most of that which is known to be good or bad."""
     named = {each.metric.split()[0] for each in comparison.expected}
     others = {each.metric: each for each in comparison.differences if each.metric not in named}
-    asked = [others.pop(metric) for metric in FIRST_ASKED if metric in others]
+    asked = [others.pop(metric) for metric in comparison.key_metrics if metric in others]
     changed = [each for each in others.values() if each.judgement in ("better", "worse")]
     judged = [each for each in changed if REPEATS.search(each.metric) is None]
     for which in ("better", "worse"):  # a repeat is shown if nothing else tells of the change
         if all(each.judgement != which for each in (*comparison.expected, *asked, *judged)):
             judged += [each for each in changed if each.judgement == which]
     judged.sort(key=lambda each: (-abs(each.change) if each.change is not None else 0.0, each.metric))
-    return (comparison.expected + asked + judged)[:MAX_NOTABLE]
+    first = comparison.expected + asked
+    return (first + judged)[: max(MAX_NOTABLE, len(first) if comparison.asked else 0)]
 
 
 def _typical(runs: Sequence[RunResult]) -> RunResult:
@@ -207,48 +246,48 @@ def _held(runs: Sequence[RunResult], text: str) -> bool:
     )
 
 
-def _values(metric: str, runs: Sequence[RunResult]) -> list[float]:
-    return [run.metrics[metric] for run in runs if metric in run.metrics]
-
-
-def _found(text: str, runs: Sequence[RunResult]) -> list[float]:
-    checks = (check for run in runs for check in run.expectations if check.text == text)
-    return [check.value for check in checks if isinstance(check.value, float)]
+def _found(text: str, run: RunResult) -> float | None:
+    value = next((check.value for check in run.expectations if check.text == text), None)
+    return None if isinstance(value, str) else value
 
 
 def _differences(samples: dict[str, _Samples], key: set[str]) -> dict[str, Difference]:
     """Key metrics and the others are two families of tests. A metric that never varies is in neither."""
     varying = {name: each for name, each in samples.items() if len({*each.ones, *each.twos}) > 1}
     shifts = {
-        name: found for name, each in varying.items() if (found := shift(each.metric, each.ones, each.twos))
+        name: found
+        for name, each in varying.items()
+        if (found := shift(each.metric, each.ones, each.twos, each.pairs))
     }
     tested = {
-        name: each.p_value for name, each in shifts.items() if samples[name].way is not Direction.NEITHER
+        name: each.p_value
+        for name, each in shifts.items()
+        if name in key or samples[name].way is not Direction.NEITHER
     }
     adjusted = holm({name: p_value for name, p_value in tested.items() if name in key})
     adjusted |= holm({name: p_value for name, p_value in tested.items() if name not in key})
     return {
-        name: _difference(
-            each, shifts.get(name), adjusted.get(name), KEY_ALPHA if name in key else OTHER_ALPHA
-        )
+        name: _difference(each, shifts.get(name), adjusted.get(name), is_key=name in key)
         for name, each in samples.items()
     }
 
 
-def _difference(samples: _Samples, found: Shift | None, p_value: float | None, alpha: float) -> Difference:
+def _difference(samples: _Samples, found: Shift | None, p_value: float | None, *, is_key: bool) -> Difference:
     if not samples.ones or not samples.twos:
         sides = [means(side)[0] if side else None for side in (samples.ones, samples.twos)]
         return Difference(samples.metric, sides[0], sides[1], None, "other")
-    one, two = means(samples.ones, samples.twos)
+    is_paired = found is not None and found.is_paired
+    one, two = means(*zip(*samples.pairs, strict=True)) if is_paired else means(samples.ones, samples.twos)
     change = (two - one) / abs(one) if one else None
     interval = None if found is None else found.interval
     judgement: Judgement
-    if samples.way is Direction.NEITHER:
+    if samples.way is Direction.NEITHER and not is_key:
         judgement = "other"
     elif found is None:
         judgement = "unsure" if min(len(samples.ones), len(samples.twos)) < MIN_RUNS else "same"
-    elif p_value is not None and p_value <= alpha:
+    elif p_value is not None and p_value <= (KEY_ALPHA if is_key else OTHER_ALPHA):
         judgement = "better" if found.is_up == (samples.way is Direction.UP) else "worse"
+        judgement = "changed" if samples.way is Direction.NEITHER else judgement
     else:
         judgement = "same" if interval is not None and max(map(abs, interval)) < RESOLUTION else "unsure"
     return Difference(samples.metric, one, two, change, judgement, interval=interval, p_value=p_value)

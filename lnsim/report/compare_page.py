@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from lnsim.metrics.histogram import Histogram
 from lnsim.metrics.recorder import Mark
 from lnsim.report.compare import Comparison, Difference, headline, notable
-from lnsim.report.compare_table import COLUMNS, LEGEND, evidence, sides, sign
+from lnsim.report.compare_table import COLUMNS, evidence, legend, sides, sign
 from lnsim.report.html import (
     cells,
     metric_name,
@@ -47,7 +47,7 @@ def render(comparison: Comparison) -> str:
         _head(comparison),
         _conditions(comparison),
         f"<h2>Key metrics</h2>{_table(notable(comparison))}",
-        note(LEGEND),
+        note(legend(comparison)),
         note("The plots show the first run of each side.") if max(comparison.runs) > 1 else "",
         plots(panels, shapes, happened, stacked=True),
         f"<h2>All metrics</h2><details><summary>{len(comparison.differences)} figures</summary>{_table(comparison.differences)}</details>",

@@ -6,16 +6,31 @@ from rich.table import Table
 from rich.text import Text
 
 from lnsim.report.compare import KEY_ALPHA, OTHER_ALPHA, Comparison, Difference, headline, notable
-from lnsim.report.quantity import told
+from lnsim.report.quantity import number, told
 from lnsim.report.result import RunResult
 from lnsim.report.verdict import DIM
 
-STYLES = {"better": "green", "worse": "bold red", "same": "bright_black", "unsure": "yellow", "other": ""}
-VERDICTS = {"better": "better", "worse": "worse", "same": "~", "unsure": "?", "other": ""}
+STYLES = {
+    "better": "green",
+    "worse": "bold red",
+    "changed": "bold",
+    "same": "bright_black",
+    "unsure": "yellow",
+    "other": "",
+}
+VERDICTS = {
+    "better": "better",
+    "worse": "worse",
+    "changed": "changed",
+    "same": "~",
+    "unsure": "?",
+    "other": "",
+}
 LEGEND = (
     "~ no significant change, ? too few runs to tell. Intervals are 95 % for each metric alone. p is adjusted for the "
     f"number of metrics, and significant up to {KEY_ALPHA} for key metrics and {OTHER_ALPHA} for the others."
 )
+MAX_NAME = 26
 COLUMNS = ("first", "second", "change", "interval", "p", "")
 
 
@@ -28,11 +43,16 @@ def render(comparison: Comparison) -> RenderableType:
     rows += [
         _figures(told_first) if told_first else Text("No metric got better or worse."),
         Text(),
-        Text(LEGEND, DIM),
+        Text(legend(comparison), DIM),
     ]
     more = len(comparison.differences) - len(told_first)
     rows.append(Text(f"{more} more figures are on the page: --report DIR", DIM) if more else Text())
     return Padding(Group(*rows), (0, 2))
+
+
+def legend(comparison: Comparison) -> str:
+    pairs = comparison.pairs
+    return f"Runs with the same seed are compared in pairs ({pairs} pairs). {LEGEND}" if pairs > 1 else LEGEND
 
 
 def sign(difference: Difference) -> str:
@@ -44,14 +64,16 @@ def sign(difference: Difference) -> str:
     if difference.change is None:
         return "=" if difference.one == difference.two else "from 0"
     if difference.change >= 2:
-        return f"{difference.change + 1:.3g} times"
+        return f"{number(difference.change + 1)} times"
     return f"{100 * difference.change:+.1f} %"
 
 
 def evidence(each: Difference) -> tuple[str, str, str]:
     """The interval of the change, the p-value and the verdict."""
     interval = p_value = ""
-    if each.interval is not None:
+    if each.interval is not None and (each.change or 0) >= 2:  # in the unit of its change
+        interval = "..".join(number(end + 1) if end < 1_000 else "∞" for end in each.interval) + " times"
+    elif each.interval is not None:
         digits = 1 if max(map(abs, each.interval)) < 0.1 else 0
         interval = (
             "..".join(f"{100 * end:+.{digits}f}" if end < 1_000 else "∞" for end in each.interval) + " %"
@@ -87,9 +109,11 @@ def _conditions(comparison: Comparison) -> Table:
 
 def _figures(differences: list[Difference]) -> Table:
     table = Table(box=None, pad_edge=False, header_style=DIM, collapse_padding=True)
-    table.add_column("metric", overflow="fold")
+    # A name stays whole, so that it can be searched for; on a narrow terminal the figures fold instead.
+    longest = max(len(each.metric.split()[0]) for each in differences)
+    table.add_column("metric", overflow="fold", min_width=min(longest, MAX_NAME))
     for name in COLUMNS:
-        table.add_column(name, justify="right", no_wrap=True)
+        table.add_column(name, justify="right", overflow="fold")
     for each in differences:
         style = STYLES[each.judgement]
         table.add_row(

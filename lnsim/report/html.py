@@ -14,16 +14,18 @@ from lnsim.report.panels import Panel, Row, distributions, over_time
 from lnsim.report.parts import COLUMNS, OF_CHANNELS, OF_NODES, by_channel, by_node, parts
 from lnsim.report.quantity import seconds, told
 from lnsim.report.result import Check, RunResult
+from lnsim.report.summary import LATENCY_COLUMNS, facts, latencies
 from lnsim.report.verdict import COMPARED, found
 
 MAX_LANES = 12  # of marks with names; more are told by their bands alone
 # The page can't ask for anything, even if a scenario's words got past the escaping.
 POLICY = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data: blob:"
 HEADLINES = {
-    "payments.offered": "payments offered",
+    "payments.offered_per_s": "payments offered",
+    "payments.settled_per_s": "payments settled",
     "payments.dropped": "payments dropped",
-    "payments.settled": "payments settled",
     "payments.success_ratio": "success rate, if started",
+    "payments.p50_s": "latency, p50",
     "payments.p99_s": "latency, p99",
     "reconnect.p99_s": "reconnect time, p99",
     "gossip.propagation.p99_s": "gossip propagation, p99",
@@ -47,7 +49,9 @@ def render(result: RunResult) -> str:
         _head(result),
         _checks(result),
         _complaints(result.complaints),
-        *map(note, result.warnings),
+        _warnings(result.warnings),
+        table("Summary", (), [cells([label]) + cells([text], kind="words") for label, text in facts(result)]),
+        table("Latency", ("", *LATENCY_COLUMNS), [cells(row) for row in latencies(result)]),
         table("By workload and stage", ("payments", "when", *COLUMNS), [cells(row) for row in parts(result)]),
         table("Failed payments by reason", (), reasons),
         _forwards(result.metrics),
@@ -168,6 +172,8 @@ def verdict_words(result: RunResult) -> str:
     checks = (*result.expectations, *result.invariants)
     held = sum(check.holds for check in checks)
     word, kind = ("Passed", "good") if result.holds else ("Failed", "bad")
+    if result.holds and result.settled_nothing:
+        word, kind = "Passed, but no payment settled", "odd"
     return f'<div class="verdict {kind}"><strong>{word}.</strong><span>{held} of {len(checks)} checks passed</span></div>'
 
 
@@ -226,6 +232,13 @@ def _complaints(complaints: Iterable[str]) -> str:
     return f'<div class="complaints"><h3>Errors</h3><ul class="plain">{items}</ul></div>' if items else ""
 
 
+def _warnings(warnings: Iterable[str]) -> str:
+    items = "".join(f"<li>{escape(warning)}</li>" for warning in warnings)
+    return (
+        f'<div class="complaints odd"><h3>Warnings</h3><ul class="plain">{items}</ul></div>' if items else ""
+    )
+
+
 def _all_metrics(metrics: Mapping[str, float]) -> str:
     if not metrics:
         return ""
@@ -250,10 +263,10 @@ def _origin(result: RunResult) -> str:
         "ran for": seconds(result.duration_s),
         "wall time": seconds(result.wall_s),
     }
-    facts = "".join(map(_facts, (run, result.versions, result.machine)))
+    lists = "".join(map(_facts, (run, result.versions, result.machine)))
     return (
         f'<h2>Reproduce this run</h2><pre class="command">{escape(result.command)}</pre>'
-        f'<div class="facts">{facts}</div>'
+        f'<div class="facts">{lists}</div>'
     )
 
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from statistics import fmean, geometric_mean, stdev, variance
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lnsim.report.result import RunResult
 
@@ -16,6 +17,8 @@ CONFIDENCE = 0.95
 MIN_RUNS = 2  # a side: one run has no variance
 # Student's t-test is the more powerful; the rank test is not blinded by an outlier. They share the error rate.
 T_WEIGHT, RANK_WEIGHT = 0.8, 0.2
+# Pairs remove the noise that a seed causes, but cost degrees of freedom where it causes none. So both tests are made.
+PAIRED_WEIGHT = 0.5
 MIN_RANKED_RUNS = 12  # of both sides: with fewer, no order of the runs is rare enough
 # Runs that agree exactly have still been rounded: to a histogram's bucket, or to a whole count.
 MIN_TIME_DEVIATION, MIN_DEVIATION, MIN_COUNT_DEVIATION = 0.01, 0.001, 0.5
@@ -42,6 +45,7 @@ class Shift(Struct, frozen=True):
     p_value: float
     is_up: bool
     interval: Interval | None
+    is_paired: bool = False
 
 
 def estimate(metric: str, values: Sequence[float]) -> Estimate:
@@ -63,7 +67,42 @@ def means(*samples: Sequence[float]) -> list[float]:
     return [values[0] if len(set(values)) == 1 else mean(values) for values in samples]
 
 
-def shift(metric: str, ones: Sequence[float], twos: Sequence[float]) -> Shift | None:
+def shift(
+    metric: str, ones: Sequence[float], twos: Sequence[float], pairs: Sequence[tuple[float, float]] = ()
+) -> Shift | None:
+    """None with too few runs. `pairs`: the values of those runs that have a seed in common."""
+    unpaired = _unpaired(metric, ones, twos)
+    if unpaired is None or len(pairs) < MIN_RUNS:
+        return unpaired
+    tests = ((_paired(metric, pairs), PAIRED_WEIGHT), (unpaired, 1 - PAIRED_WEIGHT))
+    paired, unpaired = (replace(each, p_value=min(1.0, each.p_value / weight)) for each, weight in tests)
+    is_decisive = unpaired.p_value < min(paired.p_value, 1 - CONFIDENCE)
+    return unpaired if is_decisive else paired
+
+
+def _paired(metric: str, pairs: Sequence[tuple[float, float]]) -> Shift:
+    """Student's t-test on the differences."""
+    from scipy import stats  # noqa: PLC0415 - takes a second, which no other command should wait for
+
+    values = [value for pair in pairs for value in pair]
+    is_positive = min(values) > 0
+    steps = [math.log(two / one) if is_positive else two - one for one, two in pairs]
+    least = math.sqrt(2) * _least_deviation(metric, values)
+    error, freedom = max(stdev(steps), least) / math.sqrt(len(steps)), len(steps) - 1
+    moved, margin = fmean(steps), _t_quantile(freedom) * error
+    interval = _relative(moved - margin, moved + margin, None if is_positive else [one for one, _ in pairs])
+    return Shift(2 * float(stats.t.sf(abs(moved) / error, freedom)), moved > 0, interval, is_paired=True)
+
+
+def _relative(low: float, high: float, ones: Sequence[float] | None) -> Interval | None:
+    """An interval of differences from `ones`, or without them of logarithms, as one of relative changes."""
+    if ones is None:
+        return _exp(low) - 1, _exp(high) - 1
+    base = abs(fmean(ones))
+    return (low / base, high / base) if base else None
+
+
+def _unpaired(metric: str, ones: Sequence[float], twos: Sequence[float]) -> Shift | None:
     """None with too few runs. The variance is pooled, since the null hypothesis is that the set-ups are identical."""
     from scipy import stats  # noqa: PLC0415 - takes a second, which no other command should wait for
 
@@ -73,8 +112,7 @@ def shift(metric: str, ones: Sequence[float], twos: Sequence[float]) -> Shift | 
     before, after = ([math.log(x) if is_positive else x for x in side] for side in (ones, twos))
     freedom = len(ones) + len(twos) - 2
     pooled = math.sqrt(sum((len(side) - 1) * variance(side) for side in (before, after)) / freedom)
-    size = fmean(abs(x) for x in (*ones, *twos)) or 1.0
-    least = _min_deviation(metric, [*ones, *twos], size) / (size if is_positive else 1.0)
+    least = _least_deviation(metric, [*ones, *twos])
     error = max(pooled, least) * math.sqrt(1 / len(ones) + 1 / len(twos))
     moved, margin = fmean(after) - fmean(before), _t_quantile(freedom) * error
     p_value = 2 * float(stats.t.sf(abs(moved) / error, freedom)) / T_WEIGHT
@@ -83,12 +121,7 @@ def shift(metric: str, ones: Sequence[float], twos: Sequence[float]) -> Shift | 
         ranked = float(stats.mannwhitneyu(before, after, method="exact").pvalue) / RANK_WEIGHT
         if ranked < min(p_value, 1 - CONFIDENCE):
             p_value, (low, high) = ranked, _rank_interval(before, after)
-    interval = None
-    if is_positive:
-        interval = _exp(low) - 1, _exp(high) - 1
-    elif base := abs(fmean(ones)):
-        interval = low / base, high / base
-    return Shift(min(p_value, 1.0), low + high > 0, interval)
+    return Shift(min(p_value, 1.0), low + high > 0, _relative(low, high, None if is_positive else ones))
 
 
 def holm(p_values: Mapping[str, float]) -> dict[str, float]:
@@ -108,6 +141,12 @@ def others_share(run: RunResult) -> float:
     own = sum(value for name, value in run.metrics.items() if PROCESSES.fullmatch(name))
     cpus = int(run.machine.get("cpus", "1"))
     return max(0.0, busy - run.metrics.get("generator.machine_share.mean", 0.0) - own / cpus)
+
+
+def _least_deviation(metric: str, values: Sequence[float]) -> float:
+    """Of logarithms, if all values are positive."""
+    size = fmean(map(abs, values)) or 1.0
+    return _min_deviation(metric, values, size) / (size if min(values) > 0 else 1.0)
 
 
 def _min_deviation(metric: str, values: Sequence[float], size: float) -> float:

@@ -6,6 +6,7 @@
   const plain = (text) => text.replace(/&/g, "&amp;").replace(/</g, "&lt;").replace(/>/g, "&gt;");
   const clear = (hex, share) => hex + Math.round(share * 255).toString(16).padStart(2, "0");
   const LANE = 24;
+  const FEW_POINTS = 20; // a line alone would not show one point
   const touch = matchMedia("(pointer: coarse)").matches;
   const config = { displayModeBar: false, responsive: true };
   const byTime = [];
@@ -14,8 +15,9 @@
     gridcolor: ink("grid"), zerolinecolor: ink("rule"), linecolor: ink("rule"), tickcolor: ink("rule"),
     tickfont: { color: ink("soft"), size: 11 }, ...more,
   });
+  const title = (text) => ({ text: plain(text), font: { size: 11 }, standoff: 4 });
   const layout = (more) => ({
-    margin: { l: 54, r: 10, t: 8, b: 26 }, paper_bgcolor: "rgba(0,0,0,0)", plot_bgcolor: "rgba(0,0,0,0)", showlegend: false,
+    margin: { l: 80, r: 16, t: 8, b: 42 }, paper_bgcolor: "rgba(0,0,0,0)", plot_bgcolor: "rgba(0,0,0,0)", showlegend: false,
     font: { family: style().getPropertyValue("--sans"), color: ink("soft"), size: 12 },
     hoverlabel: { bgcolor: ink("card"), bordercolor: ink("rule"), font: { color: ink("ink"), size: 12 } },
     hovermode: "x unified", dragmode: touch ? false : "zoom", ...more,
@@ -30,7 +32,7 @@
   }));
   const timeAxis = () => axis({
     range: [0, data.duration_s], ticksuffix: " s", showgrid: false, nticks: 8, zeroline: false,
-    hoverformat: ".1f",
+    hoverformat: ".1f", title: title("time since the start"),
   });
 
   const lanes = (node) => {
@@ -59,7 +61,7 @@
         bgcolor: inside ? clear(ink("paper"), 0.8) : "rgba(0,0,0,0)", borderpad: 1,
       });
     });
-    node.style.height = shown.length * LANE + 34 + "px";
+    node.style.height = shown.length * LANE + 50 + "px";
     Plotly.react(node, [{ x: [0], y: [0], mode: "markers", marker: { opacity: 0 }, hoverinfo: "skip" }], layout({
       shapes, annotations, xaxis: timeAxis(), hovermode: false,
       yaxis: { visible: false, fixedrange: true, range: [shown.length - 0.4, -0.6] },
@@ -67,18 +69,19 @@
   };
 
   const number = (unit) => ({
-    s: { tickformat: "~s", ticksuffix: "s" }, "/s": { tickformat: "~s", ticksuffix: "/s" }, "B/s": { tickformat: "~s", ticksuffix: "B/s" },
+    s: { tickformat: "~s", ticksuffix: "s" }, "/s": { tickformat: ",~f", ticksuffix: "/s" }, "B/s": { tickformat: "~s", ticksuffix: "B/s" },
     MB: { tickformat: ",~r", ticksuffix: " MB" }, ms: { tickformat: ",~r", ticksuffix: " ms" },
   }[unit] ?? { tickformat: ",~f", ticksuffix: unit ? " " + plain(unit) : "" });
 
   const overTime = (node, panel) => {
-    const hover = { s: "%{y:.3s}s", "/s": "%{y:,.1f}/s", "B/s": "%{y:.3s}B/s", MB: "%{y:,.1f} MB", ms: "%{y:.3~g} ms" }[panel.unit] ?? "%{y:,.3~f}";
+    const hover = { s: "%{y:.3s}s", "/s": "%{y:,.1f}/s", "B/s": "%{y:.3s}B/s", MB: "%{y:,.1f} MB", ms: "%{y:.3~g} ms" }[panel.unit] ?? "%{y:,.2~f}";
     const traces = panel.traces.map((trace) => ({
-      x: trace.x, y: trace.y, name: plain(trace.name), mode: "lines", connectgaps: false,
+      x: trace.x, y: trace.y, name: plain(trace.name), connectgaps: false,
+      mode: trace.x.length < FEW_POINTS ? "lines+markers" : "lines", marker: { size: 4 }, cliponaxis: trace.x.length >= FEW_POINTS,
       line: { color: ink(trace.colour), width: 1.6 },
       fill: trace.fill ? "tozeroy" : "none", fillcolor: clear(ink(trace.colour), 0.12), hovertemplate: hover,
     }));
-    const yaxis = axis({ rangemode: panel.from_zero ? "tozero" : "normal", fixedrange: true, nticks: 5, ...number(panel.unit) });
+    const yaxis = axis({ rangemode: panel.from_zero ? "tozero" : "normal", fixedrange: true, nticks: 5, title: title(panel.axis), ...number(panel.unit) });
     Plotly.react(node, traces, layout({ shapes: bands(), xaxis: timeAxis(), yaxis }), config);
   };
 
@@ -109,8 +112,8 @@
       hovertemplate: "%{y:.3~g} %",
     }));
     Plotly.react(node, traces, layout({
-      xaxis: axis({ type: "log", tickvals: ticks, ticktext: ticks.map((tick) => told(tick, panel.unit)), showgrid: false, hoverformat: ".3~s", zeroline: false }),
-      yaxis: axis({ rangemode: "tozero", fixedrange: true, nticks: 4, ticksuffix: " %" }),
+      xaxis: axis({ type: "log", tickvals: ticks, ticktext: ticks.map((tick) => told(tick, panel.unit)), showgrid: false, hoverformat: ".3~s", zeroline: false, title: title("duration, logarithmic") }),
+      yaxis: axis({ rangemode: "tozero", fixedrange: true, nticks: 4, ticksuffix: " %", title: title("share of samples") }),
     }), config);
   };
 

@@ -45,6 +45,7 @@ class Panel(Struct, frozen=True):
     rows: list[Row]
     log: bool = False
     from_zero: bool = True
+    axis: str = ""  # the title of its y axis
 
 
 class Question(Struct, frozen=True):
@@ -52,6 +53,7 @@ class Question(Struct, frozen=True):
 
     title: str
     pattern: str
+    axis: str
     unit: str = ""
     fill: tuple[str, ...] = ()
     from_zero: bool = True
@@ -61,22 +63,25 @@ QUESTIONS = (
     Question(
         "Payments per second",
         r"payments\.(?P<part>offered|settled|failed|dropped)_per_s",
+        "payments",
         "/s",
         ("settled", "failed"),
     ),
-    Question("Payment latency", r"payments\.(?P<part>p50|p99)_s", "s"),
-    Question("Payments in flight", r"payments\.(?P<part>in_flight)", "", ("in_flight",)),
-    Question("Sessions per frontend", r"(?P<part>f\d+)\.sessions"),
-    Question("Light peers connected", r"swarm\.(?P<part>.+)\.connected"),
-    Question("Messages in, per frontend", r"(?P<part>f\d+)\.messages_in_per_s", "/s"),
-    Question("Messages out, per frontend", r"(?P<part>f\d+)\.messages_out_per_s", "/s"),
-    Question("Bytes out, per frontend", r"(?P<part>f\d+)\.bytes_out_per_s", "B/s"),
-    Question("Link round-trip time", r"(?P<part>f\d+)\.link_delay_ms", "ms"),
-    Question("Gossip propagation", r"gossip\.(?:propagation\.)?(?P<part>propagation|p50|p99)_s", "s"),
-    Question("CPU per process, in cores", r"(?P<part>[^.]+)\.cpu_share", ""),
-    Question("Memory per process", r"(?P<part>[^.]+)\.rss_mb", "MB"),
-    Question("Database commits", r"(?P<part>backend)\.commits_per_s", "/s", ("backend",)),
-    Question("Block height", r"(?P<part>chain)\.height", from_zero=False),
+    Question("Payment latency", r"payments\.(?P<part>p50|p99)_s", "latency", "s"),
+    Question("Payments in flight", r"payments\.(?P<part>in_flight)", "payments", "", ("in_flight",)),
+    Question("Sessions per frontend", r"(?P<part>f\d+)\.sessions", "sessions"),
+    Question("Light peers connected", r"swarm\.(?P<part>.+)\.connected", "peers"),
+    Question("Messages in, per frontend", r"(?P<part>f\d+)\.messages_in_per_s", "messages", "/s"),
+    Question("Messages out, per frontend", r"(?P<part>f\d+)\.messages_out_per_s", "messages", "/s"),
+    Question("Bytes out, per frontend", r"(?P<part>f\d+)\.bytes_out_per_s", "traffic", "B/s"),
+    Question("Link round-trip time", r"(?P<part>f\d+)\.link_delay_ms", "round trip", "ms"),
+    Question(
+        "Gossip propagation", r"gossip\.(?:propagation\.)?(?P<part>propagation|p50|p99)_s", "delay", "s"
+    ),
+    Question("CPU per process, in cores", r"(?P<part>[^.]+)\.cpu_share", "cores"),
+    Question("Memory per process", r"(?P<part>[^.]+)\.rss_mb", "resident memory", "MB"),
+    Question("Database commits", r"(?P<part>backend)\.commits_per_s", "commits", "/s", ("backend",)),
+    Question("Block height", r"(?P<part>chain)\.height", "block", from_zero=False),
 )
 ROLES = {
     "offered": "slate",
@@ -161,7 +166,10 @@ def timed_panel(question: Question, title: str, lines: Sequence[tuple[str, str, 
     filled = set(map(spelled, question.fill))
     traces = [line(name, colour, series, fill=name in filled) for name, colour, _, series in lines]
     rows = [Row(name, colour, figures(metric, series.values)) for name, colour, metric, series in lines]
-    return Panel(title, question.unit, traces, ("min", "mean", "max"), rows, from_zero=question.from_zero)
+    columns = ("min", "mean", "max")
+    return Panel(
+        title, question.unit, traces, columns, rows, from_zero=question.from_zero, axis=question.axis
+    )
 
 
 def answers(question: Question, names: Iterable[str]) -> list[tuple[str, str]]:
@@ -189,7 +197,7 @@ def _distribution(name: str, unit: str, histogram: Histogram) -> Panel:
     rows = [Row(key, "", (value,)) for key, value in spread(histogram, unit).items()]
     title = distribution_title(name)
     trace = Trace(title, "blue", x, y, fill=True)
-    return Panel(title, unit, [trace], (f"{histogram.count:,} times",), rows, log=True)
+    return Panel(title, unit, [trace], (f"{histogram.count:,} samples",), rows, log=True)
 
 
 def spread(histogram: Histogram, unit: str) -> dict[str, str]:

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 from lnsim.report.quantity import number, seconds, told
 from lnsim.report.result import RunResult
 from lnsim.scenario.metrics import FORWARDS
+from lnsim.scenario.scopes import WARMUP
 from lnsim.scenario.workloads import HUB
 
 COLUMNS = {
@@ -16,8 +17,8 @@ COLUMNS = {
     "p50": "p50_s",
     "p99": "p99_s",
 }
-OF_NODES = ("node", "forwards", "volume, sat", "fees, sat", "failed")
-OF_CHANNELS = ("channel", "forwards out", "volume out, sat", "fees, sat", "volume in, sat")
+OF_NODES = ("node", "forwards", "volume", "fees", "failed")
+OF_CHANNELS = ("channel", "forwards out", "volume out", "fees", "volume in")
 
 
 def tally(result: RunResult) -> str:
@@ -37,12 +38,12 @@ def tally(result: RunResult) -> str:
 def parts(result: RunResult) -> Iterator[tuple[str, ...]]:
     """Name, when, and a cell for each of COLUMNS."""
     for scope, window in result.scopes.items():
-        if not scope:
+        if not scope and WARMUP not in result.scopes:
             continue
         figures = {name: result.metrics.get(f"{scope}payments.{name}") for name in COLUMNS.values()}
         cells = ("-" if value is None else told(name, value) for name, value in figures.items())
         when = f"{seconds(window.from_s)} to {seconds(window.until_s)}"
-        yield (scope.rstrip("."), when, *cells)
+        yield (scope.rstrip(".") or "measured", when, *cells)
 
 
 def earnings(metrics: Mapping[str, float]) -> str:
@@ -51,7 +52,7 @@ def earnings(metrics: Mapping[str, float]) -> str:
     if not metrics.get(f"{prefix}count"):
         return ""
     count, volume, fees = _cells(metrics, prefix)
-    return f"{HUB} forwarded {count} HTLCs of {volume} sat, and earned {fees} sat"
+    return f"{HUB} forwarded {count} HTLCs of {volume}, and earned {fees}"
 
 
 def by_node(metrics: Mapping[str, float]) -> Iterator[tuple[str, ...]]:
@@ -63,7 +64,7 @@ def by_node(metrics: Mapping[str, float]) -> Iterator[tuple[str, ...]]:
 def by_channel(metrics: Mapping[str, float]) -> Iterator[tuple[str, ...]]:
     """Cells for OF_CHANNELS, the highest earner first."""
     for name, prefix in _parts(metrics, f"{FORWARDS}{HUB}."):
-        yield name, *_cells(metrics, prefix), f"{metrics.get(f'{prefix}incoming_msat', 0) / 1_000:,.0f}"
+        yield name, *_cells(metrics, prefix), told("_sat", metrics.get(f"{prefix}incoming_msat", 0) / 1_000)
 
 
 def _parts(metrics: Mapping[str, float], prefix: str) -> list[tuple[str, str]]:
@@ -76,4 +77,4 @@ def _cells(metrics: Mapping[str, float], prefix: str) -> tuple[str, str, str]:
     count, volume_msat, fees_msat = (
         metrics.get(prefix + figure, 0) for figure in ("count", "volume_msat", "fees_msat")
     )
-    return number(count), f"{volume_msat / 1_000:,.0f}", f"{fees_msat / 1_000:,.3f}"
+    return number(count), told("_sat", volume_msat / 1_000), told("_msat", fees_msat)

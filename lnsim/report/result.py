@@ -2,7 +2,10 @@
 
 from msgspec import Struct
 
-from lnsim.metrics.recorder import Mark, Measured, Series, Window
+from lnsim.metrics.recorder import Mark, Measured, Series, Window, percentile
+from lnsim.scenario.metrics import is_counter
+
+RUNNING_NODES = "nodes"  # the mode of a run that drives nodes which it did not start
 
 
 class Check(Struct, frozen=True):
@@ -18,7 +21,7 @@ class RunResult(Struct, frozen=True, kw_only=True):
 
     name: str
     claim: str
-    mode: str  # cluster, world or target
+    mode: str  # cluster, world, target or nodes
     seed: int
     command: str  # the line that reproduces it
     scenario: str = ""  # the file's text
@@ -40,3 +43,14 @@ class RunResult(Struct, frozen=True, kw_only=True):
     @property
     def holds(self) -> bool:
         return not self.complaints and all(check.holds for check in (*self.expectations, *self.invariants))
+
+    @property
+    def settled_nothing(self) -> bool:
+        """Although payments were started."""
+        return bool(self.metrics.get("payments.attempted")) and not self.metrics.get("payments.settled")
+
+    def figure(self, metric: str) -> float | None:
+        """A metric, or any percentile of a duration. A counter that counted nothing is 0."""
+        if metric in self.metrics:
+            return self.metrics[metric]
+        return 0.0 if is_counter(metric) else percentile(self.histograms, metric)

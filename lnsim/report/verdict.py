@@ -8,15 +8,16 @@ from rich.table import Table
 from rich.text import Text
 
 from lnsim.metrics.recorder import failures
-from lnsim.report.parts import COLUMNS, earnings, tally
+from lnsim.report.parts import COLUMNS
 from lnsim.report.parts import parts as by_name
 from lnsim.report.quantity import seconds, told
-from lnsim.report.result import Check, RunResult
+from lnsim.report.result import RUNNING_NODES, Check, RunResult
+from lnsim.report.summary import LATENCY_COLUMNS, facts, latencies
+from node.inputs.text import printable
 
 COMPARED = re.compile(r"[<>=]")  # an expectation, unlike an invariant, compares a figure
 GOOD, BAD, ODD, DIM = "green", "red", "yellow", "bright_black"
 MAX_REASONS = 5  # a verdict is one screen
-GENERATOR = "generator.machine_share.mean"
 
 
 def render(result: RunResult) -> RenderableType:
@@ -27,24 +28,27 @@ def render(result: RunResult) -> RenderableType:
     checks.add_column(overflow="fold")
     for check in result.expectations:
         checks.add_row(*_row(check))
-    for check in (each for each in result.invariants if not each.holds):
+    are_ours = result.mode != RUNNING_NODES  # whose balances are known
+    for check in (each for each in result.invariants if not (each.holds and are_ours)):
         checks.add_row(*_row(check))
     if checks.row_count:
         parts.append(checks)
-    parts += [_invariants(result.invariants)] if result.invariants else []
+    parts += [_invariants(result.invariants)] if result.invariants and are_ours else []
     parts += [Text(f"! {complaint}", BAD) for complaint in result.complaints]
     parts += [Text(f"! {warning}", ODD) for warning in result.warnings]
-    parts += [Text(f"   {counts}", DIM)] if (counts := tally(result)) else []
-    parts += [Text(f"   {earned}", DIM)] if (earned := earnings(result.metrics)) else []
-    parts += _parts(result)
+    parts += _facts(result)
+    parts += _table(("latency", *LATENCY_COLUMNS), latencies(result))
+    parts += _table(("payments", "when", *COLUMNS), list(by_name(result)))
     parts += _failures(result)
-    parts += _generator(result)
-    parts += [Text(), Text.assemble(("reproduce  ", DIM), result.command), Text()]
-    return Padding(Group(*parts), (0, 2))
+    # Printed with crop=False, the command stays one line in any terminal, so that it can be copied.
+    command = Text.assemble(("  reproduce  ", DIM), result.command, no_wrap=True, overflow="ignore")
+    return Group(Padding(Group(*parts), (0, 2)), Text(), command, Text())
 
 
 def _headline(result: RunResult) -> Text:
     word, style = ("passed", GOOD) if result.holds else ("failed", BAD)
+    if result.holds and result.settled_nothing:
+        word, style = "passed, but no payment settled", ODD
     took = f"{result.mode}, seed {result.seed}, {seconds(result.duration_s)}"
     if result.mode == "world":
         took += f" in {seconds(result.wall_s)}"
@@ -73,28 +77,31 @@ def _invariants(checks: list[Check]) -> Text:
     )
 
 
-def _parts(result: RunResult) -> list[RenderableType]:
-    rows = list(by_name(result))
-    if not rows:
-        return []
-    table = Table("payments", "when", *COLUMNS, box=None, pad_edge=False, header_style=DIM)
+def _facts(result: RunResult) -> list[RenderableType]:
+    table = Table.grid(padding=(0, 2))
+    table.add_column(style=DIM, no_wrap=True)
+    table.add_column(overflow="fold")
+    for label, text in facts(result):
+        table.add_row(label, Text(text.replace(" started (", " started\n(")))
+    return [Text(), table] if table.row_count else []
+
+
+def _table(head: tuple[str, ...], rows: list[tuple[str, ...]]) -> list[RenderableType]:
+    table = Table(box=None, pad_edge=False, header_style=DIM, padding=(0, 0, 0, 2 if len(head) < 9 else 1))
+    table.add_column(head[0], overflow="fold")
+    for name in head[1:]:
+        table.add_column(name, justify="right", overflow="fold")
     for row in rows:
-        table.add_row(*row)
-    return [Text(), table]
+        table.add_row(*map(Text, row))
+    return [Text(), table] if rows else []
 
 
 def _failures(result: RunResult) -> list[RenderableType]:
     found = list(failures(result.metrics).items())
-    lines = [Text(f"{count:>6,.0f}  {reason}", DIM) for reason, count in found[:MAX_REASONS]]
+    lines = [Text(f"{count:>6,.0f}  {printable(reason)}") for reason, count in found[:MAX_REASONS]]
     if len(found) > MAX_REASONS:
         lines.append(Text(f"        and {len(found) - MAX_REASONS} more reasons: --report DIR", DIM))
     return [Text(), Text("failed payments by reason", DIM), *lines] if lines else []
-
-
-def _generator(result: RunResult) -> list[Text]:
-    """What the measuring itself took, wherever that is known."""
-    share = result.metrics.get(GENERATOR)
-    return [] if share is None else [Text(f"   the load generator took {share:.0%} of this machine", DIM)]
 
 
 def found(check: Check) -> str:

@@ -15,7 +15,7 @@ from lnsim.chain.model import DEPTH
 from lnsim.process.api_client import CallFailed, Node
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.foreign import for_leaf, leaves
-from lnsim.scenario.model import ONION, OURS, BetweenSpec, ChannelsSpec
+from lnsim.scenario.model import ONION, OURS, BetweenSpec, ChannelsSpec, Limits
 from lnsim.scenario.network import edges
 from lnsim.scenario.policies import End, ends
 from lnsim.scenario.stage import Group, Stage, chain_of, onion_of
@@ -160,6 +160,8 @@ class Builder:
         """Policies are set before it confirms, so that its first channel_update has them."""
         self._of_pair[pair := frozenset((tie.name, tie.other))] += 1
         number = self._of_pair[pair]
+        limits = spec.opener_limits if isinstance(spec, BetweenSpec) else Limits()
+        options = {} if limits == Limits() else {"options": msgspec.structs.asdict(limits)}
         made = await _again(
             tie,
             "open",
@@ -168,6 +170,7 @@ class Builder:
             push_msat=round(spec.capacity_sat * 1_000 * spec.balance),
             announce=spec.announce,
             channel_type=spec.type,
+            **options,
         )
         for node, peer in ((tie.name, tie.other), (tie.other, tie.name)):
             end = self.opened[node, made["channel_id"]] = self._ends[node, peer, number]

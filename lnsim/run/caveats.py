@@ -2,14 +2,15 @@
 
 from collections.abc import Iterator, Mapping
 
-from lnsim.metrics.recorder import Series
+from lnsim.metrics.recorder import Series, failures
 from lnsim.report.quantity import seconds
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import frontends
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.metrics import INTERRUPTED, UNEXPECTED_DROPS
 from lnsim.scenario.model import Scenario
-from lnsim.scenario.scopes import name_of
+from lnsim.scenario.scopes import ALL, name_of, scopes
+from node.inputs.text import printable
 
 MAX_P99_LAG_S = 0.1
 MAX_LAG_S = 1.0
@@ -35,7 +36,24 @@ def caveats(scenario: Scenario, metrics: Mapping[str, float], series: Mapping[st
     for workload in scenario.workloads:
         if isinstance(workload, wl.Script):
             yield from _interrupted(name_of(workload), metrics)
+    yield from _nothing_settled(scenario, metrics)
     yield from _spread(scenario, series)
+
+
+def _nothing_settled(scenario: Scenario, metrics: Mapping[str, float]) -> Iterator[str]:
+    """Of the run, or else of each workload and stage: the invariants hold just as well when nothing works."""
+    for scope in sorted(scopes(scenario), key=lambda each: each != ALL):
+        started = metrics.get(f"{scope}payments.attempted", 0)
+        if started and not metrics.get(f"{scope}payments.settled"):
+            reason = next(iter(failures(metrics)), "") if scope == ALL else ""
+            whose = f" of {scope.rstrip('.')}" if scope else ""
+            why = f"; most often: {printable(reason)}" if reason else ""
+            yield f"none of the {started:,.0f} payments{whose} settled{why}"
+            if scope == ALL:
+                return
+    pays = any(isinstance(each, wl.Payments) for each in scenario.workloads)
+    if pays and metrics.get("payments.offered") == 0:
+        yield "no payment was offered in the measured time; raise duration_s or the rate"
 
 
 def generator_lag(metrics: Mapping[str, float]) -> str:

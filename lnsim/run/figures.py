@@ -24,6 +24,7 @@ PLOTTED = {
     "failed": ("failed",),
 }
 SAMPLE_S = 1.0
+WHOLE_S = 0.99 * SAMPLE_S
 MAX_HISTORY = 600  # samples: more than a terminal has columns
 PAGE = 10_000  # the most that the API returns at once
 
@@ -45,27 +46,51 @@ class Rates:
 
     async def run(self) -> None:
         """Until cancelled. It asks no node, so a node that stalls leaves no gap."""
-        while True:
-            await asyncio.sleep(SAMPLE_S)
+        try:
+            while True:
+                await asyncio.sleep(SAMPLE_S)
+                self.sample()
+        except asyncio.CancelledError:
+            self.finish()
+            raise
+
+    def finish(self) -> None:
+        """The last second. If the run ended within it, it is plotted but leaves the gauges alone."""
+        if self._clock.now_s() - self._last_s >= WHOLE_S:
             self.sample()
+            return
+        totals, at_s = self._totals(), self._last_s + SAMPLE_S
+        if totals == self._last:
+            return
+        points = {f"{name}_per_s": (total - self._last[name]) / SAMPLE_S for name, total in totals.items()}
+        for name, value in (points | self._gauges()).items():
+            self._recorder.plot(f"payments.{name}", value, at_s)
+
+    def _totals(self) -> dict[str, float]:
+        count = self._recorder.counter
+        return {
+            name: sum(count(f"{scope}payments.{part}") for scope in (ALL, WARMUP) for part in parts)
+            for name, parts in PLOTTED.items()
+        }
+
+    def _gauges(self) -> dict[str, float]:
+        found: dict[str, float] = {"in_flight": self.in_flight}
+        if self._latencies.count:
+            found |= {"p50_s": self._latencies.percentile(0.5), "p99_s": self._latencies.percentile(0.99)}
+        return found
 
     def sample(self) -> None:
         recorder, now_s = self._recorder, self._clock.now_s()
-        for name, parts in PLOTTED.items():
-            total = sum(
-                recorder.counter(f"{scope}payments.{part}") for scope in (ALL, WARMUP) for part in parts
-            )
+        for name, total in self._totals().items():
             per_s = (total - self._last[name]) / (now_s - self._last_s)
             recorder.sample(f"payments.{name}_per_s", per_s)
             if name == "settled":
                 self.settled_per_s.append(per_s)
             self._last[name] = total
         self._last_s = now_s
-        recorder.sample("payments.in_flight", self.in_flight)
-        if self._latencies.count:
-            recorder.sample("payments.p50_s", self._latencies.percentile(0.5))
-            recorder.sample("payments.p99_s", self._latencies.percentile(0.99))
-            self._latencies = Histogram()
+        for name, value in self._gauges().items():
+            recorder.sample(f"payments.{name}", value)
+        self._latencies = Histogram()
 
 
 def summarize(recorder: Recorder, scopes: Mapping[str, Window], lasted: Window) -> None:

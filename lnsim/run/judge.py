@@ -8,7 +8,7 @@ from lnsim.metrics.recorder import Recorder, Window
 from lnsim.report.result import Check
 from lnsim.run.figures import pending, summarize
 from lnsim.scenario.expectation import AT_LEAST, AT_MOST, Expectation, parse
-from lnsim.scenario.metrics import UNEXPECTED_DROPS, grows, shrinks, trials
+from lnsim.scenario.metrics import UNEXPECTED_DROPS, grows, is_counter, shrinks, trials
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.scopes import ALL, scopes
 
@@ -110,7 +110,10 @@ class Judge:
 def _figure(recorder: Recorder, metric: str) -> float | None:
     """None without samples: that none of no payments failed proves nothing."""
     counters = trials(metric)
-    return None if counters and not any(map(recorder.counter, counters)) else recorder.figure(metric)
+    if counters and not any(map(recorder.counter, counters)):
+        return None
+    value = recorder.figure(metric)
+    return 0.0 if value is None and is_counter(metric) else value
 
 
 def _is_beyond(wanted: Expectation, value: float | None) -> bool:

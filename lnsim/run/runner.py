@@ -12,6 +12,7 @@ from msgspec import Struct
 from lnsim.peers.gauges import limit
 from lnsim.process.api_client import CallFailed, Node
 from lnsim.process.process import ProcessFailed
+from lnsim.report.live import LiveMetrics, Watched
 from lnsim.report.result import Check, RunResult
 from lnsim.run.builder import Builder, Say
 from lnsim.run.caveats import caveats
@@ -45,6 +46,7 @@ from lnsim.run.workloads.withdrawals import Withdrawing
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import TAKEOVERS
+from lnsim.scenario.metrics import uncounted
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.network import edges
 from lnsim.scenario.policies import End
@@ -68,6 +70,7 @@ class Origin(Struct, frozen=True):
     command: str
     started: str
     payment_log: PaymentLog | None = None
+    live: LiveMetrics | None = None
 
 
 class Run:
@@ -85,8 +88,11 @@ class Run:
         self._checks: list[Check] = []
         self._warnings: list[str] = []
         self._clock = clock
+        self._sampled_s = 0.0
         self._lasted_s = stage.scenario.duration_s
         self.judge = Judge(stage.scenario, stage.recorder)
+        if origin.live is not None:
+            origin.live.watch(Watched(stage.scenario, origin.mode, stage.seed, stage.recorder))
 
     @property
     def now_s(self) -> float:
@@ -261,9 +267,13 @@ class Run:
                 self.stage.host.load_wallet()  # the books read it, whether or not the hub has needed it since
             if context.ledger.forced:
                 await self._bury(context)
-            return await context.background.drain(DRAIN_TIMEOUT_S)
+            given_up = await context.background.drain(DRAIN_TIMEOUT_S)
+            if timeline is None and self._clock.now_s() - self._sampled_s >= SAMPLE_S / 2:
+                await self._sample_once()  # the last second
         except ExceptionGroup as failures:
             raise _first(failures) from failures
+        else:
+            return given_up
         finally:
             context.background.abandon()  # drained already, unless the run ends early
             for task in beside:
@@ -305,12 +315,18 @@ class Run:
     async def _sample(self) -> None:
         while True:
             await asyncio.sleep(SAMPLE_S)
-            await self.stage.sample()
+            if self._clock.now_s() - self._sampled_s >= SAMPLE_S / 2:
+                await self._sample_once()
+
+    async def _sample_once(self) -> None:
+        self._sampled_s = self._clock.now_s()
+        await self.stage.sample()
 
     def _result(self, wall_s: float) -> RunResult:
         scenario, recorder = self.stage.scenario, self.stage.recorder
         expectations = self.judge.checks(self._lasted_s)
-        metrics = dict(sorted((recorder.metrics() | self.judge.asked()).items()))
+        measured = recorder.metrics()
+        metrics = dict(sorted((uncounted(measured) | measured | self.judge.asked()).items()))
         limited, series = limit(metrics), recorder.series()
         return RunResult(
             name=scenario.name,
@@ -331,7 +347,12 @@ class Run:
             expectations=expectations,
             invariants=self._checks,
             complaints=self._complaints,
-            warnings=[*self._warnings, *([limited] if limited else []), *caveats(scenario, metrics, series)],
+            warnings=[
+                *self._warnings,
+                *([limited] if limited else []),
+                *caveats(scenario, metrics, series),
+                *self.stage.warnings,
+            ],
         )
 
 

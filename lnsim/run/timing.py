@@ -85,6 +85,17 @@ async def sloping(
             await clock.until(began_s)
 
 
+async def at_intervals(
+    clock: Clock, start_s: float, end_s: float, interval_s: float, jitter: float, draw: random.Random
+) -> AsyncIterator[float]:
+    """As `sloping`. The first arrival is at `start_s`, and each interval is off by up to the share `jitter`."""
+    intervals = 0.0
+    while (due_s := start_s + intervals * interval_s) < end_s:
+        await clock.until(due_s)
+        yield due_s
+        intervals += 1 + draw.uniform(-jitter, jitter)
+
+
 async def repeat(
     clock: Clock, start_s: float, every_s: float | None, end_s: float, act: Callable[[], Awaitable[None]]
 ) -> None:

@@ -28,14 +28,17 @@ from lnsim.scenario.model import (
     BetweenSpec,
     ChannelsSpec,
     Complaints,
+    Limits,
     PeersSpec,
     Scenario,
     Topology,
 )
 from lnsim.scenario.network import SHAPES, edges, mortals, pairs_of, wallet_kind, wallets
 from lnsim.scenario.policies import policy_complaints
+from lnsim.scenario.running import as_groups, running_complaints
 from lnsim.scenario.scopes import WARMUP, end_s, name_of
 from lnsim.scenario.script import load_script
+from lnsim.scenario.values import example
 from node.bitcoin.fees import opener_cost_sat
 from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY
 from node.channel.feerates import ANCHOR_FEERATE_PER_KW
@@ -51,8 +54,9 @@ MAX_WALLET_SAT = 2_000_000_000
 MAX_COMPLAINTS = 10  # of one file: what is mended may mend others
 MODES = ("cluster", "world")
 CHANNEL_TYPES = ("anchors", "static_remotekey")
-AMOUNTS = ("log", "uniform")
-ARRIVALS = ("poisson", "fixed")
+AMOUNTS = ("log", "uniform", "lognormal")
+ARRIVALS = ("poisson", "fixed", "interval")
+PAIRS = ("uniform", "capacity")
 CLOSERS = ("any", wl.HUB, "peer")
 STUCK_CLOSERS = ("deadline", wl.HUB, "peer", "race")
 DIRECTIONS = ("incoming", "outgoing")
@@ -73,7 +77,7 @@ OURS_OF_TOR = frozenset(
 
 def check(scenario: Scenario) -> None:
     """Raises Refused with the path of what does not fit: the first thing of the topology, else one of each line."""
-    for path, complaint in _topology(scenario):
+    for path, complaint in running_complaints(scenario) if scenario.topology.nodes else _topology(scenario):
         raise Refused(f"{path}: {complaint}")
     if lines := [f"{path}: {complaint}" for path, complaint in _lines(scenario)]:
         raise Refused("\n".join(lines[:MAX_COMPLAINTS]))
@@ -81,11 +85,12 @@ def check(scenario: Scenario) -> None:
 
 def _lines(scenario: Scenario) -> Complaints:
     """What is wrong in a workload may have others of its fields look wrong, too: the first is told."""
+    grouped = as_groups(scenario)
     names = {WARMUP.rstrip(".")} if scenario.warmup_s else set[str]()
     if scenario.warmup_s >= scenario.duration_s:
         yield "warmup_s", f"{scenario.warmup_s:g} s leaves nothing to measure; use less than duration_s"
     for number, workload in enumerate(scenario.workloads):
-        for field, complaint in islice(chain(_workload(workload, scenario), _names(workload, names)), 1):
+        for field, complaint in islice(chain(_workload(workload, grouped), _names(workload, names)), 1):
             yield f"workloads[{number}].{field}", complaint
     for number, line in enumerate(scenario.expect):
         if complaint := _expectation(line, scenario):
@@ -245,6 +250,8 @@ def _between(spec: BetweenSpec, scenario: Scenario) -> Complaints:
         return
     if spec.type not in CHANNEL_TYPES:
         yield "type", f"one of {', '.join(CHANNEL_TYPES)}"
+    if spec.opener_limits != Limits():
+        yield from _ours("opener_limits", spec.of, scenario)
     pairs = list(islice(pairs_of(spec, scenario.topology), MAX_BETWEEN + 1))
     if not pairs or any(opener == acceptor for opener, acceptor in pairs):
         yield "of", f"two groups or more for layers, else two nodes; each group once, for {spec.shape}"
@@ -261,7 +268,8 @@ def _settings(
         msgspec.convert(settings, kind)
     except msgspec.ValidationError as error:
         message, where = located(error, path)
-        yield where, message
+        valid = example(settings, kind, where.removeprefix(path).split(".")[1:], where)
+        yield where, f"{message}; write for example {valid}" if valid and where != path else message
 
 
 def located(error: msgspec.ValidationError, within: str = "") -> tuple[str, str]:
@@ -526,6 +534,7 @@ def _payments(workload: wl.Payments, scenario: Scenario) -> Complaints:
         )
     if workload.amounts not in AMOUNTS:
         yield "amounts", f"one of {', '.join(AMOUNTS)}"
+    yield from _distributions(workload)
     if workload.keysend + workload.multipart > 1:
         yield "multipart", "keysend and multipart together are at most 1: MPP payments need invoices"
     if workload.offers:
@@ -538,6 +547,18 @@ def _payments(workload: wl.Payments, scenario: Scenario) -> Complaints:
         spec = scenario.topology.peers.get(name)
         if spec is not None and spec.channels is not None and spec.channels.each < 2:
             yield "multipart", f"payers with two channels or more; topology.peers.{name}.channels.each is 1"
+
+
+def _distributions(workload: wl.Payments) -> Complaints:
+    yield from _one_of("pairs", workload.pairs, PAIRS)
+    if workload.arrivals == "interval" and (workload.stages or workload.ramp_s):
+        yield "arrivals", "interval is for one constant rate; use fixed with stages or ramp_s"
+    if workload.jitter and workload.arrivals != "interval":
+        yield "jitter", "needs arrivals: interval"
+    if workload.amounts == "lognormal" and workload.pairs != "capacity":
+        yield "amounts", "lognormal takes its spread from the nodes' capacities; add pairs: capacity"
+    if workload.amounts == "lognormal" and len(set(workload.amount_msat)) > 1:
+        yield "amount_msat", "lognormal takes one amount, its mean, such as 3800 sat"
 
 
 def _offers(workload: wl.Payments, scenario: Scenario) -> Complaints:

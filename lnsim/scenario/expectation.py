@@ -6,7 +6,9 @@ import re
 from msgspec import Struct
 
 from lnsim.metrics.recorder import Window
+from lnsim.scenario.values import per_second, seconds_of
 from node.errors import Refused
+from node.inputs.amounts import parse_msat
 
 COMPARISONS = {
     ">=": operator.ge,
@@ -17,13 +19,24 @@ COMPARISONS = {
     "<": operator.lt,
 }
 AT_MOST, AT_LEAST = ("<", "<="), (">", ">=")
-NUMBER = r"-?[0-9][0-9_]*(?:\.[0-9]+)?"
-UNITS = {"%": 0.01, "ms": 0.001, "s": 1.0, "": 1.0}  # in shares and seconds
+NUMBER = re.compile(r"-?[0-9][0-9_]*(?:\.[0-9]+)?")
+GROUPED = re.compile(r"[1-9][0-9]{0,2}(?:,[0-9]{3})+")
+SCALED = re.compile(rf"({NUMBER.pattern}) ?(%|MB|GB)")
+AMOUNT = re.compile(r"[0-9.][0-9.,_' ]*(?:[kKM] ?)?(?i:m?sats?|btc)?")
+SCALES = {"%": ("%", 0.01), "MB": ("MB", 1.0), "GB": ("MB", 1_000.0)}
+# What a bound measures, by the unit that ends a metric's name, and how to write it.
+UNITS = {
+    "ratio": "%", "share": "%", "per_s": "/s", "_ms": "s", "_s": "s", "_msat": "sat", "_sat": "sat", "_mb": "MB",
+}  # fmt: skip
+REMEDIES = {
+    "%": "use %",
+    "s": "use s or ms",
+    "/s": "use /s or /min",
+    "sat": "use sat or msat",
+    "MB": "use MB",
+}
 OF_A_GAUGE = re.compile(r"\.(last|max|mean|min)$")
-SECONDS = r"([0-9]+(?:\.[0-9]+)?)\s*s?"
-LINE = re.compile(
-    rf"\s*([A-Za-z_][\w.]*)\s*(>=|<=|==|!=|>|<)\s*({NUMBER})\s*(%|ms|s)?(?:\s+between\s+{SECONDS}\s+and\s+{SECONDS})?\s*"
-)
+LINE = re.compile(r"([A-Za-z_][\w.]*) ?(>=|<=|==|!=|>|<) ?(.+?)(?: between (.+?) and (.+))?")
 
 
 class Expectation(Struct, frozen=True):
@@ -32,14 +45,15 @@ class Expectation(Struct, frozen=True):
     bound: float
     window: Window | None = None  # None: the whole run
     unit: str = ""  # as written; `bound` is in the metric's own unit
+    measures: str = ""  # of a written unit: a value of UNITS
 
     def misfit(self) -> str:
         """Why the number can't be compared with this metric; empty where it can."""
-        own = _unit_of(self.metric)
-        fitting = {"%": ("%",), "s": ("s", "ms"), "ms": ("s", "ms"), "": ()}[own]
-        if self.unit and self.unit not in fitting:
-            remedy = f"use {' or '.join(fitting)}" if fitting else "write the number alone"
-            return f"{self.metric} is not measured in {self.unit}; {remedy}"
+        own = UNITS.get(_suffix(self.metric), "")
+        if self.measures and self.measures != own:
+            return (
+                f"{self.metric} is not measured in {self.unit}; {REMEDIES.get(own, 'write the number alone')}"
+            )
         if self.metric.endswith("_ratio") and not 0 <= self.bound <= 1:
             return f"{self.metric} is between 0 and 1, and never {self.bound:g}; write a percentage as 95%"
         return ""
@@ -51,24 +65,42 @@ class Expectation(Struct, frozen=True):
 
 def parse(text: str) -> Expectation:
     """Raises Refused for what is no such line."""
-    found = LINE.fullmatch(text)
-    if found is None:
-        raise Refused(
-            f"{text!r} is not an expectation; write METRIC, one of {' '.join(COMPARISONS)}, and a number, as in "
-            '"payments.p95_s < 300ms"; "between 10s and 20s" after it for a part of the run'
-        )
-    metric, comparison, bound, unit, from_s, until_s = found.groups()
-    window = None if from_s is None else Window(float(from_s), float(until_s))
-    unit = unit or ""
-    scale = UNITS[unit] / UNITS["ms"] if unit in ("s", "ms") and _unit_of(metric) == "ms" else UNITS[unit]
-    return Expectation(metric, comparison, float(bound) * scale, window, unit)
+    if found := LINE.fullmatch(" ".join(text.split())):
+        metric, comparison, written, *moments = found.groups()
+        bound = _bound(written, metric)
+        times = [float(each) if NUMBER.fullmatch(each) else seconds_of(each) for each in moments if each]
+        if bound is not None and None not in times:
+            window = Window(*(each or 0.0 for each in times)) if times else None
+            unit = written.lstrip("-0123456789_., ")
+            return Expectation(metric, comparison, bound[0], window, unit, bound[1])
+    raise Refused(
+        f"{text!r} is not an expectation; write METRIC, one of {' '.join(COMPARISONS)}, and a number, as in "
+        '"payments.p95_s < 300ms"; "between 10s and 20s" after it for a part of the run'
+    )
 
 
-def _unit_of(metric: str) -> str:
-    """One of UNITS, by the end of its name."""
+def _bound(written: str, metric: str) -> tuple[float, str] | None:
+    """In the metric's own unit, and what it measures. Raises Refused for an amount with two readings."""
+    suffix = _suffix(metric)
+    if NUMBER.fullmatch(written) or (GROUPED.fullmatch(written) and UNITS.get(suffix) in (None, "sat")):
+        return float(re.sub("[,_]", "", written)), ""
+    if scaled := SCALED.fullmatch(written):
+        measures, scale = SCALES[scaled[2]]
+        return float(scaled[1].replace("_", "")) * scale, measures
+    if (seconds := seconds_of(written)) is not None:
+        return seconds * (1_000 if suffix == "_ms" else 1), "s"
+    if (rate := per_second(written)) is not None:
+        return rate, "/s"
+    if not AMOUNT.fullmatch(written):
+        return None
+    if written[-1] in "kKM" and UNITS.get(suffix) != "sat":
+        return parse_msat(written, metric, "msat"), ""  # a count, such as 10k
+    if suffix == "_msat":
+        return parse_msat(written, metric, "msat"), "sat"
+    return (parse_msat(written, metric) / 1_000, "sat") if suffix == "_sat" or written[-1].isalpha() else None
+
+
+def _suffix(metric: str) -> str:
+    """A key of UNITS, or nothing."""
     name = OF_A_GAUGE.sub("", metric)
-    if name.endswith(("ratio", "share")):
-        return "%"
-    if name.endswith("_ms"):
-        return "ms"
-    return "s" if name.endswith("_s") and not name.endswith("per_s") else ""
+    return next((suffix for suffix in UNITS if name.endswith(suffix)), "")

@@ -13,6 +13,7 @@ from rich.text import Text
 
 from lnsim.scenario.load import claim_of
 from lnsim.scenario.model import Scenario
+from lnsim.scenario.values import allow_in_schema
 from node.errors import Refused
 from node.inputs.files import read_text
 
@@ -23,20 +24,22 @@ STARTER = f"""\
 # Four shops pay each other through the node, and nearly all payments succeed within two seconds.
 
 # yaml-language-server: $schema={SCHEMA}
-duration_s: 10
+duration_s: 10s
 topology:
   cluster: {{frontends: 2}}  # the node under test, called hub
   peers:
-    shops: {{count: 4, channels: {{capacity_sat: 2000000}}}}
+    shops: {{count: 4, channels: {{capacity_sat: 2M sat}}}}
 workloads:
-  - {{run: payments, payers: [shops], payees: [shops], rate_per_s: 5}}
-  # - {{run: kill, what: frontend, start_s: 4}}
+  - {{run: payments, payers: [shops], payees: [shops], rate_per_s: 5, amount_msat: [1 sat, 1k sat]}}
+  # - {{run: kill, what: frontend, start_s: 4s}}
 expect:
   - payments.success_ratio >= 95%
   - payments.p99_s < 2s
 """
 
-ScenarioFile = Annotated[Path, typer.Argument(help="A YAML file, or a name from `lnsim scenarios`.")]
+ScenarioFile = Annotated[
+    Path, typer.Argument(help="A YAML file, a name from `lnsim scenarios`, a sim-ln file or a Polar network.")
+]
 
 
 def find(file: Path) -> Path:
@@ -53,6 +56,8 @@ def find(file: Path) -> Path:
 def json_schema() -> dict[str, Any]:
     """Types and ranges of a scenario file. What depends on several fields is checked only by `load`."""
     found = msgspec.json.schema(Scenario)
+    for each in found["$defs"].values():
+        allow_in_schema(each.get("properties", {}))
     top = found["$defs"].pop("Scenario")
     del top["properties"]["name"], top["properties"]["claim"]  # they come from the file's name and comment
     top["description"] = "An lnsim scenario: a network, its workloads, and what must be true of the run."

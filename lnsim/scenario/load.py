@@ -3,6 +3,7 @@
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from difflib import get_close_matches
 from pathlib import Path
 from types import UnionType
 from typing import Any, cast, get_args, get_origin, get_type_hints
@@ -12,8 +13,10 @@ import yaml
 
 from lnsim.scenario.check import check, located
 from lnsim.scenario.foreign import check_leaves
-from lnsim.scenario.model import PeersSpec, Scenario
+from lnsim.scenario.model import NodeSpec, PeersSpec, Scenario
 from lnsim.scenario.network import whole
+from lnsim.scenario.running import beside
+from lnsim.scenario.values import example, expand
 from lnsim.scenario.workloads import Script, Workload
 from node.errors import Invalid, Refused
 from node.inputs.files import MAX_TEXT_BYTES, read_text
@@ -25,6 +28,7 @@ from tor.config import Check, Service
 MAX_FILE_BYTES = MAX_TEXT_BYTES
 FROM_THE_FILE = ("name", "claim")  # its name and its first comment
 WORKLOADS = {kind.__struct_config__.tag: kind for kind in get_args(Workload)}
+NAMED_FIELD = re.compile(r"(unknown|required) field `(.*)`")
 PATH = re.compile(r"([A-Za-z_]\w*)|\[(\d+)\]|\.")
 NUMBERED = re.compile(r"\.(\d+)(?=[.\[]|$)")  # workloads.0.rate_per_s is understood too
 
@@ -43,6 +47,7 @@ def load(path: Path, overrides: Sequence[str] = (), varied: str = "", *, text: s
     try:
         raw = _resolved(raw)
         scenario = msgspec.convert(raw, Scenario)
+        topology = beside(path.resolve().parent, whole(scenario.topology))
     except Invalid as error:
         raise Refused(f"{path}: {error}") from error
     except msgspec.ValidationError as error:
@@ -51,7 +56,7 @@ def load(path: Path, overrides: Sequence[str] = (), varied: str = "", *, text: s
         scenario,
         name=path.stem,
         claim=claim_of(text),
-        topology=whole(scenario.topology),
+        topology=topology,
         workloads=tuple(_beside(path, workload) for workload in scenario.workloads),
     )
     try:
@@ -88,8 +93,9 @@ def _resolved(raw: Any) -> Any:
         for key in keys[:-1]:
             place = place.get(key) if isinstance(place, dict) else None
         if isinstance(place, dict) and keys[-1] in place:
-            place[keys[-1]] = resolve(place[keys[-1]], kind, ".".join(keys))
-    return resolve(raw, Scenario)
+            path = ".".join(keys)
+            place[keys[-1]] = resolve(expand(place[keys[-1]], kind, path), kind, path)
+    return resolve(expand(raw, Scenario), Scenario)
 
 
 def _beside(path: Path, workload: Workload) -> Workload:
@@ -148,15 +154,25 @@ def claim_of(text: str) -> str:
 def _explain(error: msgspec.ValidationError, raw: Any) -> str:
     """The field's path, what is wrong there, and where it helps what would be right."""
     message, path = located(error)
-    if path.startswith(".topology.peers[...]"):  # msgspec does not say which group
-        for name, spec in raw["topology"]["peers"].items():
+    for section, kind in (("peers", PeersSpec), ("nodes", NodeSpec)):
+        if not path.startswith(f".topology.{section}[...]"):  # msgspec does not say which one
+            continue
+        for name, spec in raw["topology"][section].items():
             try:
-                msgspec.convert(spec, PeersSpec)
+                msgspec.convert(spec, kind)
             except msgspec.ValidationError as found:
-                message, path = located(found, f".topology.peers.{name}")
+                message, path = located(found, f".topology.{section}.{name}")
                 break
-    if "unknown field" in message and (known := _fields(raw, _keys(path))):
-        message += f"; known here: {', '.join(known)}"
+    keys, named = _keys(path), NAMED_FIELD.search(message)
+    if named and named[1] == "unknown":
+        if known := _fields(raw, keys):
+            meant = [name for name in known if name.startswith(f"{named[2]}_")]
+            meant = meant or get_close_matches(named[2], known, 1, 0.8)
+            message += f"; known here: {', '.join(known)}" + (f"; is it {meant[0]}?" if meant else "")
+    elif named and (valid := example(raw, Scenario, [*keys, named[2]], named[2])):
+        message += f"; write for example {named[2]}: {valid}"
+    elif not named and keys and (valid := example(raw, Scenario, keys, path)):
+        message += f"; write for example {valid}"
     if "Invalid value" in message and path.endswith(".run"):
         message += f"; known workloads: {', '.join(sorted(WORKLOADS))}"
     return f"{path.removeprefix('.') or 'top level'}: {message}"

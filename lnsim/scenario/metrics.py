@@ -1,6 +1,7 @@
 """The names of all that a run may measure, so that a mistyped one is told before the run and not after it."""
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator, Mapping
 from difflib import get_close_matches
 
 from lnsim.metrics.recorder import FAILURES, PERCENTILE
@@ -11,6 +12,7 @@ from lnsim.scenario.network import node_names
 from lnsim.scenario.policies import forwarders
 from lnsim.scenario.scopes import name_of, scopes
 
+ANY_PERCENTILE = re.compile(r"(?P<name>.+)[._]p(?P<percent>\d{1,5}(?:[._]\d+)?)(?:_?m?s)?(?:\.[a-z]+)?")
 OF_A_GAUGE = ("last", "max", "mean", "min")
 OF_TIMES = ("count", "max_s", "mean_s", "p50_s", "p90_s", "p99_s")
 OF_A_PROCESS = ("cpu_share", "rss_mb", "log_kb_per_s")
@@ -84,7 +86,45 @@ def is_metric(name: str, scenario: Scenario) -> bool:
 
 def closest(name: str, scenario: Scenario) -> str:
     """What was probably meant, or nothing."""
-    return next(iter(get_close_matches(name, sorted(set(_names(scenario))), n=1)), "")
+    return nearest(name, _names(scenario))
+
+
+def nearest(name: str, known: Iterable[str]) -> str:
+    names = sorted(set(known))
+    if asked := ANY_PERCENTILE.fullmatch(name):  # it keeps its percentile, whatever else is corrected
+        percent = asked["percent"].replace("_", ".")
+        percent = f"{percent[:2]}.{percent[2:]}" if percent.isdigit() and int(percent) > 100 else percent
+        times = [each.removesuffix(".p50_s") for each in names if each.endswith(".p50_s")]
+        base = re.sub(r"\.(latency|duration)$", "", asked["name"])
+        return next((f"{each}.p{percent}_s" for each in get_close_matches(base, times, n=1)), "")
+    return next(iter(get_close_matches(name, names, n=1)), "")
+
+
+def is_counter(name: str) -> bool:
+    """Whether it is 0 in a run that did not count it."""
+    prefix, _, last = name.rpartition(".")
+    if name.startswith(FORWARDS):  # missing where a history was lost
+        return False
+    if name.startswith(FAILURES):
+        return True
+    if last == "count":
+        return prefix in TIMES or prefix.partition(".")[2] in PAYMENT_TIMES
+    kind = "payments" if prefix.endswith(".payments") else prefix
+    return last in COUNTS.get(kind, ()) and not last.endswith(("_ratio", "_per_s"))
+
+
+def uncounted(metrics: Mapping[str, float]) -> dict[str, float]:
+    """The counters that stayed at 0, of each kind of which the run counted anything."""
+    prefixes = {
+        name.rpartition(".")[0] for name in metrics if is_counter(name) and not name.endswith(".count")
+    }
+    names = (
+        f"{prefix}.{last}"
+        for prefix in prefixes
+        if not f"{prefix}.".startswith(FAILURES)
+        for last in COUNTS[prefix.rpartition(".")[2]]
+    )
+    return {name: 0.0 for name in names if is_counter(name) and name not in metrics}
 
 
 def grows(name: str) -> bool:
@@ -134,7 +174,7 @@ def _gauges(scenario: Scenario) -> Iterator[str]:
         if spec.implementation != OURS
         for name in node_names(group, spec)
     )
-    processes = (*PROCESSES, *neighbours, *other_processes(scenario.topology))
+    processes = (*PROCESSES, *neighbours, *other_processes(scenario.topology), *scenario.topology.nodes)
     yield from (f"{name}.{what}" for name in processes for what in OF_A_PROCESS)
     yield from (
         f"swarm.{group}.{what}"

@@ -121,6 +121,13 @@ class FeeRule(Policy, frozen=True, kw_only=True):
     channel: str = ""  # its name in metrics
 
 
+class Limits(Section, frozen=True, kw_only=True):
+    """What the opener of a channel lets its peer have in flight. What is left out is as the opener is configured."""
+
+    max_accepted_htlcs: Annotated[int, Meta(ge=1, le=483)] | None = None
+    max_htlc_value_in_flight_msat: Positive | None = None
+
+
 class BetweenSpec(Section, frozen=True, kw_only=True):
     """Channels beyond those that each peer has with the node under test: a shape over the nodes of some groups."""
 
@@ -135,6 +142,7 @@ class BetweenSpec(Section, frozen=True, kw_only=True):
     )
     opener_fees: Policy = Policy()
     acceptor_fees: Policy = Policy()
+    opener_limits: Limits = Limits()
 
 
 class GraphSpec(Section, frozen=True, kw_only=True):
@@ -155,6 +163,22 @@ class ChainSpec(Section, frozen=True, kw_only=True):
     claim_reorgs: Annotated[int, Meta(ge=0, le=20)] = 0
 
 
+class NodeSpec(Section, frozen=True, kw_only=True):
+    """A node that is already running. `lnsim.scenario.running` has the fields of each implementation."""
+
+    implementation: str = ""  # lnd, cln, eclair or lnsim; without one it can only be paid
+    id: str = ""  # its public key; of a node without an implementation also its alias
+    address: str = ""
+    cert: str = ""
+    macaroon: str = ""
+    ca_cert: str = ""
+    client_cert: str = ""
+    client_key: str = ""
+    username: str = ""
+    password: str = ""
+    password_file: str = ""
+
+
 class Topology(Section, frozen=True, kw_only=True):
     cluster: ClusterSpec = ClusterSpec()
     peers: dict[str, PeersSpec] = {}
@@ -162,6 +186,7 @@ class Topology(Section, frozen=True, kw_only=True):
     graph: GraphSpec | None = None
     chain: ChainSpec = ChainSpec()
     fees: tuple[FeeRule, ...] = ()  # later ones win
+    nodes: dict[str, NodeSpec] = {}  # in place of all the above
 
 
 class Scenario(Section, frozen=True, kw_only=True):

@@ -127,6 +127,7 @@ class Stage(ABC):
         self.versions: Mapping[str, str] = {}  # of nodes that are not ours, by group
         # what must not happen in any run: a failed task, a process that ended by itself
         self.complaints: list[str] = []
+        self.warnings: list[str] = []  # what to know before the figures are believed
 
     @abstractmethod
     async def start(self) -> None:

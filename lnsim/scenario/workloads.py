@@ -50,7 +50,7 @@ class Payments(Lasting, frozen=True, kw_only=True, tag="payments"):
     stages: tuple[RateStage, ...] = ()  # from rate_per_s on, or from none
     ramp_s: Seconds = 0.0  # from nothing to the full rate, or the full number of users
     amount_msat: AmountRange = (1_000, 1_000_000)
-    amounts: str = "log"  # log or uniform, between the two
+    amounts: str = "log"  # log or uniform, between the two; or lognormal, with one amount as the mean
     keysend: Share = 0.5  # the others pay invoices
     multipart: Share = 0.0  # payments that are too large for any one channel of their payer
     prepared: bool = (
@@ -58,12 +58,14 @@ class Payments(Lasting, frozen=True, kw_only=True, tag="payments"):
     )
     max_in_flight: Positive = 200  # at a rate, a payment beyond these is dropped
     timeout_s: Annotated[float, Meta(gt=0)] = 60.0
-    arrivals: str = "poisson"  # or fixed: at even intervals
+    arrivals: str = "poisson"  # or fixed: at even intervals; or interval: the same, with the first at start_s
     count: Positive | None = None  # stop after offering so many
     offers: Share = 0.0  # payments of a BOLT 12 offer of the payee; with keysend and multipart at most 1
     blinded: Share = (
         0.5  # of those: the offer hides the node id, as it always does without announced channels
     )
+    jitter: Share = 0.0  # with `arrivals: interval`, each is longer or shorter by up to this share
+    pairs: str = "uniform"  # or capacity: payers and payees are weighted by their channels' capacity
 
 
 class Script(Lasting, frozen=True, kw_only=True, tag="python"):

@@ -73,8 +73,9 @@ def test_the_scenario_tutorial(tmp_path):
 
 def test_the_fee_tutorial(tmp_path):
     shutil.copy(ROOT / "docs" / "simulate" / "graph.json", tmp_path)
-    page = (ROOT / "docs" / "simulate" / "fees.md").read_text().replace("--repeat 3", "--repeat 1 --seed 1")
-    follow(page.replace("duration_s=60", "duration_s=20"), tmp_path)
+    page = (ROOT / "docs" / "simulate" / "fees.md").read_text().replace("--repeat 3", "--repeat 3 --seed 1")
+    printed = follow(page.replace("duration_s=60", "duration_s=10").replace("350,2000", "350"), tmp_path)
+    assert re.search(r"forwards.hub.fees_msat rose to 3\.\d+ times as much \(better\)", printed), printed
     today, higher = (
         json.loads((tmp_path / "mine-sweep" / fee / "1" / "result.json").read_text())["metrics"]
         for fee in ("null", "350")

@@ -1,7 +1,6 @@
 """`lnsim capacity FILE`: the highest payment rate at which a scenario holds, in words and as a page."""
 
 import math
-import shlex
 from html import escape
 from pathlib import Path
 from typing import Annotated
@@ -10,26 +9,26 @@ import msgspec
 import typer
 from msgspec.structs import replace
 
-from lnsim.commands.capacity.search import Capacity, Trial, rate_of, search
+from lnsim.commands.capacity.search import Capacity, Trial, rate_of, rate_settings, search
 from lnsim.commands.options import (
     FALLS_SHORT,
     ChainCookie,
     ChainUrl,
     Overrides,
+    Prometheus,
     Seed,
     TargetNode,
     chosen_seed,
     refusing,
 )
 from lnsim.commands.run.execute import Where, execute
+from lnsim.commands.run.invocation import Source, live_metrics, reproduce, shown
 from lnsim.commands.run.show import Quiet
 from lnsim.report import directory as reports
 from lnsim.report.html import cells, missing_plotly, note, page, table
 from lnsim.report.outputs import writable
 from lnsim.report.quantity import number, seconds
 from lnsim.report.result import RunResult
-from lnsim.scenario.library import find
-from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import Scenario
 
 ROW = "{:>9} {:>9} {:>9} {:>9}  {}"
@@ -70,39 +69,44 @@ def capacity(
     target: TargetNode = "",
     chain: ChainUrl = "",
     chain_cookie: ChainCookie = None,
+    prometheus: Prometheus = "",
 ) -> None:
     """Find the highest payment rate at which the expectations hold and nothing is dropped.
 
     Exits with 0 if it finds one, 1 if not, 2 if the file is invalid.
     """
-    file = find(file)
-    scenario = load(file, set_ or ())
+    scenario = Source.read(file, tell=True).load(set_ or ())
     rate_of(scenario)
-    where = Where.of(world, target, chain, chain_cookie)
     if report is not None:
         writable(report, "--report")
     chosen = chosen_seed(seed, scenario.seed)
-    subject = f"{scenario.name}, {where.mode} mode, seed {chosen}"
-    typer.echo(f"{subject}, {scenario.duration_s:g} s for each rate\n{ROW.format(*COLUMNS)}")
-    found = search(scenario, lambda each: _run(each, chosen, where, report), _tell, max_rate or math.inf)
+    options = {"world": world, "target": target, "chain": chain, "chain_cookie": chain_cookie}
+
+    def run(trial: Scenario) -> RunResult:
+        again = reproduce("run", file, **options, set=[*(set_ or ()), *rate_settings(trial)], seed=chosen)
+        return _run(trial, chosen, where, again, report)
+
+    with live_metrics(prometheus) as live:
+        where = Where.of(world, target, chain, chain_cookie, live=live)
+        subject = f"{scenario.name}, {where.mode_of(scenario)} mode, seed {chosen}"
+        typer.echo(f"{subject}, {scenario.duration_s:g} s for each rate\n{ROW.format(*COLUMNS)}")
+        found = search(scenario, run, _tell, max_rate or math.inf)
+    again = reproduce("capacity", file, **options, set=set_, max_rate=max_rate, seed=chosen)
     typer.echo("\n".join(["", *answer(found)]))
     if report is not None:
         reports.write_file(msgspec.json.encode(found), report / "capacity.json")
-        reports.write_file(_page(found, subject).encode(), report / reports.PAGE)
+        reports.write_file(_page(found, subject, again).encode(), report / reports.PAGE)
         typer.echo(f"report: {report / reports.PAGE}")
     if found.sustained is None or found.stopped:
         raise typer.Exit(FALLS_SHORT)
 
 
-def _run(scenario: Scenario, seed: int, where: Where, report: Path | None) -> RunResult:
-    result = execute(scenario, seed, where, "", Quiet())
+def _run(scenario: Scenario, seed: int, where: Where, command: str, report: Path | None) -> RunResult:
+    result = execute(scenario, seed, where, command, Quiet())
     if report is not None:
-        directory = report / f"{rate_of(scenario):g}"
-        file, text = directory / f"{scenario.name}.yaml", dump(scenario)
-        mode = {"world": ["--world"], "target": ["--target", "...", "--chain", "..."]}.get(where.mode, [])
-        command = shlex.join(["lnsim", "run", str(file), *mode, "--seed", str(seed)])
-        reports.write_file(text.encode(), file)
-        reports.write(replace(result, scenario=text, command=command), directory)
+        directory, text = report / f"{rate_of(scenario):g}", shown(scenario)
+        reports.write_file(text.encode(), directory / f"{scenario.name}.yaml")
+        reports.write(replace(result, scenario=text), directory)
     return result
 
 
@@ -140,7 +144,7 @@ def _row(trial: Trial) -> tuple[str, ...]:
     return (*rates, *latencies, trial.shortfall or "sustained")
 
 
-def _page(capacity: Capacity, subject: str) -> str:
+def _page(capacity: Capacity, subject: str, command: str) -> str:
     trials = sorted(capacity.trials, key=lambda each: each.rate_per_s)
     points = [(each.settled_per_s, each.p50_s, each.p99_s, not each.shortfall) for each in trials]
     headline, *notes = answer(capacity)
@@ -150,6 +154,7 @@ def _page(capacity: Capacity, subject: str) -> str:
         '<h2>Latency against throughput</h2><p class="note">A cross marks a rate that was not sustained.</p>',
         missing_plotly() or '<div id="curve" style="height: 380px"></div>',
         table("Runs", COLUMNS, [cells(_row(each)) for each in trials]),
+        f'<h2>Reproduce this search</h2><pre class="command">{escape(command)}</pre>',
         f"<script>const points = {msgspec.json.encode(points).decode()};{PLOT}</script>",
     ]
     return page(headline, body)

@@ -63,6 +63,14 @@ def at_rate(scenario: Scenario, rate_per_s: float) -> Scenario:
     return replace(scenario, workloads=tuple(workloads))
 
 
+def rate_settings(scenario: Scenario) -> list[str]:
+    """Its rates, as --set takes them."""
+    numbered = enumerate(scenario.workloads)
+    return [
+        f"workloads[{number}].rate_per_s={each.rate_per_s!r}" for number, each in numbered if _has_rate(each)
+    ]
+
+
 def search(
     scenario: Scenario,
     run: Callable[[Scenario], RunResult],
@@ -138,6 +146,9 @@ def bottleneck(scenario: Scenario, metrics: Mapping[str, float]) -> str:
 
 
 def _measured(scenario: Scenario, metrics: Mapping[str, float]) -> Iterator[str]:
+    for name in scenario.topology.nodes:
+        if (cores := metrics.get(f"{name}.cpu_share.mean", 0.0)) >= BUSY_SHARE:
+            yield f"probably the CPU of {name} ({cores:.2f} cores)"
     for name in (wl.BACKEND, *frontends(scenario)):
         if (cores := metrics.get(f"{name}.cpu_share.mean", 0.0)) >= BUSY_SHARE:
             yield f"{name if name == wl.BACKEND else f'frontend {name}'} CPU ({cores:.2f} cores)"
@@ -163,6 +174,8 @@ def _inferred(scenario: Scenario, metrics: Mapping[str, float]) -> str:
     if "backend.commits_per_s.mean" in metrics:
         commits_per_s = metrics["backend.commits_per_s.mean"]
         return f"probably the disk or the network: no CPU was busy, at {commits_per_s:,.0f} commits/s"
+    if scenario.topology.nodes:
+        return "the nodes; no CPU that could be measured was busy"
     return "the target, whose resources are not measured"
 
 
@@ -170,7 +183,7 @@ def _slots(scenario: Scenario) -> int:
     """How many payments the payers' channels with the hub can carry at once; 0 where that is not known."""
     topology = scenario.topology
     payers = {name for each in scenario.workloads if isinstance(each, wl.Payments) for name in each.payers}
-    if topology.channels or wl.HUB in payers:
+    if topology.channels or topology.nodes or wl.HUB in payers:
         return 0
     groups = (topology.peers[name] for name in payers)
     channels = sum(spec.count * spec.channels.each for spec in groups if spec.channels is not None)

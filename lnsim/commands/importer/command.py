@@ -1,17 +1,19 @@
 """`lnsim import GRAPH FILE --node NODE`."""
 
+import os
 import shlex
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import typer
-from msgspec.structs import replace
 
-from lnsim.commands.importer.convert import Imported, convert, find_node
+from lnsim.commands.importer.convert import convert, find_node
+from lnsim.commands.importer.direct import read_foreign, text_of
 from lnsim.commands.importer.formats import read
+from lnsim.commands.importer.running import Running, scenario_of
 from lnsim.commands.options import fail, refusing
 from lnsim.scenario.check import MAX_BETWEEN, check
-from lnsim.scenario.load import dump
 from lnsim.scenario.model import MAX_PEERS_WITH_CHANNELS
 
 
@@ -20,12 +22,14 @@ def import_network(
     graph: Annotated[
         Path,
         typer.Argument(
-            help="JSON from `lncli describegraph` or `lightning-cli listchannels`, or a sim-ln file."
+            help="JSON from `lncli describegraph` or `lightning-cli listchannels`, a sim-ln file or a Polar network."
         ),
     ],
     file: Annotated[Path, typer.Argument(help="The scenario file to create.")],
     *,
-    node: Annotated[str, typer.Option(help="The node that becomes the hub: its id or alias.")],
+    node: Annotated[
+        str, typer.Option(help="The node that becomes the hub: its id or alias. Not for running nodes.")
+    ] = "",
     max_nodes: Annotated[
         int, typer.Option(min=3, max=MAX_PEERS_WITH_CHANNELS, help="Keep at most this many nodes.")
     ] = 15,
@@ -33,21 +37,26 @@ def import_network(
         int, typer.Option(min=2, max=MAX_BETWEEN, help="Keep at most this many channels.")
     ] = 80,
 ) -> None:
-    """Turn one node's neighbourhood into a scenario, with each channel's capacity and fees."""
-    network = read(graph)
-    imported = convert(network, find_node(network, node), max_nodes, max_channels)
-    check(imported.scenario)
+    """Turn one node's neighbourhood, a sim-ln file or a Polar network into a scenario."""
+    found = read_foreign(graph) or read(graph)
+    if isinstance(found, Running):
+        if node:
+            fail(f"--node: {graph} names running nodes, of which none becomes the hub; leave it out")
+        scenario, notes = scenario_of(found)
+        text, mode = text_of(scenario, notes), ""
+    else:
+        if not node:
+            fail("--node: is missing; name the node that becomes the hub, by its id or alias")
+        imported = convert(found, find_node(found, node), max_nodes, max_channels)
+        scenario, notes = imported.scenario, imported.notes
+        text, mode = text_of(scenario, notes, imported.node_ids), " --world"
+    check(scenario)
+    has_password = any(spec.password for spec in scenario.topology.nodes.values())
+    opener = partial(os.open, mode=0o600 if has_password else 0o666)
     try:
-        with file.open("x", encoding="utf-8") as created:
-            created.write(_text(imported))
+        with open(file, "x", encoding="utf-8", opener=opener) as created:
+            created.write(text)
     except OSError as error:
         fail(f"{file}: {error.strerror}; name a new file in a writable directory")
-    typer.echo("\n".join(imported.notes))
-    typer.echo(f"\nwrote {file}; try: lnsim run {shlex.quote(str(file))} --world")
-
-
-def _text(imported: Imported) -> str:
-    """The claim is the first comment, and the notes are a second one."""
-    nodes = (f"{group}: {node_id!a:.70}" for group, node_id in imported.node_ids.items())
-    comment = "".join(f"# {line}".rstrip() + "\n" for line in (*imported.notes, "", *nodes))
-    return f"# {imported.scenario.claim}\n\n{comment}\n{dump(replace(imported.scenario, claim=''))}"
+    typer.echo("\n".join(notes))
+    typer.echo(f"\nwrote {file}; try: lnsim run {shlex.quote(str(file))}{mode}")

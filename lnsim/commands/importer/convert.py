@@ -1,26 +1,37 @@
 """From a network to the scenario of one node's neighbourhood, with a note for all that was assumed, changed or left out."""
 
-import re
-import unicodedata
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, count
-from statistics import fmean, median
+from itertools import chain
+from statistics import median
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from lnsim.commands.importer.formats import Activity, Channel, Network, Range
+from lnsim.commands.importer import sim_ln
+from lnsim.commands.importer.formats import Channel, Network
+from lnsim.commands.importer.limits import orient
+from lnsim.commands.importer.names import unused
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import supply_complaints
-from lnsim.scenario.model import MAX_CAPACITY_SAT, BetweenSpec, FeeRule, PeersSpec, Policy, Scenario, Topology
+from lnsim.scenario.model import (
+    MAX_CAPACITY_SAT,
+    BetweenSpec,
+    ClusterSpec,
+    FeeRule,
+    Limits,
+    PeersSpec,
+    Policy,
+    Scenario,
+    Topology,
+)
 from lnsim.scenario.network import whole
 from node.channel.deadlines import MAX_EXPIRY_BLOCKS, MIN_DELTA_BLOCKS
 from node.errors import Refused
 from node.payment.terms import MAX_FEE
 
 MIN_CAPACITY_SAT = 20_000
-MAX_NAME = 16  # characters: a node's name is in the paths of its sockets
+FEE_LIMIT = "a fee of at most 1% or 10 sat"
 RESERVED = frozenset({wl.HUB, wl.BACKEND, wl.STANDBY, wl.ANY_FRONTEND, "f", "rude", "worker"})
 DURATION_S = 300.0
 RATE_PER_S = 1.0
@@ -36,36 +47,41 @@ class Imported(Struct, frozen=True):
     node_ids: dict[str, str]  # by group
 
 
-def convert(network: Network, hub: str, max_nodes: int, max_channels: int) -> Imported:
+def convert(
+    network: Network, hub: str, max_nodes: int, max_channels: int, duration_s: float = DURATION_S
+) -> Imported:
     """Raises Refused where the hub has no channel that can be simulated."""
-    usable = {each.name: each for each in network.channels if _is_usable(each)}.values()
+    usable = list({each.name: each for each in network.channels if _is_usable(each)}.values())
 
     def fits(channels: list[Channel]) -> bool:
         topology = _topology(channels, _groups(channels, hub, {}))
         return len(channels) <= max_channels and not any(supply_complaints(topology))
 
-    kept = cut(list(usable), hub, max_nodes, fits)
+    is_sim_ln = network.excluded is not None
+    nodes = {node for each in usable for node in each.nodes}
+    is_whole = is_sim_ln and hub in nodes and len(nodes) <= max_nodes and fits(usable)
+    oriented = orient(usable if is_whole else cut(usable, hub, max_nodes, fits))
+    kept = oriented.channels
     groups = _groups(kept, hub, network.aliases)
-    if len(groups) < 3:
+    if len(groups) < 3 and not is_whole:
         raise Refused(
             f"--node {hub!r}: has fewer than two neighbours with a public, enabled channel, so nothing would be "
             "forwarded; choose another node, or raise --max-channels"
         )
-    by_name = groups | {alias: groups[node] for node, alias in network.aliases.items() if node in groups}
-    declared = [found for each in network.activity if (found := _workload(each, by_name))]
-    workloads = declared or [_random_traffic(kept, groups)]
+    workloads, traffic = _sim_ln_traffic(network, groups) if is_sim_ln else _random_traffic(kept, groups)
     scenario = Scenario(
-        duration_s=DURATION_S,
-        topology=replace(_topology(kept, groups), fees=(FeeRule(at=wl.HUB),)),
+        duration_s=sim_ln.duration_of(workloads, duration_s),
+        topology=replace(_topology(kept, groups, oriented.accepted), fees=(FeeRule(at=wl.HUB),)),
         workloads=tuple(workloads),
         claim=f"What the hub earns among {len(groups) - 1} of its neighbours.",
     )
-    notes = chain(
-        _cut_notes(network, hub, kept, len(groups)),
-        _traffic_notes(workloads[0], len(declared), len(network.activity)),
-        _changes(kept),
-    )
-    return Imported(scenario, list(notes), {group: node for node, group in groups.items()})
+    notes = [*network.notes, *_cut_notes(network, hub, kept, len(groups)), *traffic, *_changes(kept)]
+    if oriented.stricter:
+        notes.append(
+            f"Changed: {oriented.stricter} directions have a lower max_htlc_count or max_in_flight_msat, "
+            "because a node has the same limits on all channels that it accepts."
+        )
+    return Imported(scenario, notes, {group: node for node, group in groups.items()})
 
 
 def _is_usable(channel: Channel) -> bool:
@@ -77,24 +93,15 @@ def _groups(channels: Sequence[Channel], hub: str, aliases: Mapping[str, str]) -
     """A group of one for each node, by node id."""
     groups = {hub: wl.HUB}
     for node in chain.from_iterable(each.nodes for each in channels):
-        if node in groups:
-            continue
-        base = _slug(aliases.get(node, "")) or f"node_{_slug('x' + node)[1:9]}"
-        candidates = chain([base], (f"{base}_{number}" for number in count(2)))
-        # Its node is NAME1, so a final digit could make that another group's name.
-        names = (name + "_" if name[-1].isdigit() else name for name in candidates)
-        groups[node] = next(name for name in names if name not in RESERVED and name not in groups.values())
+        if node not in groups:
+            groups[node] = unused(aliases.get(node, ""), node, {*RESERVED, *groups.values()}, is_group=True)
     return groups
 
 
-def _slug(alias: str) -> str:
-    """Aliases are other people's text; only letters, digits and _ remain."""
-    plain = unicodedata.normalize("NFKD", alias).encode("ascii", "ignore").decode().lower()
-    name = re.sub(r"[^a-z0-9]+", "_", plain).strip("_")[:MAX_NAME].rstrip("_")
-    return f"n{name}" if name[:1].isdigit() else name
-
-
-def _topology(channels: Sequence[Channel], groups: Mapping[str, str]) -> Topology:
+def _topology(
+    channels: Sequence[Channel], groups: Mapping[str, str], accepted: Mapping[str, Limits] | None = None
+) -> Topology:
+    """`accepted`: the limits of each node for the channels that it accepts."""
     between = tuple(
         BetweenSpec(
             of=(groups[each.nodes[0]], groups[each.nodes[1]]),
@@ -102,11 +109,19 @@ def _topology(channels: Sequence[Channel], groups: Mapping[str, str]) -> Topolog
             name=each.name,
             opener_fees=_policy(each.policies[0]),
             acceptor_fees=_policy(each.policies[1]),
+            opener_limits=each.limits[1] if each.limits else Limits(),
         )
         for each in channels
     )
-    peers = {name: PeersSpec(count=1) for name in groups.values() if name != wl.HUB}
-    return whole(Topology(peers=peers, channels=between))
+    configs = {groups[node]: asdict(limits) for node, limits in (accepted or {}).items()}
+    peers = {
+        name: PeersSpec(count=1, channel_config=configs.get(name, {}))
+        for name in groups.values()
+        if name != wl.HUB
+    }
+    return whole(
+        Topology(cluster=ClusterSpec(channels=configs.get(wl.HUB, {})), peers=peers, channels=between)
+    )
 
 
 def _capacity_sat(channel: Channel) -> int:
@@ -127,36 +142,36 @@ def _policy(policy: Policy | None) -> Policy:
     )
 
 
-def _random_traffic(channels: Sequence[Channel], groups: Mapping[str, str]) -> wl.Payments:
+def _random_traffic(
+    channels: Sequence[Channel], groups: Mapping[str, str]
+) -> tuple[list[wl.Payments], list[str]]:
     others = tuple(name for name in groups.values() if name != wl.HUB)
     most_sat = min(MAX_AMOUNT_SAT, int(median(map(_capacity_sat, channels))) // CAPACITY_SHARE)
     amounts = 1_000 * MIN_AMOUNT_SAT, 1_000 * most_sat
-    return wl.Payments(payers=others, payees=others, rate_per_s=RATE_PER_S, amount_msat=amounts)
-
-
-def _workload(activity: Activity, groups: Mapping[str, str]) -> wl.Payments | None:
-    """None where it cannot happen in the cut network, or within the run."""
-    payer, payee = groups.get(activity.source), groups.get(activity.destination)
-    interval_s, amounts = fmean(_range(activity.interval_secs)), _range(activity.amount_msat)
-    start_s = activity.start_secs or 0
-    is_empty = not interval_s or not amounts[0] or activity.count == 0 or start_s >= DURATION_S
-    if payer is None or payee is None or payer == payee or is_empty:
-        return None
-    return wl.Payments(
-        payers=(payer,),
-        payees=(payee,),
-        rate_per_s=1 / interval_s,
-        arrivals="fixed",
-        amount_msat=amounts,
-        amounts="uniform",
-        keysend=1.0,
-        start_s=start_s,
-        count=activity.count,
+    note = (
+        f"Assumed: the neighbours pay each other at random, {MIN_AMOUNT_SAT:,} to {most_sat:,} sat, "
+        f"for {FEE_LIMIT}. The file says nothing about real traffic."
     )
+    return [wl.Payments(payers=others, payees=others, rate_per_s=RATE_PER_S, amount_msat=amounts)], [note]
 
 
-def _range(value: Range) -> tuple[int, int]:
-    return (value, value) if isinstance(value, int) else (min(value), max(value))
+def _sim_ln_traffic(network: Network, groups: Mapping[str, str]) -> tuple[list[wl.Payments], list[str]]:
+    """Raises Refused where nobody would pay."""
+    fees = f"Assumed: payers accept {FEE_LIMIT}."
+    if network.activity:
+        aliases = {alias: groups[node] for node, alias in network.aliases.items() if node in groups}
+        workloads, notes = sim_ln.declared(network.activity, aliases | dict(groups))
+        if not workloads:
+            raise Refused(" ".join(["activity: none can run; correct it, or raise --max-nodes.", *notes[1:]]))
+        return workloads, [*notes, fees]
+    excluded = [name for node, name in groups.items() if node in (network.excluded or ())]
+    active = [name for name in groups.values() if name not in excluded]
+    if len(active) < 2:
+        raise Refused(
+            "exclude: leaves fewer than two nodes to pay each other; exclude fewer, or raise --max-nodes"
+        )
+    notes = [f"Excluded from paying and being paid: {', '.join(excluded)}."] if excluded else []
+    return [sim_ln.random_activity(active)], [sim_ln.RANDOM_TRAFFIC, *notes, fees]
 
 
 def _cut_notes(network: Network, hub: str, kept: Sequence[Channel], nodes: int) -> Iterator[str]:
@@ -172,19 +187,6 @@ def _cut_notes(network: Network, hub: str, kept: Sequence[Channel], nodes: int) 
         yield "Routes through the other nodes do not exist, so the hub has less competition than in reality."
     yield "Assumed: every channel starts half full (`balance`), and nobody rebalances."
     yield "Assumed: all nodes are online and run this implementation, with its pathfinding and HTLC slots."
-
-
-def _traffic_notes(first: wl.Payments, declared: int, listed: int) -> Iterator[str]:
-    if declared:
-        yield f"Traffic: {declared} of the file's {listed} activities, each at its mean interval."
-        return
-    if listed:
-        yield f"Left out: the file's {listed} activities, of which none can run among these nodes."
-    least_sat, most_sat = (amount // 1_000 for amount in first.amount_msat)
-    yield (
-        f"Assumed: the neighbours pay each other at random, {least_sat:,} to {most_sat:,} sat, "
-        "for a fee of at most 1% or 10 sat. The file says nothing about real traffic."
-    )
 
 
 def _changes(kept: Sequence[Channel]) -> Iterator[str]:

@@ -1,22 +1,25 @@
 """Reads a network from LND's describegraph, Core Lightning's listchannels, or a sim-ln file."""
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
 
-from lnsim.scenario.model import Policy
+from lnsim.commands.importer.sim_ln import Activity, SimEnd, SimFile, Whole, decode
+from lnsim.scenario.model import MAX_CAPACITY_SAT, Limits, Policy
 from node.errors import Refused
 
 MAX_FILE_BYTES = 512 << 20  # the public graph as describegraph prints it has about 60 MB
-SOURCES = "use the output of `lncli describegraph` or `lightning-cli listchannels`, or a sim-ln file"
+SOURCES = "use the output of `lncli describegraph` or `lightning-cli listchannels`, a sim-ln file or a Polar network"
 
 T = TypeVar("T")
-Whole = Annotated[int, Meta(ge=0)]
-# Not a tuple: msgspec 0.23 crashes the garbage collector on a union of a bounded int and a tuple.
-Range = Whole | Annotated[list[Whole], Meta(min_length=2, max_length=2)]
+MAX_HTLCS = 483
+MIN_IN_FLIGHT_MSAT = 1_000_000  # our nodes refuse a channel with less
+NO_LIMIT_MSAT = 1_000 * MAX_CAPACITY_SAT
 
 
 class Channel(Struct, frozen=True):
@@ -28,41 +31,50 @@ class Channel(Struct, frozen=True):
     policies: tuple[Policy | None, Policy | None]
     has_inbound_fees: bool = False
     is_public: bool = True
-
-
-class Activity(Struct, frozen=True):
-    """Regular payments, as sim-ln declares them."""
-
-    source: str
-    destination: str
-    interval_secs: Range
-    amount_msat: Range
-    start_secs: Whole | None = None
-    count: Whole | None = None
+    limits: tuple[Limits, Limits] | None = None  # on what each of `nodes` sends
 
 
 class Network(Struct, frozen=True):
     channels: list[Channel]
     aliases: dict[str, str] = {}  # by node id
     activity: list[Activity] = []
+    excluded: frozenset[str] | None = None  # from sim-ln's random activity; None: it is not sim-ln's network
+    notes: list[str] = []
 
 
 def read(path: Path) -> Network:
     """The format is told by the content. Raises Refused."""
     text = _text(path)
-    try:
+    with _explained(path):
         keys = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
         if "edges" in keys:
             return _from_lnd(_decoded(text, _LndGraph))
         if "channels" in keys:
             return _from_core_lightning(_decoded(text, _ClnChannels))
         if "sim_network" in keys:
-            return _from_sim_ln(_decoded(text, _SimFile))
+            return from_sim_ln(*decode(msgspec.json.decode(text)))
+    raise Refused(f"{path}: has none of `edges`, `channels`, `sim_network` and `nodes`; {SOURCES}")
+
+
+def read_json(path: Path) -> dict[str, Any]:
+    """Of a public graph, which is large, only the keys. Raises Refused."""
+    text = _text(path)
+    with _explained(path):
+        keys = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+        is_graph = "edges" in keys or "channels" in keys
+        return (
+            dict.fromkeys(keys)
+            if is_graph and "sim_network" not in keys
+            else msgspec.json.decode(text, type=dict)
+        )
+
+
+@contextmanager
+def _explained(path: Path) -> Iterator[None]:
+    try:
+        yield
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise Refused(f"{path}: {str(error)!r:.300}; {SOURCES}") from error
-    if "nodes" in keys:
-        raise Refused(f"{path}: lists nodes but no channels; {SOURCES} that has `sim_network`")
-    raise Refused(f"{path}: has none of `edges`, `channels` and `sim_network`; {SOURCES}")
 
 
 def _text(path: Path) -> str:
@@ -192,49 +204,50 @@ def _from_core_lightning(listed: _ClnChannels) -> Network:
     return Network(channels)
 
 
-class _SimEnd(Struct):
-    pubkey: str
-    base_fee: Whole
-    fee_rate_prop: Whole
-    cltv_expiry_delta: Whole
-    min_htlc_size_msat: Whole = 0
-    max_htlc_size_msat: Whole = 0
-    alias: str = ""
-
-    def policy(self) -> Policy:
-        return Policy(
-            base_msat=self.base_fee,
-            ppm=self.fee_rate_prop,
-            cltv_delta=self.cltv_expiry_delta,
-            htlc_minimum_msat=self.min_htlc_size_msat,
-            htlc_maximum_msat=self.max_htlc_size_msat or None,
-        )
-
-
-class _SimChannel(Struct):
-    scid: Whole
-    capacity_msat: Whole
-    node_1: _SimEnd
-    node_2: _SimEnd
-
-
-class _SimFile(Struct):
-    sim_network: list[_SimChannel]
-    activity: list[Activity] = []
-
-
-def _from_sim_ln(file: _SimFile) -> Network:
+def from_sim_ln(file: SimFile, notes: list[str]) -> Network:
     channels = [
         Channel(
             _name(each.scid),
-            (each.node_1.pubkey, each.node_2.pubkey),
+            (each.node_1.pubkey.lower(), each.node_2.pubkey.lower()),
             each.capacity_msat // 1_000,
-            (each.node_1.policy(), each.node_2.policy()),
+            (_sim_policy(each.node_1), _sim_policy(each.node_2)),
+            limits=(
+                _sim_limits(each.node_1, each.capacity_msat),
+                _sim_limits(each.node_2, each.capacity_msat),
+            ),
         )
         for each in file.sim_network
     ]
-    sides = (end for each in file.sim_network for end in (each.node_1, each.node_2))
-    return Network(channels, {end.pubkey: end.alias for end in sides if end.alias}, file.activity)
+    sides = [end for each in file.sim_network for end in (each.node_1, each.node_2)]
+    if low := sum(0 < (end.max_in_flight_msat or 0) < MIN_IN_FLIGHT_MSAT for end in sides):
+        notes = [
+            *notes,
+            f"Changed: {low} values of max_in_flight_msat, to the least of {MIN_IN_FLIGHT_MSAT:,}.",
+        ]
+    if high := sum((end.max_htlc_count or 0) > MAX_HTLCS for end in sides):
+        notes = [*notes, f"Changed: {high} values of max_htlc_count, to BOLT 2's limit of {MAX_HTLCS}."]
+    aliases = {end.pubkey.lower(): end.alias for end in sides if end.alias}
+    return Network(channels, aliases, file.activity, frozenset(map(str.lower, file.exclude)), notes)
+
+
+def _sim_policy(end: SimEnd) -> Policy:
+    """A limit of 0 lets nothing through."""
+    return Policy(
+        base_msat=end.base_fee,
+        ppm=end.fee_rate_prop,
+        cltv_delta=end.cltv_expiry_delta,
+        htlc_minimum_msat=end.min_htlc_size_msat,
+        htlc_maximum_msat=end.max_htlc_size_msat or None,
+        disabled=0 in (end.max_htlc_size_msat, end.max_htlc_count, end.max_in_flight_msat) or None,
+    )
+
+
+def _sim_limits(end: SimEnd, capacity_msat: int) -> Limits:
+    in_flight_msat = max(end.max_in_flight_msat or capacity_msat, MIN_IN_FLIGHT_MSAT)
+    return Limits(
+        max_accepted_htlcs=min(end.max_htlc_count or MAX_HTLCS, MAX_HTLCS),
+        max_htlc_value_in_flight_msat=in_flight_msat if in_flight_msat < capacity_msat else NO_LIMIT_MSAT,
+    )
 
 
 def _name(scid: int) -> str:

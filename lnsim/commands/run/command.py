@@ -1,8 +1,7 @@
 """`lnsim run FILE`: one scenario, in real processes or in one virtual world, and its verdict."""
 
-import re
-import shlex
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -17,23 +16,27 @@ from lnsim.commands.options import (
     ChainCookie,
     ChainUrl,
     Overrides,
+    Prometheus,
     Seed,
     TargetNode,
     chosen_seed,
     refusing,
 )
 from lnsim.commands.run.execute import Where, execute
+from lnsim.commands.run.invocation import Source, live_metrics, reproduce, shown
 from lnsim.commands.run.show import Lines, Quiet, Screen
 from lnsim.report import directory as reports
 from lnsim.report import verdict
 from lnsim.report.outputs import Output, writable
+from lnsim.report.quantity import told
+from lnsim.report.result import RunResult
 from lnsim.run.payment_log import payment_log
-from lnsim.scenario.library import ScenarioFile, find
-from lnsim.scenario.load import dump, load
-from node.inputs.files import read_text
+from lnsim.scenario.library import ScenarioFile
+from lnsim.scenario.metrics import closest, is_metric
+from lnsim.scenario.model import Scenario
+from node.errors import Refused
 
 ON_BITCOIND = ("topology.chain.bitcoind=true", "modes=[cluster]")
-PASSWORD = re.compile(r"(?<=://)([^:/@]*):[^@]*@")  # of an RPC, in a URL: reports are shown to others
 
 Outputs = Annotated[
     list[str] | None,
@@ -84,21 +87,33 @@ def run(
     ] = False,
     listen: ListenHost = "",
     bitcoind: Bitcoind = False,
+    metric: Annotated[
+        list[str] | None,
+        typer.Option(help="Also show and record this metric, such as payments.p99.5_s. Repeatable."),
+    ] = None,
+    prometheus: Prometheus = "",
 ) -> None:
     """Run a scenario. Exits with 0 if it passes, 1 if it fails, 2 if the file is invalid."""
     overrides = [*(set_ or ()), *(["fail_fast=true"] if fail_fast else [])]
     overrides += ON_BITCOIND if bitcoind else ()
-    file = find(file)
-    scenario = load(file, overrides)
+    source = Source.read(file, tell=True)
+    scenario = source.load(overrides)
+    _check_metrics(scenario, metric or ())
     outputs = [Output.parse(each) for each in out or ()]
     if report is not None:
         writable(report, "--report")
-    where = Where.of(world, target, chain, chain_cookie, ray=ray, listen=listen, web=web)
     chosen = chosen_seed(seed, scenario.seed)
+    place = {"target": target, "chain": chain, "chain_cookie": chain_cookie, "ray": ray, "listen": listen}
+    flags = {"world": world, "fail_fast": fail_fast, "bitcoind": bitcoind}
+    again = reproduce("run", file, **flags, **place, set=set_, metric=metric, seed=chosen)
     show = Quiet() if json else Screen() if sys.stdout.isatty() else Lines()
-    with payment_log(payments) as log:
-        result = execute(scenario, chosen, where, _again(chosen), show, log)
-    result = replace(result, scenario=dump(scenario) if overrides else read_text(file))
+    with live_metrics(prometheus) as live, payment_log(payments) as log:
+        where = Where.of(world, target, chain, chain_cookie, ray=ray, listen=listen, web=web, live=live)
+        result = execute(scenario, chosen, where, again, show, log)
+    is_as_written = not overrides and not scenario.topology.nodes
+    result = replace(
+        _with_metrics(result, metric or ()), scenario=source.text if is_as_written else shown(scenario)
+    )
     if report is not None:
         reports.write(result, report)
     for output in outputs:
@@ -106,23 +121,28 @@ def run(
     if json:
         typer.echo(msgspec.json.encode(result).decode())
     else:
-        Console().print(verdict.render(result))
-    if report is not None and not json:
-        typer.echo(f"report: {report / reports.PAGE}")
+        _print(result, metric or (), report)
     if not result.holds:
         raise typer.Exit(FALLS_SHORT)
 
 
-def _again(seed: int) -> str:
-    """The line that does the same again."""
-    arguments = [each for each in sys.argv[1:] if each != "--json"]
-    kept, skip = [], False
-    for each in arguments:
-        if skip or each.startswith(("--seed=", "--report=", "--out=", "--payments=")):
-            skip = False
-        elif each in ("--seed", "--report", "--out", "--payments"):
-            skip = True
-        else:
-            kept.append(each)
-    kept = [PASSWORD.sub(r"\1:...@", each) for each in kept]
-    return shlex.join(["lnsim", *kept, "--seed", str(seed)])
+def _print(result: RunResult, asked: Sequence[str], report: Path | None) -> None:
+    Console().print(verdict.render(result), crop=False)
+    for name in (each for each in asked if each in result.metrics):
+        typer.echo(f"{name}: {told(name, result.metrics[name])}")
+    if report is not None:
+        typer.echo(f"report: {report / reports.PAGE}")
+
+
+def _with_metrics(result: RunResult, asked: Sequence[str]) -> RunResult:
+    found = {name: value for name in asked if (value := result.figure(name)) is not None}
+    missing = [f"--metric {name} has no samples in this run" for name in asked if name not in found]
+    return replace(result, metrics=result.metrics | found, warnings=[*result.warnings, *missing])
+
+
+def _check_metrics(scenario: Scenario, asked: Sequence[str]) -> None:
+    """Raises Refused."""
+    for name in asked:
+        if not is_metric(name, scenario):
+            meant = closest(name, scenario)
+            raise Refused(f"--metric {name}: no run measures it" + (f"; is it {meant}?" if meant else ""))

@@ -9,7 +9,8 @@ from msgspec import Struct
 from lnsim.commands.run.show import Show
 from lnsim.metrics.recorder import Recorder
 from lnsim.peers.worker.fleet import Host
-from lnsim.report.result import RunResult
+from lnsim.report.live import LiveMetrics
+from lnsim.report.result import RUNNING_NODES, RunResult
 from lnsim.run.payment_log import PaymentLog
 from lnsim.run.runner import STOPPED, Origin, Run
 from lnsim.run.timing import Clock
@@ -31,6 +32,7 @@ class Where(Struct, frozen=True, kw_only=True):
     ray: str = ""  # address of a Ray cluster that the peers live on
     listen: str = ""  # an address of this machine that those peers reach
     web: bool = False  # the node's page is served meanwhile
+    live: LiveMetrics | None = None
 
     @staticmethod
     def of(
@@ -42,6 +44,7 @@ class Where(Struct, frozen=True, kw_only=True):
         ray: str = "",
         listen: str = "",
         web: bool = False,
+        live: LiveMetrics | None = None,
     ) -> "Where":
         """Raises Refused for what makes no sense, or not together."""
         if world and ray:
@@ -63,11 +66,23 @@ class Where(Struct, frozen=True, kw_only=True):
             ray=ray,
             listen=listen,
             web=web,
+            live=live,
         )
 
     @property
     def mode(self) -> str:
         return "target" if self.target else "world" if self.world else "cluster"
+
+    def mode_of(self, scenario: Scenario) -> str:
+        """Raises Refused for options that do not go with running nodes."""
+        if not scenario.topology.nodes:
+            return self.mode
+        for option in ("world", "target", "ray", "listen", "web"):
+            if getattr(self, option):
+                raise Refused(
+                    f"--{option}: {scenario.name} drives nodes that are already running; leave it out"
+                )
+        return RUNNING_NODES
 
 
 def execute(
@@ -80,7 +95,7 @@ def execute(
 ) -> RunResult:
     """One run in this process, with its children where it has any. Raises Refused for what can't be run there."""
     started = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
-    origin = Origin(where.mode, command, started, payment_log)
+    origin = Origin(where.mode_of(scenario), command, started, payment_log, where.live)
     if where.target is not None:
         check(scenario, has_chain=where.chain is not None)
     elif where.mode not in scenario.modes:
@@ -114,7 +129,12 @@ async def _in_processes(scenario: Scenario, seed: int, where: Where, origin: Ori
     clock = Clock()
     recorder = Recorder(clock.now_s)
     stage: Stage
-    if where.target is not None:
+    kind = Run
+    if scenario.topology.nodes:
+        from lnsim.stages.target.nodes import NodesRun, connect  # noqa: PLC0415 - each mode imports what it needs
+
+        stage, kind = await connect(scenario, seed, recorder, show.say), NodesRun
+    elif where.target is not None:
         from lnsim.stages.target.stage import aim  # noqa: PLC0415 - each mode imports what it needs
 
         stage = await aim(scenario, seed, recorder, show.say, where.target, where.chain, _host(where, show))
@@ -123,7 +143,7 @@ async def _in_processes(scenario: Scenario, seed: int, where: Where, origin: Ori
 
         host, listen = _host(where, show), where.listen or LOOPBACK
         stage = ClusterStage(scenario, seed, recorder, show.say, host, listen, web=where.web)
-    run = Run(stage, clock, origin, show.say)
+    run = kind(stage, clock, origin, show.say)
     showing = asyncio.create_task(show.run(run))
     try:
         return await run.run()

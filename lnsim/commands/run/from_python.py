@@ -1,7 +1,6 @@
 """What `lnsim.run(scenario)` does."""
 
 import asyncio
-import shlex
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from os import PathLike
@@ -13,13 +12,14 @@ from lnsim.commands.options import (
     chosen_seed,
 )
 from lnsim.commands.run.execute import Where, execute
+from lnsim.commands.run.invocation import Source, reproduce, shown
 from lnsim.commands.run.show import Quiet
 from lnsim.report import directory as reports
 from lnsim.report.outputs import writable
 from lnsim.report.result import RunResult
 from lnsim.run.runner import STOPPED
-from lnsim.scenario.library import find
-from lnsim.scenario.load import as_text, dump, load
+from lnsim.scenario.load import as_text
+from node.inputs.yaml_files import parse_yaml
 
 
 def run(
@@ -30,16 +30,21 @@ def run(
     report: str | PathLike[str] | None,
 ) -> RunResult:
     """Raises Refused, and KeyboardInterrupt once everything is stopped."""
-    path, text = (
-        (Path("scenario.yaml"), as_text(given)) if isinstance(given, Mapping) else (find(Path(given)), None)
+    source = (
+        Source(Path("scenario.yaml"), as_text(given))
+        if isinstance(given, Mapping)
+        else Source.read(Path(given))
     )
     settings = [f"{field}={as_text(value)}" for field, value in overrides.items()]
-    scenario = load(path, settings, text=text)
+    scenario = source.load(settings)
     if report is not None:
         writable(Path(report), "report")
     seed = chosen_seed(seed, scenario.seed)
-    options = [*(["--world"] if world else []), *(f"--set={each}" for each in settings), "--seed", str(seed)]
-    arguments = scenario, seed, Where(world=world), shlex.join(["lnsim", "run", str(path), *options]), Quiet()
+    if isinstance(given, Mapping):  # there is no file to name
+        again = f"lnsim.run({parse_yaml(shown(scenario), 'scenario')!r}, seed={seed}, world={world})"
+    else:
+        again = reproduce("run", Path(given), world=world, set=settings, seed=seed)
+    arguments = scenario, seed, Where(world=world), again, Quiet()
     if _is_in_event_loop():  # as in a notebook, and the run needs a loop of its own
         with ThreadPoolExecutor(1) as thread:
             result = thread.submit(execute, *arguments).result()
@@ -47,7 +52,7 @@ def run(
         result = execute(*arguments)
     if STOPPED in result.complaints:  # or Ctrl-C would only lead to the caller's next run
         raise KeyboardInterrupt
-    result = replace(result, scenario=dump(scenario))
+    result = replace(result, scenario=shown(scenario))
     if report is not None:
         reports.write(result, Path(report))
     return result

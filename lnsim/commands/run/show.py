@@ -14,7 +14,7 @@ PHASES = {
     "building": "connecting peers, opening channels",
     "running": "running",
     "settling": "waiting for payments in flight",
-    "checking": "reconciling balances",
+    "checking": "checking the invariants",
     "stopping": "stopping",
     "done": "done",
 }
@@ -89,7 +89,11 @@ class Screen(Show):
         time = self._since.told(share) if run.phase == "running" else f", {spoken(self._since.passed_s)}"
         metrics, marks = stage.recorder.metrics(), stage.recorder.marks
         own = ("backend", *stage.frontends) if stage.hub is not None else ()
-        measured = [name for name in ("chain", "workers", "tor", "lntor") if f"{name}.rss_mb.last" in metrics]
+        measured = [
+            name
+            for name in ("chain", "workers", "tor", "lntor", *stage.scenario.topology.nodes)
+            if f"{name}.rss_mb.last" in metrics
+        ]
         crowds = (key for key in metrics if key.startswith("swarm.") and key.endswith(".connected.last"))
         return replace(
             scene_of(run, metrics, {name: name for name in (*own, *measured)}),

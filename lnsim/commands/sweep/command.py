@@ -1,7 +1,6 @@
 """`lnsim sweep FILE --vary PATH=A,B,C`: repeated, interleaved runs, and one table of them."""
 
-import shlex
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from statistics import fmean
 from typing import Annotated
@@ -16,12 +15,14 @@ from lnsim.commands.options import (
     INTERRUPTED,
     ChainCookie,
     ChainUrl,
+    Prometheus,
     TargetNode,
     chosen_seed,
     fail,
     refusing,
 )
 from lnsim.commands.run.execute import Where, execute
+from lnsim.commands.run.invocation import live_metrics, reproduce, shown
 from lnsim.commands.run.show import Quiet
 from lnsim.commands.sweep import store, summary
 from lnsim.commands.sweep.plan import Plan, Variant, plan
@@ -30,8 +31,7 @@ from lnsim.report.outputs import writable
 from lnsim.report.result import RunResult
 from lnsim.report.time_left import spoken
 from lnsim.run.runner import STOPPED
-from lnsim.scenario.library import ScenarioFile, find
-from lnsim.scenario.load import dump
+from lnsim.scenario.library import ScenarioFile
 from lnsim.stages.target.target import check as check_target
 
 MAX_REPEAT = 100
@@ -44,7 +44,7 @@ class _Sweep(Struct, frozen=True):
     directory: Path
     where: Where
     seed: int
-    arguments: list[str]  # those that `lnsim run` takes too
+    run_again: Callable[[str, int], str]  # the command for one setting and seed
 
 
 @refusing()
@@ -73,36 +73,37 @@ def sweep(
     target: TargetNode = "",
     chain: ChainUrl = "",
     chain_cookie: ChainCookie = None,
+    prometheus: Prometheus = "",
 ) -> None:
     """Run a scenario with several values of one field. The same command resumes an interrupted sweep."""
     if len(vary) > 1:
         fail("--vary: a sweep varies one field; fix the others with --set")
     overrides = set_ or []
-    arguments = [
-        str(file),
-        *(["--world"] if world else []),
-        *(["--target", target] if target else []),
-        *(["--chain", "..."] if chain else []),  # it holds a password
-        *(word for each in overrides for word in ("--set", each)),
-    ]
+    options = {"world": world, "target": target, "chain": chain, "chain_cookie": chain_cookie}
+
+    def run_again(setting: str, seed: int) -> str:
+        return reproduce("run", file, **options, set=[*overrides, setting], seed=seed)
+
     try:
-        where = Where.of(world, target, chain, chain_cookie)
-        planned = plan(find(file), vary[0], overrides)
-        first = planned.variants[0].scenario
-        _check_mode(planned, where)
-        directory = report or Path(f"{first.name}-sweep")
-        writable(directory, "--report")
-        mode = where.mode if where.target is None else f"target {where.target.node_id}"
-        seed = store.begin(directory, planned, mode, first.seed if seed is None else seed, chosen_seed())
-        results = _run_all(_Sweep(planned, directory, where, seed, arguments), repeat, metric or ())
+        with live_metrics(prometheus) as live:
+            where = Where.of(world, target, chain, chain_cookie, live=live)
+            planned = plan(file, vary[0], overrides)
+            first = planned.variants[0].scenario
+            _check_mode(planned, where)
+            directory = report or Path(f"{first.name}-sweep")
+            writable(directory, "--report")
+            mode = where.mode_of(first) if where.target is None else f"target {where.target.node_id}"
+            seed = store.begin(directory, planned, mode, first.seed if seed is None else seed, chosen_seed())
+            results = _run_all(_Sweep(planned, directory, where, seed, run_again), repeat, metric or ())
         found = summary.summarise(planned.path, results, metric or ())
-        again = ["lnsim", "sweep", *arguments, "--vary", vary[0]]
-        again += ["--repeat", str(repeat), "--seed", str(seed)]
-        write_file(summary.render_page(found, shlex.join(again)).encode(), directory / PAGE)
+        again = reproduce(
+            "sweep", file, **options, set=set_, vary=vary, metric=metric, repeat=repeat, seed=seed
+        )
+        write_file(summary.render_page(found, again).encode(), directory / PAGE)
     except KeyboardInterrupt:
         fail("stopped; the finished runs are kept, and the same command resumes", INTERRUPTED)
     Console().print(summary.render(found))
-    typer.echo(f"report: {directory / PAGE}")
+    typer.echo(f"reproduce: {again}\nreport: {directory / PAGE}")
     if any(row.passed < row.runs for row in found.rows):
         raise typer.Exit(FALLS_SHORT)
 
@@ -149,10 +150,9 @@ def _run_one(job: _Sweep, variant: Variant, turn: int) -> RunResult:
     """All values of a round share a seed, so that they see the same traffic as far as they can."""
     seed = job.seed + turn - 1
     setting = f"{job.plan.path}={variant.value}"
-    command = ["lnsim", "run", *job.arguments, "--set", setting, "--seed", str(seed)]
-    result = execute(variant.scenario, seed, job.where, shlex.join(command), Quiet())
+    result = execute(variant.scenario, seed, job.where, job.run_again(setting, seed), Quiet())
     if STOPPED in result.complaints:  # the run took the Ctrl-C, and is no sample
         raise KeyboardInterrupt
-    result = replace(result, scenario=dump(variant.scenario))
+    result = replace(result, scenario=shown(variant.scenario))
     store.keep(job.directory, variant, turn, result)
     return result

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from lnsim.scenario.load import load
+from lnsim.commands.run.invocation import Source
 from lnsim.scenario.model import Scenario
 from node.errors import Refused
 from node.inputs.yaml_files import split_list
@@ -49,11 +49,12 @@ def plan(file: Path, vary: str, overrides: Sequence[str]) -> Plan:
         raise Refused(f"--vary {vary}: each round has its own seed already; use --repeat and --seed")
     if any(each.partition("=")[0] == path for each in overrides):
         raise Refused(f"--vary {vary}: {path} is also given to --set; leave one out")
-    _check_group(path, load(file, overrides))
+    source = Source.read(file, tell=True)
+    _check_group(path, source.load(overrides))
     are_plain = all(PLAIN.fullmatch(value) and len(value) <= MAX_LABEL_LENGTH for value in values)
     variants: list[Variant] = []
     for number, value in enumerate(values, 1):
-        scenario = _varied(file, overrides, f"{path}={value}")
+        scenario = _varied(source, overrides, f"{path}={value}")
         if twin := next((each for each in variants if each.scenario == scenario), None):
             raise Refused(f"--vary {vary}: {twin.value} and {value} give the same scenario; leave one out")
         variants.append(Variant(value, value if are_plain else f"value-{number}", scenario))
@@ -76,8 +77,8 @@ def _check_group(path: str, scenario: Scenario) -> None:
         raise Refused(f"--vary {path}: there is no group {found[1]}; known groups: {known}")
 
 
-def _varied(file: Path, overrides: Sequence[str], setting: str) -> Scenario:
+def _varied(source: Source, overrides: Sequence[str], setting: str) -> Scenario:
     try:
-        return load(file, overrides, setting)
+        return source.load(overrides, setting)
     except Refused as error:
         raise Refused(f"--vary {setting}: {str(error).removeprefix(f'--vary {setting}: ')}") from error

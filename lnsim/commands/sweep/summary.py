@@ -1,7 +1,6 @@
 """A sweep's results as one table: a row for each value, and each metric's mean with its confidence interval."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from difflib import get_close_matches
 from html import escape
 from importlib.resources import files
 
@@ -11,9 +10,11 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from lnsim.report.compare import SIGNIFICANT, check_metrics, compare
+from lnsim.report.compare_table import sign
 from lnsim.report.html import metric_name, missing_plotly, note, page
-from lnsim.report.noise import MAX_OTHERS_SHARE, Estimate, estimate, others_share
-from lnsim.report.quantity import told
+from lnsim.report.noise import MAX_OTHERS_SHARE, MIN_RUNS, Estimate, estimate, others_share
+from lnsim.report.quantity import told, unit_of
 from lnsim.report.result import RunResult
 from lnsim.report.verdict import DIM
 from lnsim.scenario.expectation import parse
@@ -46,6 +47,7 @@ class Summary(Struct, frozen=True):
     metrics: list[str]
     rows: list[Row]
     notes: list[str]  # what to know before the figures are believed
+    changes: list[str] = []  # of each value against the first
 
 
 def summarise(path: str, results: Mapping[str, Sequence[RunResult]], asked: Sequence[str]) -> Summary:
@@ -63,16 +65,31 @@ def summarise(path: str, results: Mapping[str, Sequence[RunResult]], asked: Sequ
         notes.append(
             f"Other programs used more than {MAX_OTHERS_SHARE:.0%} of the CPU: timings are unreliable."
         )
-    return Summary(every[0].name, every[0].mode, path, metrics, rows, notes)
+    return Summary(every[0].name, every[0].mode, path, metrics, rows, notes, list(_changes(results, metrics)))
+
+
+def _changes(results: Mapping[str, Sequence[RunResult]], metrics: Sequence[str]) -> Iterator[str]:
+    """The runs of a round are a pair, so this can be significant where the table's intervals overlap."""
+    (first, before), *others = results.items()
+    for value, runs in others if len(before) >= MIN_RUNS else ():
+        known = [name for name in metrics if any(run.figure(name) is not None for run in (*before, *runs))]
+        found = [each for each in compare(before, runs, known).differences if each.metric in known]
+        changed = [
+            f"{each.metric} {sign(each)} ({each.judgement})"
+            for each in found
+            if each.judgement in SIGNIFICANT
+        ]
+        words = f"significant: {', '.join(changed)}" if changed else "no significant change"
+        yield f"{value} against {first}, paired by seed: {words}"
 
 
 def chosen_metrics(runs: Sequence[RunResult], asked: Sequence[str]) -> list[str]:
     """Raises Refused for a metric that no run has."""
     known = sorted({name for run in runs for name in run.metrics})
-    for name in asked:
-        if name not in known:
-            similar = ", ".join(get_close_matches(name, known)) or "none"
-            raise Refused(f"--metric {name}: no run has it; similar: {similar}. The finished runs are kept")
+    try:
+        check_metrics(runs, asked)
+    except Refused as error:
+        raise Refused(f"{error}. The finished runs are kept") from error
     if asked:
         return list(dict.fromkeys(asked))
     expected = [parse(check.text).metric for check in runs[0].expectations]
@@ -99,7 +116,8 @@ def render(summary: Summary) -> RenderableType:
             Text(f"{row.passed}/{row.runs}", "green" if row.passed == row.runs else "red"),
             *(Text.assemble(mean, (_stacked(interval), DIM)) for mean, interval in cells),
         )
-    return Group(Text(), table, Text(), Text(LEGEND, DIM), *(Text(note, "yellow") for note in summary.notes))
+    notes = (Text(note, "yellow") for note in summary.notes)
+    return Group(Text(), table, Text(), *map(Text, summary.changes), Text(LEGEND, DIM), *notes)
 
 
 def _stacked(interval: str) -> str:
@@ -108,7 +126,7 @@ def _stacked(interval: str) -> str:
 
 
 def _estimate(metric: str, runs: Sequence[RunResult]) -> Estimate | None:
-    values = [run.metrics[metric] for run in runs if metric in run.metrics]
+    values = [value for run in runs if (value := run.figure(metric)) is not None]
     return estimate(metric, values) if values else None
 
 
@@ -120,7 +138,7 @@ def _notes(runs: Sequence[RunResult], metrics: Sequence[str]) -> Iterator[str]:
     yield from next((run.complaints for run in runs if run.complaints), ())
     yield from next((run.warnings for run in runs if run.warnings), ())
     for metric in metrics:
-        if 0 < (having := sum(metric in run.metrics for run in runs)) < len(runs):
+        if 0 < (having := sum(run.figure(metric) is not None for run in runs)) < len(runs):
             yield f"only {having} of {len(runs)} runs have {metric}"
 
 
@@ -134,7 +152,7 @@ def render_page(summary: Summary, command: str) -> str:
         f'<header><div class="eyebrow"><b>{escape(summary.name)}</b> · {escape(summary.mode)} mode · sweep</div>',
         f"<h1>{escape(summary.path)}</h1></header>",
         f'<div class="wide"><table><tr><th>value</th><th>passed</th>{head}</tr>{rows}</table></div><br>',
-        *map(note, (LEGEND, *summary.notes)),
+        *map(note, (*summary.changes, LEGEND, *summary.notes)),
         missing_plotly(),
         f'<h2>By value</h2><div class="columns stacked">{plots}</div>',
         f'<h2>Reproduce this sweep</h2><pre class="command">{escape(command)}</pre><script>{script}</script>',
@@ -162,4 +180,7 @@ def _plot(summary: Summary, number: int) -> str:
         for row in summary.rows
     ]
     data = escape(msgspec.json.encode(points).decode())
-    return f'<section class="panel"><h3>{escape(metric)}</h3><div data-points="{data}"></div></section>'
+    axes = f'data-axis="{escape(summary.path)}" data-unit="{unit_of(metric)}"'
+    return (
+        f'<section class="panel"><h3>{escape(metric)}</h3><div data-points="{data}" {axes}></div></section>'
+    )

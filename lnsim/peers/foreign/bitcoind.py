@@ -12,6 +12,7 @@ from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import Program, Supervisor
 
 START_S = 60.0
+WORK_QUEUE = 1_024  # each block makes every node of a run call at once, and not all implementations retry
 MINER = "miner"  # the wallet that blocks pay
 
 
@@ -90,6 +91,7 @@ def command(path: str, directory: Path, at: BitcoindAt, *, txindex: bool = True)
         "-fallbackfee=0.00001",
         "-addresstype=bech32",
         "-changetype=bech32",
+        f"-rpcworkqueue={WORK_QUEUE}",
         f"-rpcport={at.port}",
         f"-rpcuser={at.user}",
         f"-rpcpassword={at.password}",

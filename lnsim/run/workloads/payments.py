@@ -4,11 +4,12 @@ import asyncio
 import math
 import random
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 
 from lnsim.run.cashier import BLINDED_OFFER, OFFER, Cashier, Payment
 from lnsim.run.context import Context, Entry
-from lnsim.run.timing import Slope, ramped, sloping
+from lnsim.run.timing import Slope, at_intervals, ramped, sloping
+from lnsim.run.workloads.capacities import capacities_msat, lognormal_msat
 from lnsim.scenario.foreign import SAT, leaves, rounded_msat
 from lnsim.scenario.scopes import timed
 from lnsim.scenario.workloads import HUB, Payments
@@ -35,10 +36,11 @@ class Plan:
         self._payees = payees
         self._draw = draw
         self._balance: Counter[str] = Counter()
+        self.capacities_msat: Mapping[str, int] = {}  # with `pairs: capacity`, of the nodes that take part
 
     def next(self) -> Payment:
-        payer, payee = self._pair()
-        amount_msat = self._amount_msat()
+        payer, payee = self._weighted_pair() if self.capacities_msat else self._pair()
+        amount_msat = self._amount_msat(payer, payee)
         if payee in self._leaves:
             amount_msat = min(rounded_msat(amount_msat), self._spec.amount_msat[1] // SAT * SAT)
         self._balance[payer] -= amount_msat
@@ -57,8 +59,19 @@ class Plan:
             payer, payee = payee, payer
         return payer, payee
 
-    def _amount_msat(self) -> int:
+    def _weighted_pair(self) -> tuple[str, str]:
+        def one_of(names: list[str]) -> str:
+            return self._draw.choices(names, [self.capacities_msat.get(name, 0) for name in names])[0]
+
+        payees = [name for name in self._payees if name in self.capacities_msat]
+        payer = one_of([name for name in self._payers if [name] != payees])
+        return payer, one_of([name for name in payees if name != payer])
+
+    def _amount_msat(self, payer: str, payee: str) -> int:
         low, high = self._spec.amount_msat
+        if self._spec.amounts == "lognormal":
+            smaller_msat = min(self.capacities_msat[payer], self.capacities_msat[payee])
+            return lognormal_msat(low, smaller_msat, self._draw)
         if self._spec.amounts == "uniform":
             return self._draw.randint(low, high)
         return round(math.exp(self._draw.uniform(math.log(low), math.log(high))))
@@ -85,7 +98,7 @@ class Workload(Entry[Payments]):
         super().__init__(context, spec, number)
         payers, payees = context.names(spec.payers), context.names(spec.payees)
         self._plan = Plan(spec, payers, payees, self._draw, leaves(context.stage.scenario.topology))
-        self._when = context.draw(number, "when") if spec.arrivals == "poisson" else None
+        self._when = context.draw(number, "when")
         self._offered = 0
         stages = {f"{stage.name}.": window for stage, window in timed(spec) if stage.name}
         self._cashier = Cashier(context, spec.name, spec.timeout_s, stages)
@@ -97,6 +110,8 @@ class Workload(Entry[Payments]):
         context, spec = self._context, self._spec
         if spec.prepared:
             await self._cashier.prepare(context.names(spec.payees), invoices)
+        if spec.pairs == "capacity":
+            self._plan.capacities_msat = await capacities_msat(context, spec)
         await context.clock.until(spec.start_s)
         end_s = context.end_s(spec)
         if spec.users is not None:
@@ -106,14 +121,16 @@ class Workload(Entry[Payments]):
         if spec.count is not None and self._offered < spec.count:
             context.stage.recorder.count("payments.short_of_count", spec.count - self._offered)
 
+    def _arrivals(self, end_s: float) -> AsyncIterator[float]:
+        clock, spec, rate_per_s = self._context.clock, self._spec, self._spec.rate_per_s or 0.0
+        if spec.arrivals == "interval":
+            return at_intervals(clock, spec.start_s, end_s, 1 / rate_per_s, spec.jitter, self._when)
+        slopes = self._slopes() if spec.stages else ramped(rate_per_s, spec.ramp_s, end_s - spec.start_s)
+        return sloping(clock, slopes, self._when if spec.arrivals == "poisson" else None, spec.start_s)
+
     async def _at_a_rate(self, end_s: float) -> None:
         context, spec = self._context, self._spec
-        slopes = (
-            self._slopes()
-            if spec.stages
-            else ramped(spec.rate_per_s or 0.0, spec.ramp_s, end_s - spec.start_s)
-        )
-        async for due_s in sloping(context.clock, slopes, self._when, spec.start_s):
+        async for due_s in self._arrivals(end_s):
             if context.is_paused:
                 continue
             self._recorder.observe("generator.lag", context.clock.now_s() - due_s, at_s=due_s)

@@ -167,7 +167,8 @@ def test_the_activity_of_sim_ln_becomes_the_traffic(imported):
     ]
     done, scenario = imported(of_sim_ln() | {"activity": activity})
     (paying,) = scenario.workloads
-    assert (paying.payers, paying.payees, paying.rate_per_s, paying.count) == (("ann",), ("ben",), 0.25, 9)
+    assert (paying.payers, paying.payees, paying.count) == (("ann",), ("ben",), 9)
+    assert paying.rate_per_s == 1 / 3.5  # sim-ln waits 2, 3, 4 or 5 s
     assert "1 of the file's 2 activities" in done.output
 
 

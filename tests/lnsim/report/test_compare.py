@@ -14,6 +14,7 @@ from lnsim.report.compare import Condition, compare, headline, notable, regressi
 from lnsim.report.compare_table import sign
 from lnsim.report.result import Check, RunResult
 from lnsim.scenario.load import dump, load
+from node.errors import Refused
 
 BARE = RunResult(
     name="bare", claim="", mode="cluster", seed=1, command="", started="", duration_s=1, wall_s=1
@@ -296,3 +297,45 @@ def test_the_command_ends_with_two_for_a_wrong_file(cli, tmp_path):
     assert answer.exit_code == 2
     assert "missing: No such file or directory; write one with" in answer.output
     assert "Traceback" not in answer.output
+
+
+EARNED = "forwards.hub.fees_msat"
+
+
+def seeded(values, metric=EARNED, first_seed=1):
+    return [replace(run, seed=seed) for seed, run in enumerate(runs_of(values, metric), first_seed)]
+
+
+def test_runs_with_the_same_seed_are_compared_in_pairs():
+    before, after = seeded([1_000, 9_000, 40_000]), seeded([3_500, 31_400, 140_300])
+    paired = compare(before, after[::-1])
+    assert (paired.pairs, headline(paired)) == (3, f"{EARNED} rose to 3.5 times as much (better).")
+    assert compare([*before, *seeded([5], first_seed=9)], after).differences == paired.differences
+    (unpaired,) = compare(before, seeded([3_500, 31_400, 140_300], first_seed=7)).differences
+    assert unpaired.judgement == "unsure"
+
+
+def test_pairs_keep_the_error_rates_where_a_seed_explains_nothing():
+    def flagged(slowdown):
+        draw = Random(1)
+        for _ in range(100):
+            sides = ([replace(noisy_run(draw, x), seed=seed) for seed in range(5)] for x in (1.0, slowdown))
+            yield bool({"better", "worse"} & {each.judgement for each in compare(*sides).differences})
+
+    assert sum(flagged(1.25)) >= 90
+    assert sum(flagged(1.0)) <= 5
+
+
+def test_a_metric_that_is_asked_for_is_tested_whatever_its_direction():
+    volume = "forwards.hub.volume_msat"
+    before, after = seeded([1_000, 9_000, 40_000], volume), seeded([500, 4_510, 19_900], volume)
+    assert headline(compare(before, after, [volume])) == f"{volume} fell by 50 % (changed)."
+    assert not regressions(compare(before, after, [volume]))
+    (tail,) = (
+        each
+        for each in compare([example_run()], [example_run()], ["payments.p99.5_s"]).differences
+        if "99.5" in each.metric
+    )
+    assert tail.one == tail.two > 0
+    with pytest.raises(Refused, match=f"--metric forwards.hub.volume: no run has it; similar: {volume}"):
+        compare(before, after, ["forwards.hub.volume"])

@@ -131,7 +131,7 @@ def test_a_verdict_that_holds_is_short():
     assert "frontend_churn passed" in text
     assert "5 invariants hold: nothing was lost" in text
     assert re.search(r"reconnect.p99_s < 5\s+\d\.\d+ s", text)
-    assert text.count("\n") < 16
+    assert text.count("\n") < 24
 
 
 def test_a_verdict_that_falls_short_says_what_was_found_and_how_to_see_it_again():

@@ -1,0 +1,75 @@
+"""What `run`, `sweep` and `capacity` share: the file that they are given, live metrics, and the line that repeats them."""
+
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import typer
+from msgspec import Struct
+
+from lnsim.commands.importer.direct import as_scenario_text
+from lnsim.report.live import DASHBOARD, LiveMetrics, serving
+from lnsim.scenario.library import find
+from lnsim.scenario.load import dump, load
+from lnsim.scenario.model import Scenario
+from lnsim.scenario.running import HIDDEN, without_passwords
+from node.inputs.files import read_text
+
+URL_PASSWORD = re.compile(r"(?<=://)([^:/@]*):.*@")
+SET_PASSWORD = re.compile(
+    r"""(\.password=).*|(\bpassword["']?: *)(?:"(?:\\.|[^"])*"|'(?:''|[^'])*'|[^,}]*)"""
+)
+
+
+class Source(Struct, frozen=True):
+    """A scenario's text, which for a sim-ln file or a Polar network is not that of `path`."""
+
+    path: Path
+    text: str
+
+    @staticmethod
+    def read(file: Path, *, tell: bool = False) -> "Source":
+        """`tell`: print what a conversion assumed or left out. Raises Refused."""
+        if (converted := as_scenario_text(file)) is None:
+            path = find(file)
+            return Source(path, read_text(path, "name a scenario file"))
+        text, notes = converted
+        if tell and notes:
+            typer.echo("\n".join(notes), err=True)
+        return Source(file.resolve(), text)
+
+    def load(self, overrides: Sequence[str] = (), varied: str = "") -> Scenario:
+        """Raises Refused."""
+        return load(self.path, overrides, varied, text=self.text)
+
+
+def shown(scenario: Scenario) -> str:
+    """As a report has it."""
+    return dump(without_passwords(scenario))
+
+
+def reproduce(command: str, file: Path, **options: object) -> str:
+    """The command line with these options. Passwords are left out, because reports are shown to others."""
+    words = ["lnsim", command, str(file)]
+    for name, given in options.items():
+        option = f"--{name.replace('_', '-')}"
+        for value in given if isinstance(given, list) else [given]:
+            if value is True:
+                words.append(option)
+            elif value is not None and value is not False and value != "":
+                text = URL_PASSWORD.sub(rf"\1:{HIDDEN}@", str(value))
+                words += [option, SET_PASSWORD.sub(rf"\1\2{HIDDEN}", text)]
+    return shlex.join(words)
+
+
+@contextmanager
+def live_metrics(address: str) -> Iterator[LiveMetrics | None]:
+    """Raises Refused."""
+    with serving(address) as live:
+        if live is not None:
+            typer.echo(
+                f"live metrics: {live.url}/metrics; Grafana dashboard: {live.url}/{DASHBOARD}", err=True
+            )
+        yield live

@@ -1,0 +1,73 @@
+"""A running node of ours, over its HTTP API."""
+
+from typing import Any
+
+from lnsim.peers.foreign.running.client import Client, Info, Result, failure, password_of
+from lnsim.process.api_client import CallFailed, NodeApi, Unreachable
+from lnsim.scenario.model import NodeSpec
+from node.errors import Refused
+from node.rpc.errors import InvalidArgument
+
+PAGE = 10_000  # the most that the API returns at once
+
+
+class OurClient(Client):
+    def __init__(self, spec: NodeSpec) -> None:
+        try:
+            self._api = NodeApi(spec.address, password_of(spec), spec.ca_cert)
+        except InvalidArgument as error:
+            raise Refused(
+                f"ca_cert: {error}" if isinstance(error.__cause__, OSError) else str(error)
+            ) from error
+        self._is_kept_alive = False
+
+    async def info(self) -> Info:
+        if not self._is_kept_alive:
+            self._is_kept_alive = True
+            await self._api.keep_alive()
+        info = await self._api.call("getinfo")
+        return Info(info["node_id"], info["alias"], info["network"], f"lnnode {info['version']}")
+
+    async def channels(self) -> list[tuple[str, int]]:
+        listed = await self._api.call("channels")
+        return [(each["node_id"], each["capacity_sat"]) for each in listed if each["phase"] == "normal"]
+
+    async def aliases(self) -> dict[str, str]:
+        return {
+            node["node_id"]: node.get("alias") or ""
+            for node in (await self._api.call("graphdetails"))["nodes"]
+        }
+
+    async def invoice(self, amount_msat: int, description: str) -> str:
+        return str(
+            (await self._api.call("invoice", amount_msat=amount_msat, description=description))["bolt11"]
+        )
+
+    async def pay(self, bolt11: str, timeout_s: float) -> Result:
+        return await self._send("pay", bolt11=bolt11, timeout_s=timeout_s)
+
+    async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> Result:
+        return await self._send("keysend", node_id=node_id, amount_msat=amount_msat, timeout_s=timeout_s)
+
+    async def _send(self, call: str, **arguments: Any) -> Result:
+        try:
+            answer = await self._api.call(call, **arguments)
+        except CallFailed as error:
+            if isinstance(error, Unreachable) or not error.error_code:
+                raise
+            return failure(str(error))
+        if answer["status"] == "settled":
+            return Result(answer["payment_hash"], answer["fee_msat"] or 0, answer["parts"] or 1)
+        if answer["status"] == "failed":
+            return failure(answer["reason"] or "", answer["payment_hash"])
+        raise CallFailed("still pending at its timeout")
+
+    async def settled(self) -> set[str]:
+        hashes, after = set[str](), 0
+        while page := await self._api.call("payments", after=after, count=PAGE):
+            hashes |= {each["payment_hash"] for each in page if each["status"] == "settled"}
+            after = page[-1]["number"]
+        return hashes
+
+    async def close(self) -> None:
+        await self._api.close()

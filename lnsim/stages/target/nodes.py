@@ -1,0 +1,227 @@
+"""A run among nodes that are already running: they pay each other, and their own payment lists check our counts."""
+
+import asyncio
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+
+from lnsim.metrics.recorder import Recorder
+from lnsim.peers.foreign.running.client import Client, Info, RunningNode
+from lnsim.peers.foreign.running.core_lightning import CoreLightningClient
+from lnsim.peers.foreign.running.eclair import EclairClient
+from lnsim.peers.foreign.running.lnd import LndClient
+from lnsim.peers.foreign.running.ours import OurClient
+from lnsim.peers.gauges import Gauges, GeneratorGauge
+from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.waiting import all_of, wait_until
+from lnsim.report.result import Check
+from lnsim.run.builder import Builder, Say
+from lnsim.run.checks.ledger import Ledger
+from lnsim.run.context import Context, Tasks
+from lnsim.run.figures import Rates
+from lnsim.run.runner import Run, Timeline
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import NodeSpec, Scenario
+from lnsim.scenario.network import Named
+from lnsim.scenario.policies import End
+from lnsim.scenario.running import NODE_ID, is_driven
+from lnsim.scenario.stage import Group, Stage
+from lnsim.stages.target.local_process import LocalProcess
+from node.errors import Refused
+from node.inputs.addresses import shown
+from node.inputs.text import printable, quoted
+
+CLIENTS = {"lnd": LndClient, "cln": CoreLightningClient, "eclair": EclairClient, "lnsim": OurClient}
+# Any other name is refused, so that no spelling of mainnet gets through.
+TEST_NETWORKS = ("regtest", "signet", "testnet", "testnet3", "testnet4", "simnet")
+KEYSEND_SETTINGS = {"lnd": "--accept-keysend", "eclair": "eclair.features.keysend=optional"}
+REMEDIES = {
+    "lnd": "check that it is unlocked, that this is its gRPC address, and that cert and macaroon are its own",
+    "cln": "check that this is its gRPC address or RPC socket, and that the certificates are its own",
+    "eclair": "check that its API is enabled at this URL, and the password",
+    "lnsim": "check that this is its API's address, and the password",
+}
+LISTS_AGREE = (
+    "each node's own list has the payments that we count as settled, and none that we count as failed"
+)
+LISTING_S = 10.0  # a node may answer a payment before it lists it
+
+
+class NodesStage(Stage):
+    """Without a hub, a chain or processes of its own."""
+
+    def __init__(
+        self, scenario: Scenario, seed: int, recorder: Recorder, nodes: Mapping[str, RunningNode]
+    ) -> None:
+        super().__init__(scenario, seed, recorder)
+        self.nodes = nodes
+        self.groups = {name: Group(name, Named(), [node]) for name, node in nodes.items()}
+        self._gauges = Gauges(recorder, time.monotonic)
+        self._generator = GeneratorGauge(recorder, time.monotonic)
+        self._processes: dict[str, list[LocalProcess]] = {}
+
+    async def start(self) -> None:
+        found = LocalProcess.of(self.scenario.topology.nodes)
+        self._processes = {name: [process] for name, process in found.items()}
+
+    async def stop(self) -> None:
+        await asyncio.gather(*(node.client.close() for node in self.nodes.values() if node.client))
+
+    def left_over(self) -> int:
+        return 0
+
+    async def sample(self) -> None:
+        self._gauges.processes(self._processes)
+        self._generator.sample(())
+
+
+class NodesRun(Run):
+    """Nothing is built, and balances are not reconciled: others may use these nodes too."""
+
+    stage: NodesStage
+
+    async def _build(self) -> Builder:
+        return Builder(self.stage, self._say)
+
+    async def _middle(self, opened: Mapping[tuple[str, str], End], timeline: Timeline | None) -> None:
+        stage = self.stage
+        paying = {
+            name
+            for each in stage.scenario.workloads
+            if isinstance(each, wl.Payments | wl.Script)
+            for name in each.payers
+        }
+        payers = [node for name, node in stage.nodes.items() if name in paying]
+        before = await all_of(*map(_settled, payers))
+        ledger = Ledger(
+            stage.nodes, {name: node.node_id for name, node in stage.nodes.items()}, hub_alone=False
+        )
+        self._clock.restart()
+        self.judge.begin()
+        await stage.sample()  # CPU use is counted from here
+        rates = Rates(stage.recorder, self._clock)
+        self.context = Context(
+            stage, ledger, self._clock, rates, Tasks(), self._origin.payment_log, logs_routes=False
+        )
+        self.phase = "running"
+        await self._workloads(self.context, timeline)
+        self.phase = "checking"
+        found = await all_of(*map(self._reconcile, payers, before))
+        self._checks.append(
+            Check(LISTS_AGREE, all(agrees for agrees, _ in found), ", ".join(text for _, text in found))
+        )
+
+    async def _reconcile(self, node: RunningNode, before: set[str]) -> tuple[bool, str]:
+        listed: set[str] = set()
+
+        async def has_all() -> bool:
+            nonlocal listed
+            listed = await _settled(node) - before
+            return node.settled <= listed
+
+        await has_all()  # if the node is gone, that is the run's complaint
+        if not node.settled <= listed:
+            with suppress(CallFailed):
+                await wait_until(has_all, LISTING_S, "listed", 0.5)
+        missing, wrong = node.settled - listed, node.failed & listed
+        others = len(listed - node.settled - wrong)
+        self.stage.recorder.count("payments.settled_unseen", min(others, node.unresolved))
+        if others > node.unresolved:
+            self.stage.warnings.append(
+                f"{node.name} lists {others - node.unresolved:,} more settled payments than we saw; does something else use it?"
+            )
+        if missing or wrong:
+            return False, f"{node.name} lacks {len(missing):,} and has settled {len(wrong):,} that failed"
+        return True, f"{node.name} {len(node.settled):,}"
+
+
+async def _settled(node: RunningNode) -> set[str]:
+    assert node.client is not None, "the file's check lets only such nodes pay"
+    try:
+        return await node.client.settled()
+    except CallFailed as error:
+        raise CallFailed(f"{node.name}: its payments cannot be listed: {printable(str(error))}") from error
+
+
+async def connect(scenario: Scenario, seed: int, recorder: Recorder, say: Say) -> NodesStage:
+    """No payment is made before every node has answered, and all are on one test network. Raises Refused."""
+    specs, clients = scenario.topology.nodes, dict[str, Client]()
+    try:
+        for name, spec in specs.items():
+            if is_driven(spec):
+                clients[name] = _client(name, spec)
+        answers = await all_of(*(_info(name, specs[name], client) for name, client in clients.items()))
+        infos = dict(zip(clients, answers, strict=True))
+        _check_together(scenario, infos)
+        node_ids = {name: info.node_id for name, info in infos.items()} | await _payees(specs, clients)
+    except BaseException:
+        await asyncio.gather(*(client.close() for client in clients.values()))
+        raise
+    nodes = {name: RunningNode(name, node_ids[name], clients.get(name)) for name in specs}
+    stage = NodesStage(scenario, seed, recorder, nodes)
+    stage.versions = {name: printable(info.version) for name, info in infos.items()}
+    for name, info in infos.items():
+        say("info", f"{name}: {stage.versions[name]} on {info.network}, {info.node_id[:16]}")
+    return stage
+
+
+def _client(name: str, spec: NodeSpec) -> Client:
+    try:
+        return CLIENTS[spec.implementation](spec)
+    except Refused as error:
+        raise Refused(f"topology.nodes.{name}.{error}") from error
+
+
+async def _info(name: str, spec: NodeSpec, client: Client) -> Info:
+    where = f"topology.nodes.{name}"
+    try:
+        info = await client.info()
+    except (CallFailed, KeyError, TypeError) as error:  # the last two: another program's JSON
+        what = "does not answer" if isinstance(error, Unreachable) else "refuses"
+        why = f"{shown(spec.address)} {what}: {printable(str(error)):.300}"
+        raise Refused(f"{where}: {why}; {REMEDIES[spec.implementation]}") from error
+    if info.network not in TEST_NETWORKS:
+        network = "mainnet" if info.network in ("mainnet", "bitcoin") else quoted(info.network)
+        raise Refused(f"{where}: is on {network}, and a run spends its funds; use {', '.join(TEST_NETWORKS)}")
+    if not NODE_ID.fullmatch(info.node_id) or spec.id.lower() not in ("", info.node_id):
+        raise Refused(
+            f"{where}.id: the node at {shown(spec.address)} is {quoted(info.node_id)}; correct id or address"
+        )
+    return info
+
+
+def _check_together(scenario: Scenario, infos: Mapping[str, Info]) -> None:
+    if len({info.network.replace("testnet3", "testnet") for info in infos.values()}) > 1:
+        networks = ", ".join(f"{name} on {info.network}" for name, info in infos.items())
+        raise Refused(f"topology.nodes: are on different networks ({networks}); use nodes of one network")
+    first: dict[str, str] = {}
+    for name, info in infos.items():
+        if first.setdefault(info.node_id, name) != name:
+            raise Refused(f"topology.nodes.{name}: is the same node as {first[info.node_id]}; leave one out")
+    keysends = (each for each in scenario.workloads if isinstance(each, wl.Payments) and each.keysend)
+    for name in (name for each in keysends for name in each.payees if name in infos):
+        if not infos[name].accepts_keysend:
+            setting = KEYSEND_SETTINGS[scenario.topology.nodes[name].implementation]
+            raise Refused(
+                f"topology.nodes.{name}: does not accept keysend; start it with {setting}, or set keysend: 0"
+            )
+
+
+async def _payees(specs: Mapping[str, NodeSpec], clients: Mapping[str, Client]) -> dict[str, str]:
+    """The ids of the nodes that can only be paid. An alias is looked up in the first node's graph."""
+    named = {name: spec.id for name, spec in specs.items() if not is_driven(spec)}
+    found = {name: text.lower() for name, text in named.items() if NODE_ID.fullmatch(text)}
+    if found.keys() == named.keys():
+        return found
+    asked, client = next(iter(clients.items()))
+    try:
+        aliases = await client.aliases()
+    except CallFailed as error:
+        raise Refused(f"topology.nodes.{asked}: its graph cannot be read: {printable(str(error))}") from error
+    for name in named.keys() - found.keys():
+        matches = [node_id for node_id, alias in aliases.items() if alias == named[name]]
+        if len(matches) != 1:
+            why = f"{len(matches)} nodes in the graph of {asked} have the alias {quoted(named[name])}"
+            raise Refused(f"topology.nodes.{name}.id: {why}; write the node's public key")
+        found[name] = matches[0]
+    return found
