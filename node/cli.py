@@ -21,10 +21,9 @@ from msgspec.structs import replace
 from node import certs
 from node.errors import Misconfigured, Refused
 from node.inputs.console import REFUSED, reporting
-from node.inputs.files import read_secret
 from node.inputs.settings import documented_defaults
 from node.operations.commands import register
-from node.runtime import collector, logs
+from node.runtime import collector, logs, seed_file
 from node.runtime.config.cluster import ClusterConfig
 from node.runtime.config.default_files import config_of
 from node.runtime.config.loading import KINDS, load, load_backend
@@ -117,6 +116,7 @@ def run_backend(
 ) -> None:
     """Run a backend in this process until it is told to stop; `store` opens its database, in a simulation."""
     logs.configure(settings.log, process="backend")
+    seed_file.hold(settings.directory / "seed")
     _run(partial(_backend, settings, store, standby, accept_older))
 
 
@@ -154,6 +154,7 @@ def standalone(config: ConfigFile = None, accept_older: AcceptOlder = False) -> 
     config = config_of("standalone", config)
     settings = load(StandaloneConfig, config)
     logs.configure(settings.backend.log, process="standalone")
+    seed_file.hold(settings.backend.directory / "seed")
     with _fields_of(config):
         _run(partial(_standalone, settings, accept_older))
 
@@ -198,14 +199,11 @@ def node_key(
     from node.crypto.keys import public_key
 
     path = load_backend(config_of("backend", config)).directory / "seed"
+    secret = node_secret(seed_file.read(path, "start the backend once, or name its configuration"))
     try:
-        secret = node_secret(
-            bytes.fromhex(read_secret(path, "start the backend once, or name its configuration"))
-        )
         handle = os.open(to.expanduser(), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except (OSError, ValueError) as error:
-        named = getattr(error, "filename", None) or path
-        raise Refused(f"{named}: {getattr(error, 'strerror', None) or 'is not a seed'}") from error
+    except OSError as error:
+        raise Refused(f"{to}: {error.strerror}") from error
     with os.fdopen(handle, "w") as file:
         file.write(secret.hex() + "\n")
     typer.echo(f"{to}: key of node {public_key(secret).hex()}")

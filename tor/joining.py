@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec import Meta, Struct
 
+from node.rpc.clocks import SET_THE_CLOCK, is_about_dates
 from tor.backend import MAX_SAID, STEPS, TIMEOUT_S, Answer
 from tor.config import MAX_APIS, split_address
 from tor.errors import Refused, Unavailable
@@ -127,6 +128,8 @@ class Member:
                 context = _context(_pinned(address, token))
                 joined = _post(address, context, "join", body | {"ports": {"admin": metrics_port}}, _Joined)
             except Unavailable as error:
+                if is_about_dates(error.__cause__):  # the backend answers, so the firewall is not the cause
+                    raise
                 said.append(str(error))
                 continue
             self._store(joined.roster)
@@ -279,7 +282,8 @@ def _request(
         return response.status, response.read(MAX_ANSWER)
     except ssl.SSLError as error:
         why = (error.reason or "closed").lower().replace("_", " ")
-        raise Unavailable(f"{address}: TLS failed ({why})") from error
+        hint = f"; {SET_THE_CLOCK}" if is_about_dates(error) else ""
+        raise Unavailable(f"{address}: TLS failed ({why}){hint}") from error
     except (OSError, ValueError, http.client.HTTPException) as error:
         raise Unavailable(f"{address}: no answer ({getattr(error, 'strerror', None) or error})") from error
     finally:

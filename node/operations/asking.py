@@ -64,6 +64,12 @@ class Node:
 
         return call(self._place, name, answer_s=answer_s, **arguments)
 
+    def if_known(self, name: str) -> Any:
+        """None from a backend whose release lacks this call. Raises Refused."""
+        from node.runtime.http.api_client import call_if_known  # noqa: PLC0415 - as above
+
+        return call_if_known(self._place, name)
+
 
 def asks(command: Callable[Concatenate[Node, P], None]) -> Callable[..., None]:
     """The command with the options that find its node, in place of its first parameter."""

@@ -19,8 +19,10 @@ from node.operations import (
     psbt,
     recovery,
     routing,
+    seed,
     settings,
     signing,
+    upgrade,
     wallet,
     wallet_upkeep,
 )
@@ -53,7 +55,9 @@ def register(app: typer.Typer) -> None:
     for asking in (cluster, drain, undrain):
         app.command(rich_help_panel="Cluster")(asks(asking))
     app.command(rich_help_panel="Monitoring and maintenance")(doctor)
+    upgrade.register(app)
     recovery.register(app)
+    app.add_typer(seed.app, name="seed", rich_help_panel="Setup")
     app.add_typer(database.app, name="db", rich_help_panel="Monitoring and maintenance")
     bundles = typer.Typer(no_args_is_help=True, help="Build a deployment bundle for a cloud platform.")
     bundles.command()(beanstalk)

@@ -17,6 +17,7 @@ from node.operations.doctor.finding import Finding, Level, bad
 from node.operations.probe import Unanswered, get, printable
 from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.membership import joining
+from node.runtime.release import release
 from node.runtime.tls.certificates import Role
 
 PATH = "/checkz"
@@ -32,6 +33,7 @@ class Report(Struct, frozen=True):
     backends: dict[str, str] = {}  # a frontend's link addresses, each with what blocks it
     socks: str = ""  # a frontend's proxy
     socks_failure: str = ""
+    version: str = ""  # a standby's, from 0.4.0 on
 
 
 async def answer(
@@ -71,7 +73,7 @@ async def _of_standby(config: BackendConfig, now_s: float, has_api: bool) -> Rep
         report = Report((bad(str(error), "run `lnnode doctor` on its host"),))
     found = [*report.problems, *[each async for each in doctor_backend.chain(config, now_s)]]
     return msgspec.structs.replace(
-        report, problems=tuple(each for each in found if each.level is not Level.GOOD)
+        report, version=release(), problems=tuple(each for each in found if each.level is not Level.GOOD)
     )
 
 
@@ -104,6 +106,7 @@ def ask(admin: str) -> Report:
         backends,
         printable(report.socks),
         printable(report.socks_failure),
+        printable(report.version),
     )
 
 

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 import typer
 import yaml
 
-from node.errors import ErrorCode, Invalid, Refused
+from node.errors import Invalid, Refused
 from node.inputs.text import printable
 from node.inputs.yaml_files import parse_mapping
 from node.operations.asking import Node, asks
@@ -30,7 +30,7 @@ def get(
     as_json: AsJson = False,
 ) -> None:
     """Show the node's settings."""
-    seen = _ask(node, "getconfig")
+    seen = node("getconfig")
     values = {each: value for each, value in seen["values"].items() if not key or scope.is_within(each, key)}
     if not values:
         scope.check_key(key)
@@ -61,17 +61,17 @@ def set_values(
         if key in values:
             raise Invalid(f"{key}: is given twice; separate a list's entries by commas")
         values[key] = value
-    _report(_ask(node, "setconfig", values=values))
+    _report(node("setconfig", values=values))
 
 
 def unset(node: Node, keys: Annotated[list[str], typer.Argument(metavar="KEY...")]) -> None:
     """Return settings to their defaults."""
-    _report(_ask(node, "setconfig", unset=keys))
+    _report(node("setconfig", unset=keys))
 
 
 def edit(node: Node) -> None:
     """Change settings in $VISUAL or $EDITOR. If the result is refused, the edited file is kept."""
-    seen = _ask(node, "getconfig")
+    seen = node("getconfig")
     before: Values = seen["values"]
     with edited(EDIT_HEADER.format(version=seen["version"]) + _as_yaml(before), ".yaml") as text:
         written = scope.flattened(parse_mapping(text, "the edited settings", "alias: mynode"))
@@ -87,14 +87,14 @@ def edit(node: Node) -> None:
         }
         removed = [key for key in before if key not in written and before[key] != scope.DEFAULTS.get(key)]
         if changed or removed:
-            _report(_ask(node, "setconfig", values=changed, unset=removed, if_version=seen["version"]))
+            _report(node("setconfig", values=changed, unset=removed, if_version=seen["version"]))
         else:
             typer.echo("nothing was changed")
 
 
 def history(node: Node, as_json: AsJson = False) -> None:
     """List the last changes of the settings, newest first."""
-    changes = _ask(node, "getconfig")["history"][::-1]
+    changes = node("getconfig")["history"][::-1]
     if as_json:
         print_json(changes)
         return
@@ -110,18 +110,6 @@ def history(node: Node, as_json: AsJson = False) -> None:
         for key, value in each["values"].items()
     )
     print_table(("version", "time (UTC)", "by", "key", "value"), rows, "no changes")
-
-
-def _ask(node: Node, name: str, **arguments: Any) -> Any:
-    try:
-        return node(name, **arguments)
-    except Refused as error:
-        if error.error_code is not ErrorCode.UNKNOWN_CALL:
-            raise
-        raise Refused(
-            f"the leader runs {node('getinfo')['version']}, which keeps its settings in its file; edit that and "
-            "restart it, or upgrade it (`lnnode upgrade --check`)"
-        ) from error
 
 
 def _as_yaml(values: Values) -> str:

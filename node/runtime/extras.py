@@ -29,8 +29,12 @@ def install_line(error: ModuleNotFoundError) -> str:
 
 
 def pip_install(extra: str) -> str:
-    """With this installation's pip: a bare `pip` is usually the system's, which would look for lnsim in a registry."""
-    return f"{shlex.quote(sys.executable)} -m pip install 'lnsim[{extra}]'"
+    return f"{pip_command()} install 'lnsim[{extra}]'"
+
+
+def pip_command() -> str:
+    """Of this installation: a bare `pip` is usually the system's, which would look for lnsim in a registry."""
+    return f"{shlex.quote(sys.executable)} -m pip"
 
 
 @contextmanager

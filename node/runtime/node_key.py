@@ -12,6 +12,7 @@ from node.crypto.derivation import node_secret
 from node.crypto.keys import is_valid_secret
 from node.errors import Refused
 from node.inputs.files import decode_text
+from node.runtime import seed_file
 from node.runtime.config.model import NodeKeyConfig
 from node.runtime.extras import pip_install
 
@@ -23,7 +24,9 @@ def load(config: NodeKeyConfig, environment: Mapping[str, str] = os.environ) -> 
     """The key, from where the configuration says. Raises Refused with field and remedy."""
     match config.provider:
         case "seed":
-            return node_secret(_hex(_read(config.path), f"node_key.path: {config.path}", valid=False))
+            if (text := _read(config.path)).lstrip().startswith("{"):  # encrypted
+                return node_secret(seed_file.read(Path(config.path).expanduser()))
+            return node_secret(_hex(text, f"node_key.path: {config.path}", valid=False))
         case "env":
             text = environment.get(config.variable, "")
             if not text:

@@ -1,6 +1,7 @@
 """Which release this is."""
 
-from importlib.metadata import PackageNotFoundError, version
+from importlib.metadata import PackageNotFoundError, files, version
+from pathlib import Path
 
 
 def release() -> str:
@@ -9,3 +10,12 @@ def release() -> str:
         return version("lnsim")
     except PackageNotFoundError:
         return "unknown"
+
+
+def installed_s() -> float:
+    """When pip installed it; 0 if that is unknown."""
+    try:
+        record = next(each for each in files("lnsim") or () if each.name == "RECORD")
+        return Path(str(record.locate())).stat().st_mtime
+    except (PackageNotFoundError, StopIteration, OSError):
+        return 0.0

@@ -39,16 +39,32 @@ def program(parts: Mapping[str, str] = PARTS) -> SimpleNamespace:
 
 @cache
 def earlier(commit: str, parts: tuple[tuple[str, str], ...]) -> SimpleNamespace:
+    with tempfile.TemporaryDirectory() as directory:
+        unpack(commit, directory)
+        with _first(directory):
+            return program(dict(parts))
+
+
+def lnnode_of(commit: str, version: str, directory: Path) -> tuple[str, ...]:
+    """The command line of an earlier release's `lnnode`."""
+    unpack(commit, directory)
+    (directory / f"lnsim-{version}.dist-info").mkdir()
+    (directory / f"lnsim-{version}.dist-info" / "METADATA").write_text(f"Name: lnsim\nVersion: {version}\n")
+    return (
+        sys.executable,
+        "-c",
+        f"import sys; sys.path.insert(0, {str(directory)!r}); import node.cli; node.cli.main()",
+    )
+
+
+def unpack(commit: str, directory) -> None:
     """Skips where the history was left behind."""
     packed = subprocess.run(["git", "archive", commit, "node"], cwd=PROJECT, capture_output=True, check=False)
     if packed.returncode:
         pytest.skip(f"the project's history lacks {commit}; in a shallow clone: git fetch --unshallow")
-    with tempfile.TemporaryDirectory() as directory:
-        with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12 has an older Python
-            archive.extractall(directory)
-        with _first(directory):
-            return program(dict(parts))
+    with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12 has an older Python
+        archive.extractall(directory)
 
 
 @contextmanager

@@ -8,12 +8,11 @@ from node.backend.store.store import COPY, Statements, Store
 from node.backend.store.tables import META, Parameters
 from node.crypto.hashes import hkdf
 from node.errors import Refused
-from node.inputs.files import read_secret
-from node.runtime import portable
+from node.runtime import portable, seed_file
 from node.wire.ids import NodeId
 
 SEED_FILE = "seed"
-SEED_SIZE = 32
+SEED_SIZE = seed_file.SEED_SIZE
 
 # Genesis block hashes, as messages carry them.
 CHAIN_HASHES = {
@@ -49,21 +48,26 @@ def load_seed(directory: Path, entropy: bytes, *, first: bool) -> bytes:
     path = directory / SEED_FILE
     if not path.exists():
         if not first:
-            raise Refused(
-                f"{path}: is not there, and the database needs the seed that it was begun with; "
-                "restore it from your backup, or copy it from the other backend's host"
-            )
+            raise _missing(path)
         try:
-            write_durably(path, entropy.hex().encode() + b"\n")
+            write_durably(path, seed_file.plain(entropy))
         except OSError as error:
             raise Refused(f"{path}: {error.strerror}; make room, or let our user write there") from error
-    try:
-        seed = bytes.fromhex(read_secret(path, "let the node's user read it"))
-    except ValueError:
-        seed = b""
-    if len(seed) != SEED_SIZE:
-        raise Refused(f"{path}: holds no seed of {SEED_SIZE} bytes in hex; restore it from your backup")
-    return seed
+    return seed_file.read(path)
+
+
+def load_node_id(directory: Path) -> NodeId:
+    """Of the seed there, also without its passphrase. Raises Refused."""
+    if not (path := directory / SEED_FILE).exists():
+        raise _missing(path)
+    return NodeId(seed_file.read_node_id(path))
+
+
+def _missing(path: Path) -> Refused:
+    return Refused(
+        f"{path}: is not there, and the database needs the seed that it was begun with; "
+        "restore it from your backup, or copy it from the other backend's host"
+    )
 
 
 def write_durably(path: Path, data: bytes) -> None:

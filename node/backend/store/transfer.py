@@ -17,12 +17,9 @@ from node.backend.store.sqlite_store import COMMITS, DATABASE, EPOCH, SqliteStor
 from node.backend.store.store import COPY, Position, Statements, Store
 from node.backend.store.tables import META, TABLES, Parameters, Table
 from node.backend.store.watermark import Watermark
-from node.crypto.derivation import node_secret
-from node.crypto.keys import public_key
 from node.errors import Refused
 from node.runtime.config.model import BackendConfig
 from node.runtime.pulse import since_boot_s
-from node.wire.ids import NodeId
 
 BATCH_ROWS = 1_000  # of one transaction; a row has at most some 100 kB
 MOVE_ID_SIZE = 16
@@ -69,8 +66,7 @@ class _Move:
         self, config: BackendConfig, url: str, progress: Progress, entropy: Entropy, held: ExitStack
     ) -> None:
         self._config, self._url, self._progress, self._held = config, url, progress, held
-        seed = identity.load_seed(config.directory, b"", first=False)
-        self._node_id = NodeId(public_key(node_secret(seed)))
+        self._node_id = identity.load_node_id(config.directory)
         self._id = entropy(MOVE_ID_SIZE)
         self._sqlite = held.enter_context(closing(SqliteStore(config.directory / DATABASE)))
         identity.check_owner(self._sqlite.meta("node_id"), self._node_id)

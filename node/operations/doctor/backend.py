@@ -3,9 +3,9 @@
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from node.errors import ErrorCode, Refused
+from node.errors import Refused
 from node.operations.doctor.finding import Finding, Level, bad, good, warn
 from node.runtime.config.model import BackendConfig
 from node.runtime.extras import pip_install
@@ -151,10 +151,10 @@ def _clock(ahead_s: float, network: str) -> Finding:
 
 def running(config: BackendConfig) -> Iterator[Finding]:
     """What a backend that runs here says, where one does."""
-    from node.runtime.http.api_client import NobodyAnswers, api_of, call  # noqa: PLC0415 - only here
+    from node.runtime.http.api_client import NobodyAnswers, api_of, call, call_if_known  # noqa: PLC0415 - only here
 
     try:
-        role = ask_if_known(config, "role")
+        role = call_if_known(api_of(config), "role")
         view = None if role and role["role"] == "standby" else call(api_of(config), "cluster")
     except NobodyAnswers:
         yield good("no backend runs here now")
@@ -184,9 +184,13 @@ def running(config: BackendConfig) -> Iterator[Finding]:
 def settings(config: BackendConfig) -> Iterator[Finding]:
     """The backends' files beside each other and beside the stored settings, as the leader sees them."""
     from node.backend.settings import differs, remedy_for  # noqa: PLC0415 - a frontend never needs it
+    from node.runtime.http.api_client import api_of, call_if_known  # noqa: PLC0415 - as above
 
     try:
-        stored, backends = ask_if_known(config, "getconfig"), ask_if_known(config, "backends")
+        stored, backends = (
+            call_if_known(api_of(config), "getconfig"),
+            call_if_known(api_of(config), "backends"),
+        )
     except Refused as error:
         yield warn(f"settings: were not compared: {error}", "run this again once the leader answers")
         return
@@ -200,15 +204,3 @@ def settings(config: BackendConfig) -> Iterator[Finding]:
     replaced = ", ".join(stored["overridden"])
     note = f"; `lnnode config set` has replaced the leader's file's {replaced}" if replaced else ""
     yield good(f"settings: version {stored['version']}{note}")
-
-
-def ask_if_known(config: BackendConfig, name: str) -> Any:
-    """None from a backend whose release lacks the call. Raises Refused."""
-    from node.runtime.http.api_client import api_of, call  # noqa: PLC0415 - only here
-
-    try:
-        return call(api_of(config), name)
-    except Refused as error:
-        if error.error_code is not ErrorCode.UNKNOWN_CALL:
-            raise
-    return None

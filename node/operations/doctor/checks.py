@@ -17,6 +17,7 @@ from node.operations.doctor import link as doctor_link
 from node.operations.doctor import tor as doctor_tor
 from node.operations.doctor.finding import Finding, Level, bad, good, warn
 from node.operations.probe import is_alive
+from node.runtime import seed_file
 from node.runtime.addresses import split_address
 from node.runtime.config.loading import KINDS, kind_of_file, load
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, TlsConfig
@@ -154,9 +155,7 @@ def credentials(config: BackendConfig | FrontendConfig, role: Role, now_s: float
     elif role is Role.BACKEND and not os.path.lexists(Path(config.tls.certificate).expanduser()):
         yield good("certificates: the backend issues its own when it starts to lead")
     else:
-        remedy = (
-            "a running member renews by itself; one that was removed or has expired joins with a new token"
-        )
+        remedy = "check the clock first. A running member renews by itself; one that was removed or has expired joins with a new token"
         found = certificates(config.tls, role, now_s)
         yield from (Finding(each.level, each.text, each.mend and remedy) for each in found)
 
@@ -213,3 +212,10 @@ def _secrets(config: BackendConfig) -> Iterator[Finding]:
         yield bad(f"{path} may be read by others ({mode:o})", f"chmod 600 {path}")
     else:
         yield good(f"{path} is its owner's alone")
+    try:
+        found = seed_file.parse(path)
+    except Refused as error:
+        yield bad(str(error), "see docs/operate/backup-recovery.md")
+        return
+    if isinstance(found, seed_file.Encrypted):
+        yield good(f"{path} is encrypted ({found.method})")

@@ -7,6 +7,7 @@ from typing import cast
 
 from node.errors import ErrorCode, Refused
 from node.operations.doctor.finding import Finding, bad, good, warn
+from node.rpc.clocks import is_about_dates
 from node.runtime.addresses import split_address
 from node.runtime.config.model import FrontendConfig
 from node.runtime.membership import joining
@@ -43,6 +44,8 @@ def membership(directory: Path) -> Finding:
     except Refused as error:
         if error.error_code is ErrorCode.MEMBER_REMOVED:
             return bad(f"membership: {error}", "its certificate is revoked; join again with a new token")
+        if is_about_dates(error.__cause__):
+            return bad(f"membership: {error}", "set the clock that is wrong")
         return bad(
             f"membership: {error}", "certificates renew through the leader's `cluster.listen`; open that port"
         )
@@ -57,9 +60,12 @@ async def _admission(config: FrontendConfig, address: str) -> Finding:
         async with asyncio.timeout(REACH_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port, ssl=ours.client_context)
     except (OSError, Refused) as error:
-        return bad(
-            f"link: no TLS with {address}: {tls.explain(error)}", "use certificates of one CA on both sides"
+        remedy = (
+            "set the clock that is wrong"
+            if is_about_dates(error)
+            else "use certificates of one CA on both sides"
         )
+        return bad(f"link: no TLS with {address}: {tls.explain(error)}", remedy)
     try:
         ours.admit(cast(asyncio.Transport, writer.transport))
         async with asyncio.timeout(VERDICT_S):

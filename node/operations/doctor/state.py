@@ -8,8 +8,6 @@ from node.backend.store import identity, migrations
 from node.backend.store.engine import check_engine, check_marks, engine_of
 from node.backend.store.store import Position
 from node.backend.store.watermark import Watermark
-from node.crypto.derivation import node_secret
-from node.crypto.keys import public_key
 from node.errors import Refused
 from node.operations.doctor.finding import Finding, bad, good
 from node.runtime.config.model import BackendConfig
@@ -32,7 +30,7 @@ class Contents(Struct, frozen=True):
 
 def node_id_of(config: BackendConfig) -> NodeId:
     """From the seed. Raises Refused, and OSError where it cannot be read."""
-    return NodeId(public_key(node_secret(identity.load_seed(config.directory, b"", first=False))))
+    return identity.load_node_id(config.directory)
 
 
 def engine(

@@ -15,6 +15,7 @@ from node.errors import Refused
 from node.operations.doctor import backend as doctor_backend
 from node.operations.launch import words
 from node.operations.launch.service import Service, say
+from node.runtime import seed_file
 from node.runtime.config.model import BackendConfig
 from node.wire.ids import NodeId
 
@@ -93,7 +94,7 @@ def write(service: Service, directory: Path, seed: bytes) -> None:
     """Raises Refused where another seed is there."""
     path = directory / FILE
     if os.path.lexists(path):
-        if read(path) != seed:
+        if seed_file.read_node_id(path) != seed_file.node_id_of(seed):
             raise Refused(f"{path} holds the seed of another node, and is never overwritten")
         say(f"keeping {path}")
         return
@@ -103,14 +104,4 @@ def write(service: Service, directory: Path, seed: bytes) -> None:
 
 
 def read(path: Path) -> bytes:
-    try:
-        seed = bytes.fromhex(path.read_text(encoding="utf-8-sig").strip())
-    except OSError as error:
-        raise Refused(f"{path}: {error.strerror}") from error
-    except ValueError:
-        seed = b""
-    if len(seed) != identity.SEED_SIZE:
-        raise Refused(
-            f"{path}: holds no seed of {identity.SEED_SIZE} bytes in hex; restore it from your backup"
-        )
-    return seed
+    return seed_file.read(path)

@@ -5,17 +5,18 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from node.errors import Refused
+from node.errors import ErrorCode, Refused
 from node.inputs.yaml_files import read_yaml
 from node.rpc import blocking
-from node.rpc.errors import OutcomeUnknown, UnexpectedAnswer, Unreachable
+from node.rpc.clocks import SET_THE_CLOCK, is_about_dates
+from node.rpc.errors import InvalidArgument, OutcomeUnknown, UnexpectedAnswer, Unreachable
 from node.rpc.failover import Endpoints
 from node.rpc.protocol import ANSWER_S, Api
 from node.runtime.config.loading import ENVIRONMENT_PREFIX, load_backend
 from node.runtime.config.model import BackendConfig
 from node.runtime.pulse import since_boot_s
 
-__all__ = ["Api", "NobodyAnswers", "api_in", "api_of", "call"]
+__all__ = ["Api", "NobodyAnswers", "api_in", "api_of", "call", "call_if_known"]
 
 
 class NobodyAnswers(Refused):
@@ -54,12 +55,31 @@ def call(api: Api, name: str, /, *, answer_s: float = ANSWER_S, **arguments: obj
             raise NobodyAnswers(
                 f"no backend answers at {api.address} ({cause}); name its API with --api or --config"
             ) from error
-        raise Refused(f"{error}; {_hint(api)}") from error
+        raise Refused(f"{error}; {SET_THE_CLOCK if is_about_dates(cause) else _hint(api)}") from error
+    except InvalidArgument as error:
+        if error.error_code is not ErrorCode.UNKNOWN_CALL:
+            raise
+        raise InvalidArgument(
+            f"the backend has no such call as `{name}`, so it runs an older release than this command; "
+            "`lnnode upgrade --check` shows what is left to upgrade",
+            code=error.code,
+            status=error.status,
+        ) from error
     except OutcomeUnknown as error:
         is_the_nodes = error.status and not isinstance(error, UnexpectedAnswer)
         if is_the_nodes or isinstance(error.__cause__, TimeoutError):
             raise
         raise OutcomeUnknown(f"{error}. If no call works: {_hint(api)}") from error
+
+
+def call_if_known(api: Api, name: str) -> Any:
+    """As `call`, but None from a backend whose release lacks it."""
+    try:
+        return call(api, name)
+    except Refused as error:
+        if error.error_code is not ErrorCode.UNKNOWN_CALL:
+            raise
+    return None
 
 
 def _hint(api: Api) -> str:

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from node.errors import ErrorCode, Refused
+from node.rpc.clocks import is_about_dates
 from node.runtime.addresses import join_address, split_address
 from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, check_host, check_name
 from node.runtime.config.model import FrontendConfig
@@ -195,12 +196,15 @@ def links_of(config: FrontendConfig, roster: Roster) -> tuple[str, ...]:
 
 
 def _first_answer(addresses: Iterable[str], ask: Callable[[str], T]) -> T:
-    failures = []
+    failures, dated = [], None
     for address in addresses:
         try:
             return ask(address)
         except Unreachable as error:
             failures.append(str(error))
+            dated = error if is_about_dates(error.__cause__) else dated
+    if dated is not None:  # that backend answers, so neither it nor the firewall is the cause
+        raise dated
     raise Unreachable(f"no backend answers ({'; '.join(failures)}); check that one runs, and the firewall")
 
 

@@ -16,6 +16,7 @@ from typing import Any, Protocol
 from cryptography import x509
 
 from node.errors import Refused
+from node.rpc.clocks import SET_THE_CLOCK, is_about_dates
 from node.runtime import logs
 from node.runtime.config.model import TlsConfig
 from node.runtime.private_files import stamps
@@ -260,10 +261,11 @@ def peer_of(transport: asyncio.Transport) -> Member | None:
 
 def explain(error: BaseException) -> str:
     """What went wrong with a TLS handshake, in words."""
+    hint = f"; {SET_THE_CLOCK}" if is_about_dates(error) else ""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate is invalid: {error.verify_message}"
+        return f"its certificate is invalid: {error.verify_message}{hint}"
     if isinstance(error, ssl.SSLError):
-        return (error.reason or str(error)).lower().replace("_", " ")
+        return (error.reason or str(error)).lower().replace("_", " ") + hint
     return str(error) or type(error).__name__
 
 
@@ -297,6 +299,12 @@ def _read(name: str, field: str) -> bytes:
 def _check_dates(certificate: x509.Certificate, now_s: float, what: str) -> None:
     now = dt.datetime.fromtimestamp(now_s, dt.UTC)
     if now > certificate.not_valid_after_utc:
-        raise Refused(f"{what}: expired on {certificate.not_valid_after_utc:%Y-%m-%d}; issue a new one")
+        raise Refused(
+            f"{what}: expired on {certificate.not_valid_after_utc:%Y-%m-%d}; issue a new one, unless this "
+            f"host's clock is wrong: it shows {now:%Y-%m-%d}"
+        )
     if now < certificate.not_valid_before_utc:
-        raise Refused(f"{what}: begins on {certificate.not_valid_before_utc:%Y-%m-%d %H:%M}; check the clock")
+        raise Refused(
+            f"{what}: begins on {certificate.not_valid_before_utc:%Y-%m-%d %H:%M}; check the clock, which "
+            f"shows {now:%Y-%m-%d %H:%M} UTC"
+        )

@@ -1,0 +1,144 @@
+"""`lnnode upgrade`: restart this host's services on the installed release, or say what is left to upgrade."""
+
+import re
+from typing import Annotated, Any, NamedTuple
+
+import typer
+
+from node.errors import Ended, ErrorCode, Refused
+from node.operations.asking import Node, asks
+from node.operations.daily import AsJson, print_json, print_table
+from node.runtime.extras import pip_command
+from node.runtime.release import release
+
+FIRST_TO_REPORT = "0.4.0"
+OLDER = f"before {FIRST_TO_REPORT}"  # a member that runs and names no release
+UNKNOWN = "unknown"
+LAST_ROLES = ("standby", "leader")  # the leader migrates the database, which an older standby could not use
+
+
+class Step(NamedTuple):
+    name: str
+    role: str
+    host: str
+    version: str
+
+
+def register(app: typer.Typer) -> None:
+    app.command(rich_help_panel="Monitoring and maintenance")(asks(upgrade))
+
+
+def upgrade(
+    node: Node,
+    *,
+    check: Annotated[
+        bool, typer.Option("--check", help="Change nothing: list the members in order, and what is left.")
+    ] = False,
+    wait_s: Annotated[
+        float, typer.Option("--wait", min=1, help="Seconds for each service to be ready.")
+    ] = 300,
+    as_json: AsJson = False,
+) -> None:
+    """After `pip install --force-reinstall`: restart this host's services one by one, on the new code."""
+    if as_json and not check:
+        raise Refused("--json needs --check")
+    if not check:
+        _restart(wait_s)
+        return
+    from node.operations import host_services  # noqa: PLC0415 - loads much
+
+    steps, unseen = _members(node)
+    target = max([release(), *(each.version for each in steps if each.version[:1].isdigit())], key=_number)
+    left = [each for each in steps if each.version != target]
+    stale = (
+        [each.name for each in host_services.active() if each.is_stale] if host_services.has_systemd() else []
+    )
+    if as_json:
+        members = [each._asdict() | {"done": each not in left} for each in steps]
+        view = {"installed": release(), "target": target, "members": members, "restart_here": stale}
+        print_json(view | {"left": [each.name for each in left], "unseen": unseen})
+        return
+    typer.echo(f"installed on this host: {release()}")
+    if steps:
+        rows = ((str(n), *each, "left" if each in left else "done") for n, each in enumerate(steps, 1))
+        print_table(("order", "member", "role", "host", "runs", f"to {target}"), rows, "")
+    if unseen:
+        typer.echo(f"not seen from here: {unseen}")
+    if stale:
+        typer.echo(f"started before the last installation here: {', '.join(stale)}; run `lnnode upgrade`")
+    if left:
+        typer.echo(f"next: {left[0].name}. On its host, with the extras that it has:")
+        typer.echo(f'  {pip_command()} install --force-reinstall "lnsim[EXTRAS] @ SOURCE" && lnnode upgrade')
+    elif not (unseen or stale):
+        typer.echo("nothing is left")
+
+
+def _number(version: str) -> list[int]:
+    return [int(each) for each in re.findall(r"\d+", version)[:3]]
+
+
+def _members(node: Node) -> tuple[list[Step], str]:
+    """In the order of the upgrade, and what could not be seen."""
+    from node.runtime.http.api_client import NobodyAnswers  # noqa: PLC0415 - a frontend never needs it
+
+    try:
+        cluster = node("cluster")
+    except NobodyAnswers as error:
+        if error.error_code is not ErrorCode.NOT_LEADER:
+            return [], "the other members, since no backend answers here; run this on a backend's host"
+        own = node("role")
+        steps = [
+            Step("this backend", "standby", "", own["version"]),
+            Step(own["leader"], "leader", "", UNKNOWN),
+        ]
+        return steps, f"the other members: {error}"
+    members = {each["name"]: each for each in (node.if_known("members") or {"members": []})["members"]}
+    versions = {each["id"]: ("frontend", each["version"]) for each in cluster["frontends"]}
+    backends = node.if_known("backends")
+    for each in backends or ():
+        is_down = each["state"] == "down"
+        versions[each["name"]] = ("standby", UNKNOWN) if is_down else (each["state"], each["version"])
+    leaders = [name for name, each in members.items() if each["state"] == "leader"]
+    found = {name: _of_member(each) for name, each in members.items() if name not in leaders}
+    found |= {name: each for name, each in versions.items() if each[0] != "leader"}
+    found[leaders[0] if leaders else "backend"] = ("leader", cluster["backend"]["version"])
+    steps = [
+        Step(name, role, members.get(name, {}).get("host", ""), ver) for name, (role, ver) in found.items()
+    ]
+    steps.sort(key=lambda each: (each.role in LAST_ROLES, each.role == "leader", each.role, each.name))
+    return steps, ""
+
+
+def _of_member(member: dict[str, Any]) -> tuple[str, str]:
+    """Its role and release. A leader of 0.3.0 does not note releases, but a standby's admin listener tells."""
+    from node.operations import self_check  # noqa: PLC0415 - loads much
+    from node.operations.probe import Unanswered  # noqa: PLC0415 - as above
+
+    role = "standby" if member["role"] == "backend" else member["role"]
+    if member["state"] in ("down", "unknown"):
+        return role, UNKNOWN
+    if "version" in member:
+        return role, member["version"] or OLDER
+    try:
+        return role, (self_check.ask(member["admin"]).version or OLDER) if role == "standby" else UNKNOWN
+    except Unanswered:
+        return role, UNKNOWN
+
+
+def _restart(wait_s: float) -> None:
+    from node.operations import host_services  # noqa: PLC0415 - loads much
+
+    if not host_services.has_systemd():
+        raise Refused("systemd does not run here; restart this host's processes yourself, the backend last")
+    services = host_services.active()
+    if not services:
+        raise Refused("no service of the node runs on this host; start it with systemctl")
+    for each in services:
+        each.check()
+    for number, each in enumerate(services):
+        try:
+            each.restart(wait_s)
+        except Refused as error:
+            rest = ", ".join(later.name for later in services[number + 1 :]) or "none"
+            raise Ended(f"{error}; see `journalctl -u {each.name}`. Not restarted: {rest}") from error
+        typer.echo(f"{each.name} runs {release()}")
