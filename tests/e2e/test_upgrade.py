@@ -1,12 +1,14 @@
 """Today's commands and standby beside a leader of the previous release."""
 
 import json
+import re
+import subprocess
 
 import pytest
 import typer
 from backend_pair import Pair, eventually, started
 from installed_host import lnnode
-from program import lnnode_of
+from program import PROJECT, lnnode_of
 from typer.testing import CliRunner
 
 from node.cli import app
@@ -26,6 +28,15 @@ def pair(tmp_path_factory, postgres):
         yield made
 
 
+@pytest.fixture
+def previous_commands(pair) -> list[str]:
+    """By the reference page of that release."""
+    page = subprocess.check_output(["git", "show", f"{PREVIOUS[0]}:docs/reference/cli.md"], cwd=PROJECT, text=True)
+    found = re.findall(r"^#+ `?lnnode ([a-z -]+)`?$", page, re.MULTILINE)
+    assert "info" in found
+    return found
+
+
 def asking_commands(group=None, path=()):
     """Those that ask a node, and need no argument."""
     for name, command in (group or typer.main.get_command(app)).commands.items():
@@ -41,7 +52,7 @@ def checked(place) -> dict:
     return json.loads(lnnode("upgrade", "--check", "--json", "--config", place.config))
 
 
-def test_every_command_works_or_says_that_the_backend_is_older(pair: Pair):
+def test_every_command_works_or_says_that_the_backend_is_older(pair: Pair, previous_commands):
     names = [*(each for each in asking_commands() if each not in NOT_TRIED), "invoice 1000", "address"]
     results = {
         name: CliRunner().invoke(app, [*name.split(), "--config", str(pair.leader.config)]) for name in names
@@ -54,7 +65,8 @@ def test_every_command_works_or_says_that_the_backend_is_older(pair: Pair):
     assert all(isinstance(each, Refused) for each in failed.values()), failed
     older = {name for name, each in failed.items() if each.error_code is ErrorCode.UNKNOWN_CALL}
     assert all("lnnode upgrade --check" in str(failed[name]) for name in older)
-    assert older == {"config get", "config history"}, failed
+    assert "config get" in older
+    assert not older & set(previous_commands), "these worked with that backend before"
     assert not [each for each in failed.values() if "it takes:" in str(each)], "an argument that it lacks"
     said = (
         CliRunner()

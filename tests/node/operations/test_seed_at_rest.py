@@ -135,7 +135,7 @@ def test_the_unit_gets_a_credential_that_opens_the_seed(config, drop_in, tmp_pat
     (tmp_path / "host-key").unlink()
     assert loaded(tmp_path) == SEED
     lnnode("seed", "decrypt", config)
-    assert not (drop_in.exists() or seed_file.CREDENTIAL_FILE.exists())
+    assert (drop_in.exists(), seed_file.CREDENTIAL_FILE.exists()) == (False, False)
 
 
 @needs_root

@@ -20,7 +20,7 @@ from tor.joining import _context, _request
 @pytest.mark.parametrize("leaders_clock_days", [3, -100])
 async def test_the_clock_is_named(tmp_path, leaders_clock_days):
     now = dt.datetime.now(dt.UTC)
-    authority = new_authority("ca", now - dt.timedelta(days=200), 1_000)
+    authority = new_authority(now - dt.timedelta(days=200), 1_000)
     backend = issue(authority, "one", Role.BACKEND, now + dt.timedelta(days=leaders_clock_days), 90)
     frontend = issue(authority, "front", Role.FRONTEND, now, 90)
     (tmp_path / "backend.pem").write_bytes(backend.certificate + backend.key)
