@@ -8,6 +8,7 @@ import contextlib
 import hashlib
 import http.client
 import ssl
+from importlib import metadata
 from pathlib import Path
 from typing import Annotated, TypeVar
 
@@ -102,6 +103,7 @@ class Member:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._leader = ""
+        self._version = _release()
 
     @property
     def has_joined(self) -> bool:
@@ -156,7 +158,7 @@ class Member:
 
     def sync(self) -> Roster:
         """Follow the leader's roster, and renew the certificate when it says so."""
-        roster = self._call("sync", {"trusts": self.trusts()}, Roster)
+        roster = self._call("sync", {"trusts": self.trusts(), "version": self._version}, Roster)
         self._store(roster)
         if roster.renew:
             key = ec.generate_private_key(ec.SECP256R1())
@@ -210,6 +212,13 @@ class Member:
                 "run lntor as Tor's user" if isinstance(error, PermissionError) else "run `lntor init TOKEN`"
             )
             raise Refused(f"cluster.directory: {path}: {error.strerror}; {remedy}") from error
+
+
+def _release() -> str:
+    try:
+        return metadata.version("lnsim")
+    except metadata.PackageNotFoundError:
+        return ""
 
 
 def _signing_request(key: ec.EllipticCurvePrivateKey) -> str:

@@ -1,11 +1,13 @@
 """Which release this is."""
 
+from functools import cache
 from importlib.metadata import PackageNotFoundError, files, version
 from pathlib import Path
 
 
+@cache
 def release() -> str:
-    """The installed version."""
+    """The installed version when it was first asked for: pip may replace it while this process runs."""
     try:
         return version("lnsim")
     except PackageNotFoundError:

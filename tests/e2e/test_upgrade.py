@@ -31,7 +31,9 @@ def pair(tmp_path_factory, postgres):
 @pytest.fixture
 def previous_commands(pair) -> list[str]:
     """By the reference page of that release."""
-    page = subprocess.check_output(["git", "show", f"{PREVIOUS[0]}:docs/reference/cli.md"], cwd=PROJECT, text=True)
+    page = subprocess.check_output(
+        ["git", "show", f"{PREVIOUS[0]}:docs/reference/cli.md"], cwd=PROJECT, text=True
+    )
     found = re.findall(r"^#+ `?lnnode ([a-z -]+)`?$", page, re.MULTILINE)
     assert "info" in found
     return found

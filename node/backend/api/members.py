@@ -59,6 +59,7 @@ def _member(node: Node, row: MemberRow) -> View:
         "host": row.host,
         "source": row.source,
         "state": state,
+        "version": node.version if state == "leader" else report.version if report else "",
         "trouble": report.trouble if report else "",
         "warning": _warning(membership, row),
         "has_backup": membership.has_backup(row),

@@ -211,6 +211,7 @@ class JoinEndpoint:
                 request.trouble[:MAX_TROUBLE],
                 request.warning[:MAX_TROUBLE],
                 request.backup_id,
+                request.version,
             )
             self._membership.departures.seen(row.name)
             self._membership.issuer.trusts(row.name, request.trusts)

@@ -46,6 +46,7 @@ class Report(NamedTuple):
     trouble: str
     warning: str = ""
     backup_id: str = ""
+    version: str = ""
 
 
 class Membership:

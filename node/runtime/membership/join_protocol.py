@@ -137,6 +137,7 @@ class SyncRequest(Struct, frozen=True):
     probe: bool = False  # a question by `doctor`, which says nothing about the member's process
     warning: str = ""  # what fails on its host while it runs: its firewall, HAProxy, keeping the backup
     backup_id: Tag = ""  # the leader's static channel backup, if it has that
+    version: Annotated[str, Meta(max_length=64)] = ""  # the release that it runs, from 0.4.0 on
 
 
 class RenewRequest(Struct, frozen=True):

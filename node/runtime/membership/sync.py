@@ -12,6 +12,7 @@ from node.runtime.membership.backups import has_backup
 from node.runtime.membership.files import firewall_failure, required_roster
 from node.runtime.membership.join_protocol import Ports, Roster, SyncRequest
 from node.runtime.membership.joining import Unreachable, fetch_backup, keep_up
+from node.runtime.release import release
 from node.runtime.runtime import Runtime
 
 log = logs.get("cluster")
@@ -66,6 +67,7 @@ class MemberSync:
         """Blocks. Raises Refused."""
         known = self.roster.backup_id
         report = SyncRequest(
+            version=release(),
             ports=self._ports,
             trouble=trouble,
             warning="; ".join(filter(None, (self.warning, self._backup_failure, firewall_failure()))),
