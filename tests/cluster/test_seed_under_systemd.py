@@ -25,7 +25,7 @@ def node_id(site) -> str:
 
 def test_a_node_starts_with_a_plain_seed(site):
     login = f"--bitcoind-user lnnode --bitcoind-password {site.facts['words']['RPC_PASSWORD']}"
-    site.run(HOST, f"lnnode init --bitcoind http://{BITCOIND}:{RPC_PORT} {login} --wait 300")
+    site.run(HOST, f"lnnode init --bitcoind-url http://{BITCOIND}:{RPC_PORT} {login} --wait 300")
     site.note(node_id=node_id(site), seed=site.run(HOST, "cat /var/lib/lnnode/seed").strip())
 
 
