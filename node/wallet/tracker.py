@@ -10,8 +10,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.bitcoin.block import Block, ChainTransaction
-from node.bitcoin.scripts import is_anchor_or_htlc
 from node.bitcoin.transaction import Output
+from node.channel.onchain.fee_inputs import is_fee_bump
 from node.wallet.addresses import Addresses
 
 Outpoint = tuple[bytes, int]
@@ -290,9 +290,7 @@ class Tracker:
 
     def is_fee_bump(self, txid: bytes) -> bool:
         """Of a force close."""
-        return any(
-            each.witness and is_anchor_or_htlc(each.witness[-1]) for each in self.known[txid].tx.inputs
-        )
+        return is_fee_bump(self.known[txid].tx.inputs)
 
     def other_version(self, txid: bytes) -> bytes | None:
         """The best RBF version that is still being sent. Versions may differ in their inputs, and so in their fate."""

@@ -9,27 +9,27 @@ REVERTS = (
     # the wallet
     Bug(
         "the UTXO of a CPFP child whose commitment lost stays spent",
-        "backend/chain/wallet/fee_wallet.py",
-        "await self._wallet.abandon(name)",
+        "backend/chain/wallet/fee_coins.py",
+        "await wallet.abandon(name)",
         "pass",
         needs="stuck_htlcs:race",
     ),
     Bug(
         "one UTXO pays for one HTLC per block",
-        "backend/chain/sweep/htlc_fee_bumper.py",
-        "len(batch) < MAX_TOGETHER",
-        "len(batch) < 1",
+        "wallet/planner/jobs.py",
+        "len(batch) >= MAX_TOGETHER",
+        "len(batch) >= 1",
         also=(
-            Edit("backend/chain/wallet/fee_wallet.py", "if not kept and shunned is not None:", "if False:"),
+            Edit("wallet/planner/pool.py", "MAX_UNCONFIRMED_SCANNED = 64", "MAX_UNCONFIRMED_SCANNED = 0"),
             Edit("channel/onchain/fee_inputs.py", "MAX_CHANGE_OUTPUTS = 8", "MAX_CHANGE_OUTPUTS = 1"),
         ),
         needs="stuck_htlcs:incoming,stuck_htlcs:deadline",
     ),
     Bug(
         "a wallet that cannot afford the target feerate bids nothing",
-        "channel/onchain/fee_inputs.py",
-        "    return best\n\n\ndef _suffices",
-        "    return best if _suffices(need, best) else None\n\n\ndef _suffices",
+        "wallet/planner/bidding.py",
+        "        if found is not None and not self._is_gain(job, known, found[0].feerate_per_kw):",
+        "        if found is not None and found[0].feerate_per_kw < wanted:",
         needs="stuck_htlcs:deadline,fee_spike",
     ),
     Bug(
@@ -59,7 +59,14 @@ REVERTS = (
         "backend/chain/sweep/bids.py",
         "is_rival = not self.is_ours(outpoint, due.spender)",
         "is_rival = True",
-        also=(Edit("backend/chain/sweep/bids.py", "needed = max(least, ", "needed = max(least * 2, "),),
+        also=(
+            Edit("backend/chain/sweep/bids.py", "needed = max(least, ", "needed = max(least * 2, "),
+            Edit(
+                "backend/chain/sweep/situation.py",
+                "if name is not None and self._bids.is_ours(outpoint, name):",
+                "if False:",
+            ),
+        ),
         needs="stuck_htlcs:incoming",
     ),
     Bug(

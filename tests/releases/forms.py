@@ -9,6 +9,7 @@ from msgspec import NODEFAULT, Struct
 from msgspec.structs import fields
 
 from node.backend.books.allowance import Spent
+from node.backend.chain.wallet.bump_inputs import BumpInput
 from node.backend.chain.wallet.fundings import Notes
 from node.backend.chain.wallet.health import KnownAddress
 from node.backend.chain.wallet.leases import Lease
@@ -43,6 +44,7 @@ STORED = {
     "meta": Notes,
     "meta wallet_address": KnownAddress,
     "meta leases": Lease,
+    "meta fee_bump_inputs": BumpInput,
     "meta allowance": Spent,
 }
 

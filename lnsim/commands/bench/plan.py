@@ -50,6 +50,7 @@ class Plan(Struct, frozen=True, kw_only=True):
     idle_peers: int = 2_000
     routes: int = 300
     closes: int = 1_000
+    planned_closes: int = 200  # of `planner`
     market_seeds: int = 3  # for each trace of `fee_market`
     stored_channels: tuple[int, ...] = (10, 1_000, 10_000, 50_000)  # of one backend, ascending
     crowd: int = 20_000

@@ -18,6 +18,7 @@ from lnsim.commands.bench import (
     lists,
     onion_flood,
     onion_replay,
+    planner,
     primitives,
     relay,
     route,
@@ -161,6 +162,12 @@ BENCHMARKS = {
             "1,000 channels closed in one block",
             closes.run,
             (Goal(("urgent_s",), at_most=600.0), Goal(("blocked_ms",), at_most=50.0)),
+        ),
+        Benchmark(
+            "planner",
+            "fees planned for 200 force closes with 2,000 HTLCs",
+            planner.run,
+            (Goal(("cpu_ms",), at_most=50.0),),
         ),
         Benchmark(
             "fee_market", "fees paid and HTLCs lost in three fee markets, beside an oracle's", fee_market.run

@@ -143,6 +143,16 @@ def _chain(node: Node) -> Iterator[View]:
             remedy,
             urgent=False,
         )
+    elif (
+        reserve.wallet_sat is not None
+        and (usable_sat := reserve.wallet_sat - reserve.unusable_sat) < wanted_sat
+    ):
+        yield _alarm(
+            f"only {max(0, usable_sat):,} sat of the anchor reserve of {wanted_sat:,} sat could pay for a force close "
+            "now; the rest is change of a cheap unconfirmed transaction, or in UTXOs too small for the feerate",
+            "speed that transaction up with `lnnode bump-tx`, or send on-chain funds to `lnnode address`",
+            urgent=False,
+        )
 
 
 def _blind_spots(node: Node) -> Iterator[View]:

@@ -1,7 +1,8 @@
 """The backend's chain side, wired together: each block goes to the channels, the wallet, the publisher and the sweeper."""
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import asynccontextmanager
 from typing import Protocol
 
 from node.backend.chain.bitcoind.chain_client import AddressType, BlockId, ChainClient, FundedTransaction
@@ -33,7 +34,7 @@ from node.backend.channels.channels import Channels, Record
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
-from node.bitcoin.transaction import Output
+from node.bitcoin.transaction import Output, txid
 from node.channel import events as ev
 from node.channel.feerates import for_opening
 from node.channel.model import ENDED, Channel
@@ -94,7 +95,7 @@ class ChannelsOnChain:
         self._handler = handler
         self.outlook = outlook
         self._wallets = watcher.listener = wallets
-        self.reserve = Reserve(channels, wallets)
+        self.reserve = Reserve(channels, client, wallets)
         self.precedence = Precedence()
         wallets.reserve_sat = self.reserve.wanted_sat
         self.fundings = Fundings(runtime, journal, channels, client, self.reserve, wallets)
@@ -344,6 +345,13 @@ class ChannelsOnChain:
 
     # funding
 
+    @asynccontextmanager
+    async def spending(self) -> AsyncIterator[None]:
+        """For a command that spends from the wallet. The alarms then show at once what it has left of the reserve."""
+        async with self.precedence.own(), self.reserve.spending:
+            yield
+        await self.reserve.look()
+
     def fund(self, wants: Wants, purse: Purse) -> None:
         rate = purse.feerate_per_kw or self.feerate_per_kw  # bolt2.funding_created.our_fee
         self.fundings.fund(wants, rate, purse.coins, purse.min_confirmations, purse.max_fee_sat)
@@ -395,6 +403,12 @@ class ChannelsOnChain:
             self.conflicts.look()
         if why != MUTUAL_CLOSE:
             self.sweeper.look()  # it may need a push
+        if why == FUNDING:
+            self._runtime.spawn(self._look_after(txid(tx)), "reserve")
+
+    async def _look_after(self, funding: bytes) -> None:
+        await self.publisher.tried(funding)
+        await self.reserve.look()
 
     # the graph
 

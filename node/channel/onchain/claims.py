@@ -121,13 +121,11 @@ def _is_awaited(offered: Htlc, is_forward: Callable[[int], bool]) -> bool:
     return not isinstance(offered.resolution, Fulfilled) and is_forward(offered.id)
 
 
-def at_stake(ch: Channel, is_forward: Callable[[int], bool]) -> tuple[int, int | None]:
-    """What the commitment has to be in a block for: the HTLCs' satoshis, and the first height at which one is lost."""
-    offered = [h for h in ch.offered.values() if _is_awaited(h, is_forward)]
-    received = [h for h in ch.received.values() if isinstance(h.resolution, Fulfilled)]
-    deadlines = [_deadline(h, is_offered=True) for h in offered]
-    deadlines += [_deadline(h, is_offered=False) for h in received]
-    return sum(h.amount_msat for h in (*offered, *received)) // SAT, min(deadlines, default=None)
+def awaited(ch: Channel, is_forward: Callable[[int], bool]) -> list[tuple[int, int]]:
+    """What the commitment has to be in a block for: each HTLC's satoshis, and the height at which it is lost."""
+    offered = [(h, True) for h in ch.offered.values() if _is_awaited(h, is_forward)]
+    received = [(h, False) for h in ch.received.values() if isinstance(h.resolution, Fulfilled)]
+    return [(h.amount_msat // SAT, _deadline(h, is_offered=side)) for h, side in (*offered, *received)]
 
 
 def _of_ours(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:

@@ -3,19 +3,21 @@
 Where the wallet cannot reach the target feerate, the result is the highest feerate that it can reach.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from operator import attrgetter
 
 from msgspec import Struct
 
 from node.bitcoin.fees import DUST_P2WPKH_SAT
-from node.bitcoin.scripts import OP_0, OP_1, OP_DUP, OP_HASH160, PUSH_20, PUSH_32
+from node.bitcoin.scripts import OP_0, OP_1, OP_DUP, OP_HASH160, PUSH_20, PUSH_32, is_anchor_or_htlc
+from node.bitcoin.transaction import Input
 from node.channel.onchain.claim_fees import INCREMENT_PER_KW, fee_sat
 
 P2WPKH_INPUT_WEIGHT = 272
 CHANGE_WEIGHT = 124  # a P2WPKH output
 MAX_INPUTS = 20  # of the wallet in one transaction
 MAX_CHANGE_OUTPUTS = 8
+RELEASE_SEQUENCE = 0xFFFFFFB1  # marks a payment to ourselves as a fee bump, also after a restart; no lock
 MIN_SPLIT_SAT = 25_000  # a smaller part of the change would pay for little more than its own input
 
 # By length and first bytes of the script. P2SH is taken for nested P2WPKH, the only kind that Core's wallet makes itself.
@@ -67,6 +69,14 @@ class Selection(Struct, frozen=True):
     def fee_sat(self) -> int:
         """What leaves the wallet."""
         return sum(each.sat for each in self.inputs) - sum(self.change_sat)
+
+
+def is_fee_bump(inputs: Iterable[Input]) -> bool:
+    """Of a force close: a commitment's child, an HTLC transaction, or the release of a UTXO for a child."""
+    return any(
+        each.sequence == RELEASE_SEQUENCE or (each.witness and is_anchor_or_htlc(each.witness[-1]))
+        for each in inputs
+    )
 
 
 def is_usable(script: bytes) -> bool:

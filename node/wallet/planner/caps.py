@@ -13,6 +13,7 @@ from node.channel.onchain.claim_fees import (
     fee_sat,
     paced,
 )
+from node.channel.onchain.claims import Claim
 from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, Utxo
 from node.errors import Refused
 from node.wallet.planner.model import Bump, Commitment, Htlc, Request
@@ -28,11 +29,14 @@ def commitment_cap_sat(commitment: Commitment) -> int:
 
 
 def htlcs_cap_sat(htlcs: Iterable[Htlc], height: int) -> int:
-    total = 0
-    for each in htlcs:
-        is_last = each.deadline_height is not None and each.deadline_height - height <= LAST_BLOCKS
-        total += each.sat * (LAST_BUDGET_PERCENT if is_last or each.wished_per_kw else BUDGET_PERCENT)
-    return total // 100
+    return (
+        sum(e.sat * _percent(e.deadline_height, height, is_wished=e.wished_per_kw > 0) for e in htlcs) // 100
+    )
+
+
+def _percent(deadline_height: int | None, height: int, *, is_wished: bool) -> int:
+    is_last = deadline_height is not None and deadline_height - height <= LAST_BLOCKS
+    return LAST_BUDGET_PERCENT if is_last or is_wished else BUDGET_PERCENT
 
 
 def ceiling_per_kw(requests: Iterable[Request], estimates: Mapping[int, int]) -> int:
@@ -67,5 +71,17 @@ def check(
     else:
         wished_sat = wished and max(fee_sat(wished, package_weight), rbf_sat) + DUST_P2WPKH_SAT
         cap_sat = min(cap_sat, max(commitment_cap_sat(commitment), wished_sat))
+    _check(paid_sat, cap_sat)
+
+
+def check_sweep(claims: Sequence[Claim], paid_sat: int, height: int, *, is_wished: bool) -> None:
+    """As `check`, for a sweep that pays its fee out of what it claims."""
+    hundredths = sum(
+        each.sat * _percent(each.deadline_height, height, is_wished=is_wished) for each in claims
+    )
+    _check(paid_sat, hundredths // 100 + len(claims))  # each is rounded up
+
+
+def _check(paid_sat: int, cap_sat: int) -> None:
     if paid_sat > cap_sat:
-        raise Refused(f"a fee bump of {paid_sat} sat is above its cap of {cap_sat} sat, and is not broadcast")
+        raise Refused(f"a fee of {paid_sat} sat is above its cap of {cap_sat} sat, and is not broadcast")

@@ -29,12 +29,14 @@ from node.wallet.planner.model import (
     Commitment,
     Htlc,
     Obstacle,
+    Pending,
     Plan,
     Request,
     Situation,
 )
 
 MAX_VALUE_RATIO = 8  # within a batch: small HTLCs neither pay a large one's feerate nor hold it down
+REACHED_PERCENT = 98  # of the goal; the rest is rounding
 NEAR_BLOCKS = 144  # a later deadline leaves time for a deposit, and ranks below all nearer ones
 
 
@@ -43,9 +45,11 @@ class Job(Struct, kw_only=True):
 
     request: Request | None = None  # the commitment, or the largest HTLC
     htlcs: tuple[Htlc, ...] = ()  # the largest first
+    bid: Pending | None = None  # ours, in the mempool
     value_sat: int
     deadline_height: int | None
     weight: int  # with one UTXO and change, and a child's with its commitment
+    parent_weight: int = 0  # the commitment's
     paid_sat: int = 0  # by the commitment and its anchor
     cap_sat: int
     wished_per_kw: int = 0
@@ -59,7 +63,15 @@ class Job(Struct, kw_only=True):
 
     @property
     def later_sat(self) -> int:
-        return fee_sat(self.goal_per_kw, self.later_weight)
+        return self.later_weight and fee_sat(self.goal_per_kw, self.later_weight)
+
+    @property
+    def most_sat(self) -> int:
+        """For a commitment, the operator's feerate is paid whatever is at stake."""
+        return self.cap_sat if self.htlcs else max(self.cap_sat, fee_sat(self.wished_per_kw, self.weight))
+
+    def reaches(self, feerate_per_kw: int) -> bool:
+        return feerate_per_kw * 100 >= self.goal_per_kw * REACHED_PERCENT
 
 
 def jobs_of(situation: Situation, plan: Plan) -> tuple[list[Job], list[Job]]:
@@ -116,6 +128,8 @@ def _of_commitment(commitment: Commitment, situation: Situation) -> Iterator[Job
     )
     child = Job(
         request=commitment,
+        bid=commitment.pending,
+        parent_weight=commitment.weight,
         value_sat=value_sat,
         deadline_height=deadline,
         weight=weight,
@@ -156,11 +170,13 @@ def of_htlcs(htlcs: Sequence[Htlc], situation: Situation) -> Job:
         max(wished, htlc_market_per_kw(deadline, height, situation.estimates)), cap_sat * 1_000 // weight
     )
     need_sat = fee_sat(goal, weight)
-    if first.pending is not None and not first.pending.is_rival:
-        need_sat = max(need_sat, min(cap_sat, first.pending.fee_sat))
+    bid = None if first.pending is None or first.pending.is_rival else first.pending
+    if bid is not None:
+        need_sat = max(need_sat, min(cap_sat, bid.fee_sat))
     return Job(
         request=first if first.locktime <= height else None,
         htlcs=tuple(htlcs),
+        bid=bid,
         value_sat=value_sat,
         deadline_height=deadline,
         weight=weight,
@@ -176,6 +192,7 @@ def of_htlcs(htlcs: Sequence[Htlc], situation: Situation) -> Job:
 def _batches(situation: Situation, plan: Plan) -> list[list[Htlc]]:
     """The peer signed one input and one output of each, so HTLCs with the same locktime can share a transaction."""
     batches, last = list[list[Htlc]](), dict[Hashable, list[Htlc]]()
+    key: Hashable
     markets: dict[int | None, int] = {}
     for htlc in sorted(situation.htlcs, key=attrgetter("sat"), reverse=True):
         pending, deadline = htlc.pending, htlc.deadline_height
@@ -187,7 +204,7 @@ def _batches(situation: Situation, plan: Plan) -> list[list[Htlc]]:
             if not _is_worth_claiming(htlc, markets[deadline], situation.height):
                 plan.obstacles[htlc.outpoint] = Obstacle.TOO_EXPENSIVE
                 continue
-            batch = last.get(key := _kind(htlc, situation.height))  # type: ignore[assignment]  # any hashable
+            batch = last.get(key := _kind(htlc, situation.height))
             if batch and (len(batch) >= MAX_TOGETHER or htlc.sat * MAX_VALUE_RATIO < batch[0].sat):
                 batch = None
         if batch is None:

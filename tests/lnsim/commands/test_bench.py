@@ -261,6 +261,12 @@ def test_without_postgresql_its_benchmark_is_left_out_unless_it_is_asked_for(mon
     assert "apt-get install postgresql" in asked.stderr
 
 
+def test_the_planner_is_measured_with_three_wallets(plan):
+    figures = BENCHMARKS["planner"].run(replace(plan, planned_closes=3))
+    assert (figures["htlcs"], figures["many_utxos"]["htlcs_bid_for"]) == (30, 30)
+    assert figures["cpu_ms"] >= figures["one_utxo"]["replacements_ms"] > 0
+
+
 def test_every_benchmark_is_tested():
     assert BENCHMARKS.keys() == {
         *KEYS,
@@ -273,6 +279,7 @@ def test_every_benchmark_is_tested():
         "lists",
         "onion_flood",
         "onion_replay",
+        "planner",
         "payments",  # in test_bench_payments.py
         "postgres",
         "relay",

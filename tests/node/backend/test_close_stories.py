@@ -14,7 +14,6 @@ from road import AMOUNT_MSAT, Road
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN, ONLY_BITCOIND
 
 from node.backend.chain.bitcoind.chain_client import RpcError
-from node.backend.chain.sweep.anchor_cpfp import CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT
 from node.backend.store.store import StoreAway
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import Input, Output, Transaction, parse, txid
@@ -28,6 +27,7 @@ from node.channel.onchain.claims import anchor
 from node.channel.onchain.spends import SETTLED_BLOCKS
 from node.crypto.hashes import sha256
 from node.runtime.config.model import BitcoindConfig
+from node.wallet.planner.caps import CALM_BUDGET_PERCENT, MAX_CALM_FEE_SAT
 
 pytestmark = [ON_BOTH_CHAINS, ON_BUILTIN]
 

@@ -60,6 +60,10 @@ def spent(bump):
     return [each.outpoint for each in bump.selection.inputs]
 
 
+def parent_of(bump):
+    return None if bump.is_release else bump.commitment
+
+
 def broadcast(situation, planned):
     """The situation once the mempool has the plan's bumps, worked out from their inputs and outputs alone."""
     requests = {each.outpoint: each for each in (*situation.commitments, *situation.htlcs)}
@@ -74,7 +78,7 @@ def broadcast(situation, planned):
         coins |= {each.utxo.outpoint: each for name in gone for each in bids.pop(name).inputs}
         coins = {outpoint: each for outpoint, each in coins.items() if not each.ancestor_txids & gone}
         inputs = tuple(coins.pop((real.get(name, name), n)) for name, n in spent(bump))
-        name, chosen, parent = real.setdefault(bump.name, txid()), bump.selection, bump.commitment
+        name, chosen, parent = real.setdefault(bump.name, txid()), bump.selection, parent_of(bump)
         fee_sat = chosen.fee_sat + (ANCHOR_SAT if parent else 0)
         parents = {each.utxo.outpoint[0]: each for each in inputs}.values()
         ancestors = frozenset().union(*(each.ancestor_txids for each in inputs))
@@ -93,7 +97,7 @@ def broadcast(situation, planned):
         for n, sat in enumerate(chosen.change_sat):
             depth = (2 if parent else 1) + sum(each.ancestors for each in parents)
             coins[name, n] = Coin(Utxo((name, n), sat, SCRIPT, weight, fee_sat), depth, ancestors | {name})
-        for each in bump.requests:
+        for each in () if bump.is_release else bump.requests:
             requests[each.outpoint] = replace(each, pending=bids[name], last_per_kw=chosen.feerate_per_kw)
     now = [replace(each, pending=each.pending and bids.get(each.pending.txid)) for each in requests.values()]
     return replace(
@@ -171,7 +175,8 @@ def test_a_withdrawal_is_replaced_in_the_last_blocks_or_once_it_is_evicted(left,
         descendant_fee_sat=weight // 4,
     )
     planned = plan(at(20, commitments=[commitment(900_000, left=left)], withdrawals=[sent]))
-    assert [each.replaces for each in planned.bumps] == [(sent,)] * is_replaced
+    assert [each.replaces for each in planned.bumps if each.replaces] == [(sent,)] * is_replaced
+    assert [each.is_release for each in planned.bumps if each.replaces] == [bool(weight)] * is_replaced
     assert not plan(at(20, commitments=[commitment()], withdrawals=[sent])).bumps
 
 
@@ -266,12 +271,13 @@ def test_every_plan_can_be_broadcast_and_keeps_to_the_caps():
     for seed in SEEDS:
         for situation, planned in spike(seed):  # `broadcast` fails on an input that is spent or unknown
             for bump in planned.bumps:
-                chosen, parent = bump.selection, bump.commitment
+                chosen, parent = bump.selection, parent_of(bump)
                 caps.check(bump, chosen.inputs, sum(chosen.change_sat), situation.height, situation.estimates)
                 assert min(chosen.change_sat, default=294) >= 294, seed
                 fee_sat = chosen.fee_sat + (ANCHOR_SAT if parent else 0)
                 weight = chosen.weight - (parent.weight if parent else 0)
                 old = {each.utxo.outpoint for bid in bump.replaces for each in bid.inputs}
+                assert not (parent and bump.replaces and not parent.pending), seed
                 for bid in bump.replaces:
                     assert fee_sat >= bid.descendant_fee_sat + weight / 4, seed
                     assert fee_sat / weight > bid.fee_sat / bid.weight, seed

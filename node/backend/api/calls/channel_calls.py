@@ -11,7 +11,7 @@ from node.backend.api import given, graph_details, views
 from node.backend.api.calls.calls import Calls
 from node.backend.api.views import View
 from node.backend.api.wanted import Options, Wanted, checked_label, purse_of
-from node.backend.chain.sweep.anchor_cpfp import bump_cost_sat
+from node.backend.chain.sweep.requests import bump_cost_sat
 from node.backend.channels.batch import Batch, Purse
 from node.backend.channels.channels import Record
 from node.backend.channels.openings import Choices

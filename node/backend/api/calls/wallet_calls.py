@@ -137,7 +137,7 @@ class WalletCalls(Calls):
         self, address: str, amount_sat: int | None, more: dict[str, int], purse: Purse, label: str
     ) -> View:
         chain = self._node.chain
-        async with chain.precedence.own(), chain.reserve.spending:
+        async with chain.spending():
             free_sat = (await self.wallet())["free_sat"]
             sent_sat = await self._all_sat(purse, free_sat) if amount_sat is None else amount_sat
             if not 0 < (total_sat := sent_sat + sum(more.values())) <= free_sat:
@@ -182,7 +182,7 @@ class WalletCalls(Calls):
         a package. For a force close and its sweeps, use `bump`.
         """
         (outpoint,), chain = given.coins([coin]), self._node.chain
-        async with chain.precedence.own(), chain.reserve.spending:
+        async with chain.spending():
             txid, fee_sat = await _sent(
                 chain.manual.cpfp(outpoint, given.feerate(feerate_per_kw), max_fee_sat)
             )
@@ -198,7 +198,7 @@ class WalletCalls(Calls):
         """
         name, chain = given.hexed(txid, "txid")[::-1], self._node.chain
         labels = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
-        async with chain.precedence.own(), chain.reserve.spending:
+        async with chain.spending():
             replacing = chain.manual.rbf(name, given.feerate(feerate_per_kw), max_fee_sat, less_fee=less_fee)
             sent, fee_sat = await _sent(replacing)
         return self._labelled(sent, labels[0].label if labels else "") | {"fee_sat": fee_sat}
@@ -215,7 +215,7 @@ class WalletCalls(Calls):
         """Pay the wallet itself, so that the anchor reserve is as many UTXOs as `walletstatus` wants."""
         chain = self._node.chain
         rate = chain.feerate_per_kw if feerate_per_kw is None else given.feerate(feerate_per_kw)
-        async with chain.precedence.own(), chain.reserve.spending:
+        async with chain.spending():
             txid, fee_sat = await _sent(chain.manual.split_reserve(rate))
         return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
 
@@ -231,7 +231,7 @@ class WalletCalls(Calls):
         except (ValueError, MalformedMessage) as error:
             raise Invalid("tx: is not a transaction in hex") from error
         self._node.openings.external.check_not_paid(outputs, txid_of(raw))
-        async with chain.precedence.own(), chain.reserve.spending:
+        async with chain.spending():
             chain.conflicts.check_no_conflict(parse_transaction(raw))
             return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
 

@@ -30,6 +30,7 @@ class RpcError(Refused):
         super().__init__(message)
         self.code = code
         self.message = message
+        self.is_disputed = False  # another bitcoind may have accepted it
 
 
 class Disputed(ChainUnavailable):
@@ -38,6 +39,7 @@ class Disputed(ChainUnavailable):
     def __init__(self, rejection: RpcError) -> None:
         super().__init__(f"one bitcoind rejects it ({rejection}), and another may have relayed it")
         self.rejection = rejection
+        rejection.is_disputed = True
 
 
 @contextmanager
@@ -136,6 +138,11 @@ class MempoolEntry(Struct, frozen=True, kw_only=True):
     @property
     def feerate_per_kw(self) -> int:
         return self.fee_sat * 1_000 // self.weight
+
+    @property
+    def package_per_kw(self) -> int:
+        """What a miner gets for it, who has to take its ancestors too."""
+        return min(self.feerate_per_kw, self.ancestor_fee_sat * 1_000 // self.ancestor_weight)
 
 
 class FundedTransaction(Struct, frozen=True):

@@ -16,7 +16,6 @@ from node.bitcoin.transaction import parse, txid
 from node.channel.onchain.claim_fees import (
     INCREMENT_PER_KW,
     TARGETS,
-    fee_sat,
     is_urgent,
     is_worth_bumping,
     paced,
@@ -25,6 +24,7 @@ from node.channel.onchain.claim_witness import is_ours
 from node.channel.onchain.claims import Claim
 from node.errors import Refused
 from node.runtime import logs
+from node.wallet.planner.model import Obstacle
 
 log = logs.get("claim")
 
@@ -131,7 +131,7 @@ class Bids:
         if spender is not None and spender in stored:
             entry = await self.entry(spender)
             # an overstated feerate would end all bumping, also once the first bitcoind is back
-            feerate_per_kw = entry.feerate_per_kw if entry and self._client.is_trusted else 0
+            feerate_per_kw = entry.package_per_kw if entry and self._client.is_trusted else 0
             self.adopt(outpoint, Bid(spender, feerate_per_kw))
 
     async def _recognize(self, claim: Claim, spender: bytes) -> None:
@@ -155,10 +155,31 @@ class Bids:
             log.warning("mempool_entry_unknown", txid=name[::-1].hex(), error=str(error))
             return None
 
+    def last(self, outpoint: Outpoint, height: int) -> tuple[int, bool]:
+        """The feerate of the last offer, and whether a block has passed that over."""
+        last, last_height = self._offered.get(outpoint, (0, height))
+        return last, height > last_height
+
     def paced(self, outpoint: Outpoint, wanted: int, height: int, estimates: Mapping[int, int]) -> int:
         """As much of `wanted` as the last offer's failure to confirm justifies."""
-        last, last_height = self._offered.get(outpoint, (0, height))
-        return paced(wanted, estimates[TARGETS[0]], last, is_next_block=height > last_height)
+        last, is_passed_over = self.last(outpoint, height)
+        return paced(wanted, estimates[TARGETS[0]], last, is_next_block=is_passed_over)
+
+    def hinder(self, claim: Claim, obstacle: Obstacle, feerate_per_kw: int) -> None:
+        """Logged once."""
+        if self.obstacles.get(claim.outpoint) == obstacle.value:
+            return
+        self.obstacles[claim.outpoint] = obstacle.value
+        if obstacle is Obstacle.TOO_EXPENSIVE:
+            log.info("not_worth_claiming", what=claim.what, sat=claim.sat, feerate_per_kw=feerate_per_kw)
+        elif obstacle is Obstacle.OUTBID:
+            log.warning("not_worth_more", what=claim.what, sat=claim.sat, feerate_per_kw=feerate_per_kw)
+
+    def yields(self, due: Due) -> bool:
+        """Whether its rival is left alone: that shows the preimage, which settles upstream."""
+        if due.claim.htlc_id is not None:
+            self.obstacles[due.claim.outpoint] = "claimed by the peer with the preimage"
+        return due.claim.htlc_id is not None
 
     def offered(self, outpoint: Outpoint, feerate_per_kw: int) -> None:
         """Only blocks above bitcoind's tip can pass it over."""
@@ -171,8 +192,7 @@ class Bids:
         if due.spender is None:  # whoever evicts a bid must not reset its feerate
             return Offer(max(wanted, min(most, self._offered.get(outpoint, (0, 0))[0])))
         is_rival = not self.is_ours(outpoint, due.spender)
-        if is_rival and claim.htlc_id is not None:  # it shows the preimage, which settles upstream
-            self.obstacles[outpoint] = "claimed by the peer with the preimage"
+        if is_rival and self.yields(due):
             return self._all_the_same(wanted)
         if not is_rival and not is_worth_bumping(self._bids[outpoint].feerate_per_kw, wanted):
             return None
@@ -184,8 +204,7 @@ class Bids:
         must = is_rival or is_urgent(claim.deadline_height, self.tip_height) or self.wished(due.record)
         if needed > max(wanted, most if must else 0):
             if is_rival:
-                self.obstacles[outpoint] = "outbid by the peer"
-                log.warning("not_worth_more", what=claim.what, sat=claim.sat, feerate_per_kw=needed)
+                self.hinder(claim, Obstacle.OUTBID, needed)
             return self._all_the_same(wanted)
         return Offer(max(wanted, needed), entry)
 
@@ -221,11 +240,3 @@ class Bids:
             feerate_per_kw=feerate_per_kw,
             deadline_height=claims[0].deadline_height,
         )
-
-
-def is_replacement(paid_sat: int, weight: int, replaced: MempoolEntry | None) -> bool:
-    """Whether RBF lets a transaction take the place of `replaced` and its descendants."""
-    if replaced is None:
-        return True
-    pays_for_all = paid_sat >= replaced.descendant_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
-    return pays_for_all and paid_sat * 1_000 > replaced.feerate_per_kw * weight

@@ -14,7 +14,6 @@ from node.bitcoin.transaction import Input, Output, Transaction, weight
 from node.channel.onchain.claim_fees import (
     MAX_TOGETHER,
     affords,
-    calm_feerate_per_kw,
     fee_sat,
     feerate_per_kw,
     most_per_kw,
@@ -23,12 +22,10 @@ from node.channel.onchain.claim_fees import (
 )
 from node.channel.onchain.claim_witness import signed
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.runtime import logs
+from node.wallet.planner import caps
+from node.wallet.planner.model import Obstacle
 
 VERSION = 2  # BIP 68: relative locks count
-TOO_EXPENSIVE = "not worth its fee now"
-
-log = logs.get("claim")
 
 
 class Bidder:
@@ -48,7 +45,8 @@ class Bidder:
             return
         offer = await self._bids.offer(due, wanted, most_per_kw(claim, size, height), size)
         if offer is not None:
-            await self._sweep([due], offer.feerate_per_kw)
+            await self._sweep([due], offer.feerate_per_kw, height)
+            self._bids.replaced(offer.replaces)
 
     async def _send_presigned(self, due: Due, pays: Output) -> None:
         """An HTLC transaction of a channel without anchors: its fee was agreed long ago, and cannot be raised."""
@@ -58,16 +56,15 @@ class Bidder:
         tx = await signed_by_us([due], unsigned([due], (pays,)))  # bolt5.htlc_txs.agreed_fee
         await self._bids.place([claim], tx, (claim.sat - pays.sat) * 1_000 // weight(tx))
 
-    async def sweep_together(self, batch: Sequence[Due], height: int, estimates: Mapping[int, int]) -> None:
+    async def sweep_together(self, batch: Sequence[Due], height: int, feerate: int) -> None:
         """Outputs that only we can spend, with one transaction, unless the one that is out will do. Raises Refused."""
-        wished = max(self._bids.wished(due.record) for due in batch)
-        wanted = max(calm_feerate_per_kw(estimates), wished)
+        wanted = max(feerate, *(self._bids.wished(due.record) for due in batch))
         worth = []
         for due in batch:
             if self._bids.wished(due.record) or affords(due.claim, sweep_weight([due.claim]), wanted):
                 worth.append(due)
             else:
-                skip(self._bids, due, wanted)
+                self._bids.hinder(due.claim, Obstacle.TOO_EXPENSIVE, wanted)
         if not worth:
             return
         claims = [due.claim for due in worth]
@@ -75,9 +72,10 @@ class Bidder:
         wanted = min(wanted, utmost_per_kw(sum(claim.sat for claim in claims), size))
         offer = await self._bids.offer(worth[0], wanted, wanted, size)
         if offer is not None:
-            await self._sweep(worth, offer.feerate_per_kw)
+            await self._sweep(worth, offer.feerate_per_kw, height)
+            self._bids.replaced(offer.replaces)
 
-    async def _sweep(self, batch: Sequence[Due], feerate: int) -> None:
+    async def _sweep(self, batch: Sequence[Due], feerate: int, height: int) -> None:
         claims = [due.claim for due in batch]
         script = await self._wallet.script_for(claims[0].outpoint, can_wait=claims[0].deadline_height is None)
         whole_sat, size = sum(claim.sat for claim in claims), sweep_weight(claims)
@@ -85,8 +83,10 @@ class Bidder:
         # What the dust limit leaves for the fee may be less than any node relays.
         if whole_sat - paid_sat < max(1, fee_sat(min(feerate, MIN_FEERATE_PER_KW), size)):
             for due in batch:
-                skip(self._bids, due, feerate)
+                self._bids.hinder(due.claim, Obstacle.TOO_EXPENSIVE, feerate)
             return
+        is_wished = any(self._bids.wished(due.record) for due in batch)
+        caps.check_sweep(claims, whole_sat - paid_sat, height, is_wished=is_wished)
         tx = await signed_by_us(batch, unsigned(batch, (Output(paid_sat, script),)))
         await self._bids.place(claims, tx, min(feerate, (whole_sat - paid_sat) * 1_000 // size))
 
@@ -109,14 +109,8 @@ def target(bids: Bids, due: Due, size: int, height: int, estimates: Mapping[int,
     )
     wanted = max(wanted, min(bids.wished(due.record), utmost_per_kw(claim.sat, size)))
     if not wanted:
-        skip(bids, due, estimates[min(estimates)])
+        bids.hinder(due.claim, Obstacle.TOO_EXPENSIVE, estimates[min(estimates)])
     return wanted or None
-
-
-def skip(bids: Bids, due: Due, feerate: int) -> None:
-    if bids.obstacles.get(due.claim.outpoint) != TOO_EXPENSIVE:
-        bids.obstacles[due.claim.outpoint] = TOO_EXPENSIVE
-        log.info("not_worth_claiming", what=due.claim.what, sat=due.claim.sat, feerate_per_kw=feerate)
 
 
 def unsigned(batch: Sequence[Due], outputs: Sequence[Output], more: Sequence[Input] = ()) -> bytes:

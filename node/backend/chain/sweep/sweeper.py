@@ -14,25 +14,25 @@ from typing import Any
 
 from msgspec import Struct
 
-from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, Outpoint, RpcError
+from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, RpcError
 from node.backend.chain.publisher import Publisher
-from node.backend.chain.sweep.anchor_cpfp import Pusher, Stuck, is_waiting, stuck_of
 from node.backend.chain.sweep.bids import Bids, Due
 from node.backend.chain.sweep.fee_bumper import Bidder, batches
-from node.backend.chain.sweep.htlc_fee_bumper import Batch, HtlcBidder
+from node.backend.chain.sweep.requests import Stuck, exposure_of, is_waiting, needs_wallet, stuck_of
+from node.backend.chain.sweep.situation import Demand
+from node.backend.chain.sweep.wallet_bumps import WalletBumps
 from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.evicted_fundings import EvictedFundings
-from node.backend.chain.wallet.fee_wallet import FeeWallet
 from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.health import WalletHealth
+from node.backend.chain.wallet.reserve import wanted_for
 from node.backend.channels.channels import Channels, Record
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import GONE_HTLCS_OF_NUMBER, REVOKED_OF_NUMBER
 from node.channel import events as ev
 from node.channel.model import Channel
-from node.channel.onchain.claim_fees import TARGETS, is_urgent
-from node.channel.onchain.claims import Claim, Signer, at_stake, claims, without_haste
+from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW, TARGETS, calm_feerate_per_kw, is_urgent
+from node.channel.onchain.claims import Claim, Signer, claims, without_haste
 from node.channel.onchain.spends import revoked_unread
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
@@ -88,16 +88,17 @@ class Sweeper:
         self._wallet = wallet
         self._tied_to = tied_to
         self._bids = Bids(client, publisher)
-        self._fee_wallet = FeeWallet(client, wallets, fundings, publisher, wallet, self._coins_in_use)
         self._bidder = Bidder(self._bids, wallet)
-        self._htlc_bidder = HtlcBidder(self._bids, self._fee_wallet)
-        evicted = EvictedFundings(client, wallets, fundings, publisher)
-        self._pusher = Pusher(journal, client, self._bids, self._fee_wallet, evicted)
+        self._bumps = WalletBumps(
+            journal, client, wallets, wallet, fundings, publisher, self._bids, self._tried
+        )
+        self.coins = self._bumps.coins
         self._estimates = dict[int, int]()  # by target: the last that bitcoind gave
         self._tidied_height = 0
         self._retries = 0  # since the last block
         self._is_incomplete = False  # the last round met a failure that may pass before the next block
         self.open = OpenClaims()
+        self.needs_wallet_soon = False  # for a commitment or an HTLC transaction with a deadline
         self.cheated = 0  # revoked commitments seen in this life
         self._is_running = self._is_asked = False
         self._put_off = 0  # height at which what has no deadline began to wait for others
@@ -113,7 +114,7 @@ class Sweeper:
 
     def pending(self, record: Record) -> list[dict[str, Any]]:
         """As `overview`, with our anchor while the commitment is unconfirmed."""
-        anchor = stuck_of(record, 0, None).anchor if is_waiting(record.channel) else None
+        anchor = stuck_of(record).anchor if is_waiting(record.channel) else None
         wished = self._bids.wished(record) or None
         return [
             self._shown(claim) | {"from_height": claim.from_height, "bumped_per_kw": wished}
@@ -205,29 +206,34 @@ class Sweeper:
         self._is_incomplete = False
         await self._tell_height()
         await self._look_up_revoked()
-        due, stuck = await self._wanted()
+        due, later, stuck = await self._wanted()
         outpoints = frozenset(claim.outpoint for _, claim in due)
         anchors = frozenset(each.anchor.outpoint for each in stuck if each.anchor)
         self._bids.keep(outpoints | anchors)
         self._wallet.keep(outpoints | anchors)
-        self._pusher.keep(anchors)
         self._publisher.claimed(outpoints)
-        self._fee_wallet.begin(self._demand())
+        self._bumps.begin(anchors, is_idle=not due and not stuck)
         self._report(due, stuck, self.open.lacking_sat)
+        self.needs_wallet_soon = any(each.anchor and each.stakes for each in stuck) or any(
+            needs_wallet(record, claim) and claim.deadline_height for record, claim in due
+        )
         if due or stuck:
             try:
-                await self._bid_for(due, stuck)
+                await self._bid_for(due, later, stuck)
             except ChainUnavailable as error:
                 log.warning("no_claims_now", error=str(error))
                 self._is_incomplete = True
-        self._report(due, stuck, self._fee_wallet.lacking_sat)
+        self._report(due, stuck, self._bumps.lacking_sat)
         self._is_asked |= self._bids.has_evicted
         self._bids.has_evicted = False
-        self._is_incomplete |= self._fee_wallet.lacking_sat > 0
+        self._is_incomplete |= self._bumps.is_incomplete
         if self._tidied_height != self._height and self._wallet.trouble is None:
             self._tidied_height = self._height
-            await self._fee_wallet.abandon_dead()
-        self._fundings.claiming(self._coins_in_use())
+            await self._bumps.abandon_dead()
+        with suppress(Refused):
+            waiting = {each.record.channel.channel_id for each in stuck}
+            await self._fundings.bump_inputs.prune(self._client, self._height, outpoints, waiting)
+        self._fundings.claiming(self._bumps.in_use)
 
     def _report(self, due: Sequence[tuple[Record, Claim]], stuck: Sequence[Stuck], lacking_sat: int) -> None:
         self.open = OpenClaims(
@@ -246,19 +252,6 @@ class Sweeper:
             deadline_height=min(filter(None, (claim.deadline_height for _, claim in due)), default=None),
         )
 
-    def _coins_in_use(self) -> frozenset[Outpoint]:
-        return self._publisher.claim_coins | self._pusher.coins
-
-    def _demand(self) -> int:
-        """How many transactions may need a UTXO of the wallet: each commitment, its HTLC-successes, each expiry."""
-        channels = (record.channel for record in self._channels.closing.values())
-        return sum(
-            is_waiting(each) + bool(each.received) + len({htlc.cltv_expiry for htlc in each.offered.values()})
-            for each in channels
-            if each.form.has_anchors
-            and (each.spent is None or each.spent.kind == "local" or is_waiting(each))
-        )
-
     async def _tell_height(self) -> None:
         """Closed channels settle as they get deeper. It takes a moment for each of them, so the loop has turns between."""
         for record in list(self._channels.closing.values()):
@@ -266,7 +259,9 @@ class Sweeper:
                 self._channels.apply_all([record], ev.Block(self._height))
                 await asyncio.sleep(0)
 
-    async def _bid_for(self, wanted: Sequence[tuple[Record, Claim]], stuck: Sequence[Stuck]) -> None:
+    async def _bid_for(
+        self, wanted: Sequence[tuple[Record, Claim]], later: Sequence[Claim], stuck: Sequence[Stuck]
+    ) -> None:
         """Penalties and the like go first, since the wallet cannot hold them up. Raises ChainUnavailable."""
         height, estimates = self._height, await self._estimate()
         self._bids.tip_height = height
@@ -274,66 +269,76 @@ class Sweeper:
             self._bids.tip_height = max(height, (await self._client.best_block()).height)
         alone, with_wallet = list[Due](), list[Due]()
         for due in await self._bids.refresh([each for each in wanted if not _is_calm(each[1])]):
-            needs_wallet = due.claim.pays is not None and due.record.channel.form.has_anchors
-            (with_wallet if needs_wallet else alone).append(due)
+            (with_wallet if needs_wallet(due.record, due.claim) else alone).append(due)
         for at in range(0, len(alone), AT_ONCE):
             part = alone[at : at + AT_ONCE]
             tries = (self._tried(due.claim, self._bidder.sweep_alone(due, height, estimates)) for due in part)
             errors = await asyncio.gather(*tries)
             if all(isinstance(error, ChainUnavailable) for error in errors) and len(part) == AT_ONCE:
                 raise ChainUnavailable(str(errors[0]))
-        await self._bid_with_wallet(with_wallet, stuck, height, estimates)
+        if with_wallet or any(each.anchor for each in stuck):
+            await self._bumps.run(self._demand(with_wallet, later, stuck, height, estimates))
         if self._may_wait():
             return
+        # what they bring may be all that can pay for an HTLC
+        is_needed = self.needs_wallet_soon and self._bumps.lacking_sat > 0
+        feerate = (
+            min(estimates[TARGETS[0]], MAX_FEERATE_PER_KW) if is_needed else calm_feerate_per_kw(estimates)
+        )
         for batch in batches(await self._bids.refresh([each for each in wanted if _is_calm(each[1])])):
-            error = await self._tried(batch[0].claim, self._bidder.sweep_together(batch, height, estimates))
+            error = await self._tried(batch[0].claim, self._bidder.sweep_together(batch, height, feerate))
             if isinstance(error, ChainUnavailable):
                 raise error
             if error is not None and len(batch) > 1 and batch[0].spender is None:
                 for due in batch:  # what ails one of them is not to keep us from the others
-                    await self._tried(due.claim, self._bidder.sweep_together([due], height, estimates))
+                    await self._tried(due.claim, self._bidder.sweep_together([due], height, feerate))
 
-    async def _bid_with_wallet(
-        self, dues: Sequence[Due], stuck: Sequence[Stuck], height: int, estimates: Mapping[int, int]
-    ) -> None:
-        """HTLC transactions and CPFP, by urgency. A wallet that hangs costs one timeout, not one for each."""
-        jobs: list[Batch | Stuck] = [
-            *self._htlc_bidder.batches(dues, height, estimates),
-            *sorted((each for each in stuck if each.anchor), key=lambda each: -each.sat),
-        ]
-        jobs.sort(key=lambda job: not is_urgent(job.deadline_height, height))
-        needs = [job.needs_sat(height, estimates) for job in jobs]
-        kept_sat = sum(needs)
-        for job, needs_sat in zip(jobs, needs, strict=True):
-            kept_sat -= needs_sat
-            if isinstance(job, Batch):
-                error = await self._tried(job.dues[0].claim, self._htlc_bidder.sweep(job, kept_sat))
-            else:
-                assert job.anchor is not None, "the others were left out"
-                error = await self._tried(job.anchor, self._pusher.push(job, height, estimates, kept_sat))
-            if isinstance(error, ChainUnavailable):
-                return
+    def _demand(
+        self,
+        dues: Sequence[Due],
+        later: Sequence[Claim],
+        stuck: Sequence[Stuck],
+        height: int,
+        estimates: Mapping[int, int],
+    ) -> Demand:
+        channels = [record.channel for record in self._channels.by_id.values()]
+        exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in channels)
+        still_open = (each for each in channels if not each.is_on_chain and not is_waiting(each))
+        return Demand(
+            height=height,
+            estimates=estimates,
+            stuck=[each for each in stuck if each.anchor],
+            dues=dues,
+            later=later,
+            exposures=list(filter(None, exposures)),
+            reserve_sat=wanted_for(sum(each.form.has_anchors for each in still_open)),
+        )
 
     def _may_wait(self) -> bool:
         """More news has come meanwhile, perhaps of more to be taken together. The next block ends the waiting."""
         self._put_off = (self._put_off or self._height) if self._is_asked else 0
         return self._put_off == self._height
 
-    async def _wanted(self) -> tuple[list[tuple[Record, Claim]], list[Stuck]]:
-        """What the next block may hold, the most urgent first; the loop has its turn between any two channels."""
-        due, stuck = list[tuple[Record, Claim]](), list[Stuck]()
+    async def _wanted(self) -> tuple[list[tuple[Record, Claim]], list[Claim], list[Stuck]]:
+        """What the next block may hold, the most urgent first; what needs the wallet later; and waiting commitments.
+
+        The loop has its turn between any two channels.
+        """
+        due, later, stuck = list[tuple[Record, Claim]](), list[Claim](), list[Stuck]()
         for record in list(self._channels.closing.values()):
             await asyncio.sleep(0)
             channel = record.channel
             try:
                 if is_waiting(channel):
-                    stuck.append(stuck_of(record, *at_stake(channel, partial(self._is_forward, channel))))
-                due += [
-                    (record, each) for each in self._claims(record) if each.from_height <= self._height + 1
-                ]
+                    stuck.append(stuck_of(record, partial(self._is_forward, channel)))
+                for claim in self._claims(record):
+                    if claim.from_height <= self._height + 1:
+                        due.append((record, claim))
+                    elif needs_wallet(record, claim):
+                        later.append(claim)
             except Exception:  # the others do not wait for it
                 log.exception("internal_error", channel=channel.channel_id.hex())
-        return sorted(due, key=lambda each: each[1].deadline_height or math.inf), stuck
+        return sorted(due, key=lambda each: each[1].deadline_height or math.inf), later, stuck
 
     async def _estimate(self) -> dict[int, int]:
         """By target. Where bitcoind has none, the next shorter target's does; where it fails, the last it gave."""

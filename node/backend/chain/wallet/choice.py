@@ -94,6 +94,7 @@ class Wallets:
         self.reserve_sat: Callable[[], int] = int
         self.kind = kind_of(config, stored_kind(store), is_named=names_wallet(client))
         self.was_moved = store.meta(KEY) == MOVED
+        self.is_moving = False  # a migration has begun, and is not finished
         if config.wallet.kind not in ("", self.kind):
             self._contradicted()
         self._is_new_seed = is_new_seed
@@ -116,6 +117,13 @@ class Wallets:
             return self.bitcoind
         assert self.builtin is not None, "the backend has started"
         return self.builtin
+
+    @property
+    def all(self) -> list[Wallet]:
+        """Those whose coins can pay for a force close: both during a migration."""
+        if self.builtin is None:
+            return [self.bitcoind]
+        return [self.builtin, self.bitcoind] if self.kind == "bitcoind" or self.is_moving else [self.builtin]
 
     @property
     def name(self) -> str:

@@ -16,7 +16,7 @@ from node.backend.chain.bitcoind.chain_client import (
 )
 from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, Publisher
 from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.fee_wallet import added, is_fee_bump
+from node.backend.chain.wallet.fee_coins import added, is_fee_bump
 from node.backend.chain.wallet.fundings import Fundings, named
 from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed

@@ -14,7 +14,7 @@ from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
 from node.backend.chain.publisher import Publisher
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.fundings import Fundings
-from node.backend.chain.wallet.manual_spends import ManualSpends, package_per_kw
+from node.backend.chain.wallet.manual_spends import ManualSpends
 from node.backend.chain.wallet.precedence import Precedence
 from node.backend.chain.wallet.reserve import Reserve
 from node.backend.channels.channels import Channels
@@ -125,7 +125,7 @@ class FundingCpfp:
             fee_sat = sum(details.our_inputs.values()) - sum(each.sat for each in tx.outputs)
             if (entry := await self._client.mempool_entry(tx.txid)) is not None:
                 ancestors = entry.ancestor_weight, entry.ancestor_fee_sat
-                family.paid_per_kw = max(family.paid_per_kw, package_per_kw(entry))
+                family.paid_per_kw = max(family.paid_per_kw, entry.package_per_kw)
             elif raw is funding:
                 ancestors = tx.weight, fee_sat
                 family.is_evicted, family.paid_per_kw = True, fee_sat * 1_000 // tx.weight

@@ -20,6 +20,7 @@ from node.backend.chain.bitcoind.chain_client import (
     WalletCoin,
 )
 from node.backend.chain.publisher import CLAIM
+from node.backend.chain.wallet.bump_inputs import BumpInputs
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.leases import Leases
@@ -40,6 +41,9 @@ from node.runtime.runtime import Runtime
 
 KEY = "fundings"
 NOT_FUNDED = "the channel can't be funded now"  # for the peer: what our wallet holds is not its business
+IN_A_BUMP = (
+    "is an input of a fee bump that may still confirm; wait for the close, or `withdraw` it to an own address"
+)
 MAX_FEE_SHARE = 2  # of the channel: one part of so many; estimates have been absurd, and fees fall again
 
 log = logs.get("funding")
@@ -74,6 +78,7 @@ class Fundings:
         self._reserve = reserve
         self._wallets = wallets
         self.leases = Leases(runtime.now, journal)
+        self.bump_inputs = BumpInputs(journal)
         self._notes = Notes(wallet=wallets.name)
         self._unpublished: dict[
             bytes, int
@@ -91,6 +96,7 @@ class Fundings:
     def load(self, store: Store, *, is_older: bool) -> None:
         """`is_older`: the database is a copy: what was locked since is not known."""
         self.leases.load(store)
+        self.bump_inputs.load(store)
         for _, raw, why in PUBLISHES.all.read(store):
             if why == CLAIM:
                 self._claiming |= _coins(raw)
@@ -149,10 +155,11 @@ class Fundings:
     ) -> None:
         (_, first), *others = wants
         more = [Output(effect.amount_sat, effect.script) for _, effect in others]
-        amount_sat = sum(effect.amount_sat for _, effect in wants)
+        amount_sat, relocked = sum(effect.amount_sat for _, effect in wants), frozenset[Outpoint]()
         async with self._one:
             try:
-                relocked = await self._prepare(coins, min_confirmations, await self._unsafe_for(wants))
+                unsafe = await self._unsafe_for(wants) | self._bumped(coins)
+                relocked = await self._prepare(coins, min_confirmations, unsafe)
                 made = await self._wallet.fund(
                     first.script, first.amount_sat, feerate_per_kw, more, coins, min_confirmations
                 )
@@ -160,7 +167,10 @@ class Fundings:
                 await self.check_reserve(amount_sat, made.fee_sat)
             except Refused as error:
                 log.warning("not_funded", error=str(error))
-                self._abandon(wants, f"the wallet: {error}")
+                held = sorted(relocked & self.bump_inputs.outpoints)
+                self._abandon(
+                    wants, f"the wallet: {error}" + (f"; {named(held[0])} {IN_A_BUMP}" if held else "")
+                )
                 await self._try_to_unlock()
                 return
             if any(record.channel.phase is not Phase.FUNDING_TX for record, _ in wants):
@@ -181,6 +191,12 @@ class Fundings:
                 await self._try_to_unlock()
             elif relocked - self._reserved:  # leased or unsafe: fee bumps must see them again
                 await self._try_to_unlock()
+
+    def _bumped(self, chosen: Sequence[Outpoint]) -> frozenset[Outpoint]:
+        """The inputs of fee bumps that may still confirm. Raises Refused where one of them is `chosen`."""
+        for each in sorted(self.bump_inputs.outpoints.intersection(chosen)):
+            raise Refused(f"coins: {named(each)} {IN_A_BUMP}")
+        return self.bump_inputs.outpoints
 
     async def _unsafe_for(self, wants: Wants) -> frozenset[Outpoint]:
         """The rival of a CPFP child may still be mined, and void a zero-conf channel. The built-in wallet knows that."""

@@ -17,7 +17,7 @@ from node.backend.chain.bitcoind.chain_client import (
 from node.backend.chain.publisher import Publisher
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.evicted_fundings import EvictedFundings, signed_child
-from node.backend.chain.wallet.fee_wallet import is_fee_bump
+from node.backend.chain.wallet.fee_coins import is_fee_bump
 from node.backend.chain.wallet.fundings import Fundings, named
 from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.replacement import Replacement
@@ -241,8 +241,8 @@ def _selected(
 ) -> Selection:
     if not is_usable(utxo.script):
         raise Refused(f"coin: {named(utxo.outpoint)} has a script whose spend cannot be sized")
-    if replaced is not None and feerate_per_kw < package_per_kw(replaced) + INCREMENT_PER_KW:
-        least = package_per_kw(replaced) + INCREMENT_PER_KW
+    if replaced is not None and feerate_per_kw < replaced.package_per_kw + INCREMENT_PER_KW:
+        least = replaced.package_per_kw + INCREMENT_PER_KW
         raise Refused(
             f"feerate_per_kw: {feerate_per_kw} does not replace the earlier child; use at least {least}"
         )
@@ -260,10 +260,6 @@ def _selected(
     if chosen.fee_sat > most_sat:
         raise Refused(f"max_fee_sat: this feerate costs {chosen.fee_sat} sat, and the limit is {most_sat}")
     return chosen
-
-
-def package_per_kw(entry: MempoolEntry) -> int:
-    return min(entry.feerate_per_kw, entry.ancestor_fee_sat * 1_000 // entry.ancestor_weight)
 
 
 @contextmanager

@@ -81,6 +81,7 @@ class Migration:
     def load(self, store: Store) -> None:
         if (data := store.meta(KEY)) is not None:
             self._wish = msgpack.decode(data, type=Wish)
+            self._wallets.is_moving = True
 
     @property
     def stage(self) -> Stage | None:
@@ -131,7 +132,7 @@ class Migration:
         log.info("wallet_migration_finished")
 
     def _store(self, wish: Wish | None) -> None:
-        self._wish = wish
+        self._wish, self._wallets.is_moving = wish, wish is not None
         if wish is None:
             self._journal.write(META.delete, KEY)
         else:
@@ -170,9 +171,10 @@ class Migration:
                 return
             await self._check_no_funding_waits()
             await self._chain.use_builtin_wallet()
-        if (rest := transfer.sweep(await self._free_coins(), self._feerate_per_kw)) is not None:
-            await self._send(new, rest)
-            self._store(Wish())
+        async with self._chain.fundings.exclusive():  # fee bumps spend from both wallets
+            if (rest := transfer.sweep(await self._free_coins(), self._feerate_per_kw)) is not None:
+                await self._send(new, rest)
+                self._store(Wish())
         await self._look(new)
         self._has_looked = True
 
@@ -210,7 +212,7 @@ class Migration:
         )
         waiting = {each.txid for each in fundings if each is not None and not each.height}
         for name in await self._old.unconfirmed_txids() if waiting else ():
-            if name in waiting and await self._client.mempool_entry(name) is not None:
+            if name in waiting:  # also while the mempool lacks it: then it needs a bump most
                 raise Refused(f"the funding transaction {name[::-1].hex()} has to confirm first")
 
     async def _free_coins(self) -> dict[Outpoint, int]:
@@ -226,6 +228,9 @@ class Migration:
         }
 
     async def _send(self, new: BuiltinWallet, part: Transfer) -> None:
+        """Raises Refused."""
+        if self._chain.sweeper.needs_wallet_soon:
+            raise Refused("a force close with HTLCs may need its UTXOs; the move goes on afterwards")
         output = Output(part.sat, await new.new_script())
         await self._journal.stored()
         made = await self._old.draft_payment(

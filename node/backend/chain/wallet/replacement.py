@@ -15,7 +15,7 @@ from node.backend.chain.bitcoind.chain_client import (
 )
 from node.backend.chain.publisher import Publisher
 from node.backend.chain.wallet.choice import Wallets
-from node.backend.chain.wallet.fee_wallet import confirmed_utxo
+from node.backend.chain.wallet.fee_coins import confirmed_utxo
 from node.backend.chain.wallet.fundings import Fundings, named
 from node.backend.channels.channels import Channels
 from node.bitcoin.addresses import address_of

@@ -1,31 +1,42 @@
 """Coins of the wallet that are kept for closes: without them nobody can push a commitment or claim an HTLC in time."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from itertools import islice
 
+from node.backend.chain.bitcoind.chain_client import ChainClient, WalletCoin
 from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.fee_coins import Mempool
 from node.backend.chain.wallet.interface import Wallet
 from node.backend.channels.channels import Channels
+from node.channel.onchain.claim_fees import TARGETS
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.runtime import logs
+from node.wallet.planner.pool import payable_sat
 from node.wallet.selection import MIN_RESERVE_UTXO_SAT, reserve_utxos
 
 SAT_PER_CHANNEL = 10_000  # a child and a claim at 25 sat a virtual byte
+FEERATE_PER_KW = 6_250  # those 25 sat: the least at which the reserve has to be able to pay
 MAX_SAT = 100_000  # they seldom close together, and coins that come back pay for the next
 
 log = logs.get("reserve")
 
 
+def wanted_for(channels: int) -> int:
+    return min(MAX_SAT, SAT_PER_CHANNEL * channels)
+
+
 class Reserve:
     """Ours to keep, not to enforce: whoever has the wallet may spend it, and then an alarm says so."""
 
-    def __init__(self, channels: Channels, wallets: Wallets) -> None:
+    def __init__(self, channels: Channels, client: ChainClient, wallets: Wallets) -> None:
+        self._client = client
         self._channels = channels
         self._wallets = wallets
         self.wallet_sat: int | None = None  # when it was last asked
+        self.unusable_sat = 0  # of that: what unconfirmed ancestors would take, and UTXOs not worth their fee
         self.utxos: int | None = (
             None  # then: confirmed ones that can pay for a fee bump; None while none is wanted
         )
@@ -40,7 +51,7 @@ class Reserve:
         """With so many channels more than there are."""
         needy = (1 for record in self._channels.by_id.values() if record.channel.form.has_anchors)
         count = more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1))
-        return min(MAX_SAT, SAT_PER_CHANNEL * count)
+        return wanted_for(count)
 
     def others_sat(self) -> int:
         """What the channels need besides one of them that has anchors."""
@@ -57,14 +68,19 @@ class Reserve:
     async def look(self) -> None:
         try:
             self.wallet_sat = await self.balance_sat()
-            coins = [each.output for each in await self._wallet.wallet_coins()] if self.wanted_sat() else None
-            self.utxos = (
-                None
-                if coins is None
-                else sum(bool(c.confirmations) and c.sat >= MIN_RESERVE_UTXO_SAT for c in coins)
-            )
+            coins = await self._wallet.wallet_coins() if self.wanted_sat() else None
+            large = (each.output for each in coins or () if each.output.sat >= MIN_RESERVE_UTXO_SAT)
+            self.utxos = None if coins is None else sum(each.confirmations > 0 for each in large)
+            self.unusable_sat = await self._unusable_sat(coins) if coins else 0
         except Refused as error:
             log.debug("not_seen", error=str(error))
+
+    async def _unusable_sat(self, coins: Sequence[WalletCoin]) -> int:
+        dust = await self._wallet.dust_coins(MIN_FEERATE_PER_KW)
+        counted = [each for each in coins if each.is_trusted and each.outpoint not in dust]
+        rate = max(FEERATE_PER_KW, await self._client.fee_estimate(TARGETS[0]) or 0)
+        utxos = await Mempool(self._client).listed(counted)
+        return sum(each.output.sat for each in counted) - payable_sat(utxos, rate)
 
     @asynccontextmanager
     async def promise(self, funding_sat: int, channels: int = 1) -> AsyncIterator[None]:

@@ -7,7 +7,12 @@ and broadcast before the question, as an answer of bitcoind's own wallet does.
 import asyncio
 from contextlib import suppress
 
-from node.backend.chain.bitcoind.chain_client import ChainClient, ChainUnavailable, Outpoint
+from node.backend.chain.bitcoind.chain_client import (
+    ChainClient,
+    ChainUnavailable,
+    Outpoint,
+    disputes_as_rejections,
+)
 from node.backend.chain.wallet.scanner import Scanner
 from node.bitcoin.block import Block, ChainTransaction, parse_transaction
 from node.errors import MalformedMessage, Refused
@@ -243,7 +248,8 @@ class Sync:
     async def _send(self, tx: ChainTransaction, tip: bytes) -> None:
         try:
             is_child = len(self._tracker.ancestors(tx.txid)) > 1
-            await self._client.send_raw_transaction(tx.raw, is_child=is_child)
+            with disputes_as_rejections():  # fee bumps go by the mempool in use, whatever another keeps
+                await self._client.send_raw_transaction(tx.raw, is_child=is_child)
         except ChainUnavailable as error:
             log.debug("not_seen", error=str(error))
         except Refused as error:

@@ -7,6 +7,7 @@ import pytest
 import wallets
 from chain_rig import Rig
 from fee_bump_steps import texts_of_alarms, two_channels
+from full_blocks import full_blocks, withdraw_all
 from ledgers import EmbeddedLedger
 from several_bitcoinds import CoreNetwork, EmbeddedNetwork
 
@@ -227,3 +228,18 @@ async def test_a_fallback_that_overstates_ancestors_does_not_raise_the_fee_of_a_
     rig.ledger.second.lies["getmempoolentry"] = lambda found, _: found and found | {"ancestorsize": 2_000}
     child = await rig.ask("cpfp", coin=f"{sent['txid']}:{change['output']}", feerate_per_kw=5_000)
     assert child["fee_sat"] < MAX_FEES_SAT
+
+
+async def test_a_fallback_that_keeps_an_evicted_withdrawal_does_not_keep_its_utxos_from_a_close(rig):
+    network = rig.ledger
+    for server in (network.first, network.second):
+        server.lies["estimatesmartfee"] = lambda *_: {"feerate": network.sat_per_vbyte / 100_000}
+    await rig.owed_by_alice(1, HTLC_SAT)
+    txid = await withdraw_all(rig, network.rpc("getnewaddress"))
+    await rig.seen()
+    network.ledger.sat_per_vbyte = 20
+    network.first.chain.mempool.min_sat_per_kvb = 5_000
+    network.first.chain.mempool.remove(bytes.fromhex(txid)[::-1])
+    await force_close(rig, rig.alice)
+    await full_blocks(rig, 3)
+    assert await rig.claims("htlc_delayed")

@@ -104,7 +104,7 @@ async def test_a_cooperative_close_by_the_peer_pays_to_todays_wallet(rig):
 async def test_no_failing_call_blocks_the_claims_that_do_not_need_it(rig, method):
     """A penalty, a CPFP, an HTLC-success and a balance, all at once."""
     carol = await rig.peer("carol")
-    await two_channels(rig, 5_000_000)
+    await two_channels(rig, 5_000_000, 4_000_000)
     await rig.bench.open_from(carol)
     revoked = await revoked_by_bob(rig)
     await until_we_close(rig, await rig.owed_by_alice(1, 300_000))

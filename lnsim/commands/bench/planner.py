@@ -1,0 +1,115 @@
+"""The fee planner's CPU time when every channel is force-closed in one fee spike."""
+
+import random
+import statistics
+import time
+
+from msgspec.structs import replace
+
+from lnsim.commands.bench.plan import Figures, Plan
+from node.channel.onchain.claim_fees import TARGETS
+from node.channel.onchain.fee_inputs import Utxo
+from node.crypto.hashes import sha256
+from node.wallet.planner.bidding import CHANGE_SCRIPT
+from node.wallet.planner.model import Bump, Coin, Commitment, Htlc, Pending, Situation, Stake
+from node.wallet.planner.plan import plan as plan_fees
+
+HEIGHT, FEERATE_PER_KW = 900_000, 50_000
+HTLCS_PER_CHANNEL = 10
+REPEATS = 7
+WALLETS = {"many_utxos": (1_500, 2_000_000), "one_utxo": (1, 10**9), "short": (20, 250_000)}  # count, sat
+
+
+def run(plan: Plan) -> Figures:
+    """200 channels with 2,000 HTLCs at 200 sat/vB: half are claimed with a preimage, half time out at distinct heights.
+
+    For each of three wallets, the median CPU time of a plan for the commitments, of one for the HTLC transactions, and
+    of the next block's, in which the estimate has doubled and those are replaced. `cpu_ms` is the largest of the nine.
+    Lookups in bitcoind, signing and broadcasts are not counted.
+    """
+    draw = random.Random(1)
+    commitments, htlcs = _closes(draw, plan.planned_closes)
+    found: Figures = {}
+    for name, (count, sat) in WALLETS.items():
+        coins = [Coin(Utxo((draw.randbytes(32), 0), sat + n, CHANGE_SCRIPT)) for n in range(count)]
+        empty = Situation(height=HEIGHT, estimates=dict.fromkeys(TARGETS, FEERATE_PER_KW), coins=coins)
+        claiming = replace(empty, htlcs=htlcs)
+        bumps = plan_fees(claiming).bumps
+        found[name] = {
+            "commitments_ms": _cpu_ms(replace(empty, commitments=commitments)),
+            "htlcs_ms": _cpu_ms(claiming),
+            "replacements_ms": _cpu_ms(_next_block(claiming, bumps)),
+            "htlcs_bid_for": sum(len(each.htlcs) for each in bumps),
+        }
+    slowest = max(ms for figures in found.values() for key, ms in figures.items() if key.endswith("_ms"))
+    return {"channels": len(commitments), "htlcs": len(htlcs), "cpu_ms": slowest} | found
+
+
+def _closes(draw: random.Random, channels: int) -> tuple[list[Commitment], list[Htlc]]:
+    commitments, htlcs = list[Commitment](), list[Htlc]()
+    for _ in range(channels):
+        name, stakes = draw.randbytes(32), []
+        for n in range(HTLCS_PER_CHANNEL):
+            sat, locktime = int(10 ** draw.uniform(5.2, 6.7)), HEIGHT - n if n % 2 else 0
+            stakes.append(Stake(sat, locktime + 56 if locktime else HEIGHT + 20 + n))
+            htlcs.append(
+                Htlc(
+                    outpoint=(name, 2 + n),
+                    sat=sat,
+                    deadline_height=stakes[-1].deadline_height,
+                    locktime=locktime,
+                )
+            )
+        weight = 1_124 + 172 * HTLCS_PER_CHANNEL
+        commitments.append(
+            Commitment(
+                outpoint=(name, 0),
+                weight=weight,
+                fee_sat=7_000,
+                is_ours=True,
+                balance_sat=10**6,
+                stakes=tuple(stakes),
+            )
+        )
+    return commitments, htlcs
+
+
+def _next_block(situation: Situation, bumps: list[Bump]) -> Situation:
+    """The mempool has these, and no block."""
+    coins = {each.utxo.outpoint: each for each in situation.coins}
+    htlcs = {each.outpoint: each for each in situation.htlcs}
+    for bump in bumps:
+        chosen, txid = bump.selection, sha256(bump.name)
+        inputs = tuple(coins.pop(each.outpoint) for each in chosen.inputs)
+        names = frozenset([txid]).union(*(each.ancestor_txids for each in inputs))
+        for n, sat in enumerate(chosen.change_sat):
+            utxo = Utxo((txid, n), sat, CHANGE_SCRIPT, chosen.weight, chosen.fee_sat)
+            coins[bump.name, n] = Coin(utxo, len(names), names)
+        pending = Pending(
+            txid=txid,
+            inputs=inputs,
+            fee_sat=chosen.fee_sat,
+            weight=chosen.weight,
+            descendant_fee_sat=chosen.fee_sat,
+            feerate_per_kw=chosen.feerate_per_kw,
+        )
+        for each in bump.htlcs:
+            htlcs[each.outpoint] = replace(
+                each, pending=pending, last_per_kw=chosen.feerate_per_kw, is_passed_over=True
+            )
+    return replace(
+        situation,
+        height=HEIGHT + 1,
+        estimates=dict.fromkeys(TARGETS, 2 * FEERATE_PER_KW),
+        coins=list(coins.values()),
+        htlcs=list(htlcs.values()),
+    )
+
+
+def _cpu_ms(situation: Situation) -> float:
+    times = []
+    for _ in range(REPEATS):
+        start = time.thread_time()
+        plan_fees(situation)
+        times.append(time.thread_time() - start)
+    return round(1_000 * statistics.median(times), 1)

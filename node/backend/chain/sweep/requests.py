@@ -1,0 +1,131 @@
+"""What channels need from the wallet, in the planner's terms."""
+
+from collections.abc import Callable, Iterator
+
+from msgspec import Struct
+
+from node.backend.channels.channels import Record
+from node.bitcoin.fees import commitment_weight
+from node.bitcoin.transaction import parse, weight
+from node.channel.commitments import published
+from node.channel.model import SAT, Channel, Phase
+from node.channel.onchain.claim_fees import fee_sat, input_weight
+from node.channel.onchain.claims import Claim, anchor, awaited, claims
+from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, Commitment, Exposure, Htlc, Stake
+
+HTLC_OUTPUT_WEIGHT = 4 * 43
+
+IsForward = Callable[[int], bool]  # of an offered HTLC, by its id
+
+
+class Stuck(Struct, frozen=True):
+    """A commitment that waits for a block."""
+
+    record: Record
+    tx: bytes  # the one that was seen, or else ours
+    anchor: Claim | None  # ours
+    stakes: tuple[Stake, ...]
+
+    @property
+    def sat(self) -> int:
+        return sum(each.sat for each in self.stakes)
+
+    @property
+    def deadline_height(self) -> int | None:
+        return min((each.deadline_height for each in self.stakes), default=None)
+
+    @property
+    def fee_sat(self) -> int:
+        return self.record.channel.funding_sat - sum(output.sat for output in parse(self.tx).outputs)
+
+
+def is_waiting(channel: Channel) -> bool:
+    """Whether it was force-closed, by us or by the peer, and no block holds the commitment."""
+    if channel.spent is None:
+        return channel.phase is Phase.FORCE_CLOSED and not channel.is_doubted
+    if channel.is_stale and channel.spent.kind in {"local", "own_old"}:  # it may be revoked
+        return False
+    return channel.spent.kind != "mutual" and not channel.spent.height
+
+
+def stuck_of(record: Record, is_forward: IsForward = lambda _: False) -> Stuck:
+    """Of an open channel: as if we closed it now."""
+    channel = record.channel
+    tx = published(channel, record.keys) if channel.spent is None else channel.spent.tx
+    stakes = (Stake(*each) for each in awaited(channel, is_forward))
+    least_sat = _dust_limit_sat(channel)
+    return Stuck(record, tx, anchor(channel, tx), tuple(each for each in stakes if each.sat >= least_sat))
+
+
+def commitment_of(stuck: Stuck) -> Commitment:
+    """Without what the mempool and earlier bids add."""
+    channel = stuck.record.channel
+    assert stuck.anchor is not None, "only an anchor lets the wallet pay"
+    return Commitment(
+        outpoint=stuck.anchor.outpoint,
+        weight=weight(stuck.tx),
+        fee_sat=stuck.fee_sat,
+        is_ours=_is_ours(channel),
+        balance_sat=(channel.local_msat + sum(htlc.amount_msat for htlc in channel.offered.values())) // SAT,
+        stakes=stuck.stakes,
+    )
+
+
+def htlc_of(claim: Claim) -> Htlc:
+    """Without what the mempool and earlier bids add."""
+    return Htlc(
+        outpoint=claim.outpoint,
+        sat=claim.sat,
+        deadline_height=claim.deadline_height,
+        weight=input_weight(claim) + HTLC_OUTPUT_WEIGHT,
+        locktime=claim.locktime,
+    )
+
+
+def needs_wallet(record: Record, claim: Claim) -> bool:
+    """The HTLC transactions of anchor channels bring no fee."""
+    return claim.pays is not None and record.channel.form.has_anchors
+
+
+def exposure_of(channel: Channel, height: int, is_forward: IsForward) -> Exposure | None:
+    """Its HTLCs that have no claim and are no stake yet."""
+    if not channel.form.has_anchors or not (channel.offered or channel.received):
+        return None
+    least_sat = _dust_limit_sat(channel)
+    amounts = [sat for sat in _exposed_sat(channel, height, is_forward) if sat >= least_sat]
+    if not amounts or (channel.is_on_chain and not _is_ours(channel)):
+        return None
+    size = commitment_weight(channel.form, channel.local_view.untrimmed_count) + CHILD_WEIGHT
+    return Exposure(sum(amounts), len(amounts) * HTLC_TX_WEIGHT + (0 if channel.is_on_chain else size))
+
+
+def _exposed_sat(channel: Channel, height: int, is_forward: IsForward) -> Iterator[int]:
+    is_open = not channel.is_on_chain and not is_waiting(channel)
+    if is_open:
+        yield from (sat for sat, _ in awaited(channel, is_forward))
+    for htlc in channel.received.values():
+        if htlc.resolution is None and htlc.cltv_expiry > height:
+            yield htlc.amount_msat // SAT
+
+
+def bump_cost_sat(record: Record, feerate_per_kw: int) -> int:
+    """About what the wallet pays for a force close at this feerate: CPFP, and the fee inputs of HTLC transactions."""
+    channel = record.channel
+    if not channel.form.has_anchors:
+        return 0
+    cost_sat = 0
+    if is_waiting(channel):
+        stuck = stuck_of(record)
+        cost_sat = max(0, fee_sat(feerate_per_kw, weight(stuck.tx) + CHILD_WEIGHT) - stuck.fee_sat)
+        htlcs = channel.local_view.untrimmed_count if _is_ours(channel) else 0
+    else:
+        htlcs = sum(claim.pays is not None for claim in claims(channel, record.keys))
+    return cost_sat + htlcs * fee_sat(feerate_per_kw, HTLC_TX_WEIGHT)
+
+
+def _is_ours(channel: Channel) -> bool:
+    return channel.spent is None or channel.spent.kind == "local"
+
+
+def _dust_limit_sat(channel: Channel) -> int:
+    return (channel.local if _is_ours(channel) else channel.remote).dust_limit_sat

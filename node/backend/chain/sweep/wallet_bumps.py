@@ -1,0 +1,357 @@
+"""Signs and broadcasts what the planner decides: CPFP children of commitments, and HTLC transactions of anchor channels.
+
+A child is not stored: after a restart it is found in the mempool.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind.chain_client import (
+    ChainClient,
+    ChainUnavailable,
+    Outpoint,
+    RpcError,
+    disputes_as_rejections,
+)
+from node.backend.chain.publisher import MISSING_INPUTS, Publisher
+from node.backend.chain.sweep.bids import Bid, Bids, Due
+from node.backend.chain.sweep.fee_bumper import VERSION, signed_by_us, unsigned
+from node.backend.chain.sweep.requests import Stuck, commitment_of, is_waiting
+from node.backend.chain.sweep.situation import Demand, Survey
+from node.backend.chain.wallet.bump_inputs import BumpInput
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.evicted_fundings import EvictedFundings
+from node.backend.chain.wallet.fee_coins import EVICTED, FeeCoins, added
+from node.backend.chain.wallet.fundings import Fundings
+from node.backend.chain.wallet.health import WalletHealth
+from node.backend.store.journal import Journal
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Transaction, parse, txid
+from node.channel.model import Channel
+from node.channel.onchain.claim_fees import fee_sat, push_market_per_kw
+from node.channel.onchain.claim_witness import signed
+from node.channel.onchain.claims import Claim
+from node.channel.onchain.fee_inputs import RELEASE_SEQUENCE
+from node.errors import Refused
+from node.runtime import logs
+from node.wallet.planner import caps
+from node.wallet.planner.model import CHILD_WEIGHT, Bump, Obstacle, Plan, Request, Situation
+from node.wallet.planner.plan import plan
+
+MAX_TRIES = 3  # of one transaction in a round; the last with confirmed UTXOs only
+MAX_SURVEYS = 12  # in a round, each after broadcasts that leave more to do
+
+R = TypeVar("R", bound=Request)
+Tried = Callable[[Claim, Awaitable[None]], Awaitable[Exception | None]]  # reports a failure, and returns it
+
+log = logs.get("push")
+
+
+class _Setbacks:
+    """What went wrong in this round, so that the next plan gives the UTXOs to others."""
+
+    def __init__(self) -> None:
+        self._avoided: dict[Outpoint, frozenset[bytes]] = {}
+        self._tries: dict[Outpoint, int] = {}
+        self.blocked = set[Outpoint]()
+
+    def note(self, bump: Bump, parents: Collection[bytes], situation: Situation) -> None:
+        """An unconfirmed UTXO may be unspendable for many reasons: version 3, chain limits, BIP 125."""
+        for each in (request.outpoint for request in bump.requests):
+            tries = self._tries[each] = self._tries.get(each, 0) + 1
+            if not parents or tries == MAX_TRIES:
+                self.blocked.add(each)
+            elif tries == MAX_TRIES - 1:
+                parents = {*parents, *(name for coin in situation.coins for name in coin.ancestor_txids)}
+            self._avoided[each] = self._avoided.get(each, frozenset()).union(parents)
+
+    def applied(self, situation: Situation) -> Situation:
+        commitments, htlcs = map(self._apply, situation.commitments), map(self._apply, situation.htlcs)
+        return replace(situation, commitments=list(commitments), htlcs=list(htlcs))
+
+    def _apply(self, request: R) -> R:
+        if (avoided := self._avoided.get(request.outpoint)) is None:
+            return request
+        return replace(
+            request, avoided=request.avoided | avoided, is_blocked=request.outpoint in self.blocked
+        )
+
+
+class WalletBumps:
+    def __init__(
+        self,
+        journal: Journal,
+        client: ChainClient,
+        wallets: Wallets,
+        health: WalletHealth,
+        fundings: Fundings,
+        publisher: Publisher,
+        bids: Bids,
+        tried: Tried,
+    ) -> None:
+        self._journal = journal
+        self._client = client
+        self._wallets = wallets
+        self._health = health
+        self._fundings = fundings
+        self._publisher = publisher
+        self._bids = bids
+        self._tried = tried
+        self._evicted = EvictedFundings(client, wallets, fundings, publisher)
+        self._children: dict[Outpoint, frozenset[Outpoint]] = {}  # what each spends, by its anchor
+        self._generation = health.generation
+        self.coins = FeeCoins(client, wallets)
+        self.lacking_sat = 0  # the fees of this round's transactions that the wallet could not pay in full
+        self.is_incomplete = False  # a later try may do more, even before the next block
+
+    @property
+    def in_use(self) -> frozenset[Outpoint]:
+        """What the sweeps and CPFP children that are out spend."""
+        return self._publisher.claim_coins.union(*self._children.values())
+
+    def begin(self, anchors: Collection[Outpoint], *, is_idle: bool) -> None:
+        """A round of the sweeper."""
+        self._children = {each: spends for each, spends in self._children.items() if each in anchors}
+        self.lacking_sat, self.is_incomplete = 0, False
+        self.coins.keep(self.in_use)
+        if is_idle or self._generation != self._health.generation:
+            self.coins.foreign, self._generation = set(), self._health.generation
+
+    async def abandon_dead(self) -> None:
+        await self.coins.abandon_dead(lambda name: self._publisher.claim(name) is not None)
+
+    async def run(self, demand: Demand) -> None:
+        """While nothing else of ours spends from the wallet. Raises ChainUnavailable."""
+        for stuck in demand.stuck:
+            assert stuck.anchor is not None, "the others were left out"
+            await self._tried(stuck.anchor, self._readmit(stuck, stuck.anchor, demand))
+        setbacks = _Setbacks()
+        async with self._fundings.exclusive() as reserved:
+            try:
+                for _ in range(MAX_SURVEYS):
+                    await self.abandon_dead()
+                    if not await self._serve(demand, reserved, setbacks):
+                        return
+                    dues = await self._bids.refresh([(due.record, due.claim) for due in demand.dues])
+                    demand = replace(demand, dues=dues)
+                self.is_incomplete = True
+            finally:
+                self._fundings.claiming(self.in_use)
+
+    async def _readmit(self, stuck: Stuck, anchor: Claim, demand: Demand) -> None:
+        """A funding of ours that was evicted is put back first. Only its own change can pay for that."""
+        channel = stuck.record.channel
+        if (funding := channel.funding) is None or funding.height or not channel.is_opener:
+            return
+        if await self._bids.entry(funding.txid) is not None:
+            return
+        request, wished = commitment_of(stuck), self._bids.wished(stuck.record)
+        market = push_market_per_kw(stuck.deadline_height, demand.height, demand.estimates)
+        cap_sat = max(caps.commitment_cap_sat(request), fee_sat(wished, request.weight + CHILD_WEIGHT))
+        script = partial(self._health.script_for, anchor.outpoint, can_wait=True)
+        await self._evicted.readmit(
+            funding.txid, script, max(market, wished), channel.funding_sat if wished >= market else cap_sat
+        )
+
+    async def _serve(self, demand: Demand, reserved: frozenset[Outpoint], setbacks: _Setbacks) -> bool:
+        """Plans until something is broadcast, or nothing is left to try. Returns whether to look again."""
+        survey = Survey(self._client, self._publisher, self._bids, self.coins, demand)
+        await survey.look(reserved, self._children)
+        self._children = dict(survey.spends)
+        situation, has_looked = await survey.situation(), False
+        while True:
+            await asyncio.sleep(0)
+            planned = plan(setbacks.applied(situation))
+            if not has_looked and Obstacle.NO_FUNDS in planned.obstacles.values():
+                has_looked = True
+                if await survey.look_for_withdrawals():
+                    situation = await survey.situation()
+                    continue
+            self._report(planned, demand, setbacks)
+            sent = await self._broadcast_all(planned, demand, situation, setbacks)
+            if sent is None:
+                return False
+            if sent or not planned.bumps:
+                return bool(sent) and (planned.is_partial or sent < len(planned.bumps))
+
+    def _report(self, planned: Plan, demand: Demand, setbacks: _Setbacks) -> None:
+        """A bid that was too low for the mempool is left out of the later plans, and still lacks its fee."""
+        self.lacking_sat = max(planned.lacking_sat, self.lacking_sat if setbacks.blocked else 0)
+        self.is_incomplete |= self.lacking_sat > 0 or self.coins.failure is not None
+        claims = [*(due.claim for due in demand.dues), *filter(None, (each.anchor for each in demand.stuck))]
+        for claim in claims:
+            obstacle = planned.obstacles.get(claim.outpoint)
+            if obstacle is Obstacle.NO_FUNDS and self.coins.failure is not None:
+                self._bids.obstacles[claim.outpoint] = str(self.coins.failure)
+                log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(self.coins.failure))
+            elif obstacle is not None:
+                self._bids.hinder(claim, obstacle, demand.estimates[min(demand.estimates)])
+
+    async def _broadcast_all(
+        self, planned: Plan, demand: Demand, situation: Situation, setbacks: _Setbacks
+    ) -> int | None:
+        """How many went out. None where no answer came: a wallet that hangs costs one timeout, not one for each."""
+        names, known, count = {bump.name for bump in planned.bumps}, self._fundings.bump_inputs, 0
+        sent: dict[bytes, bytes] = {}  # the transactions, by their names in the plan
+        relayed, targets = known.all, demand.targets()
+
+        def inputs_of(bump: Bump) -> list[BumpInput]:
+            claimed = bump.requests[0].outpoint
+            channel_id = targets[claimed].record.channel.channel_id
+            real = (each.outpoint for each in bump.selection.inputs if each.outpoint[0] not in names)
+            return [BumpInput(each, claimed, channel_id, demand.height) for each in real]
+
+        known.set([*relayed, *(each for bump in planned.bumps for each in inputs_of(bump))])
+        for bump in planned.bumps:
+            parents = {each.outpoint[0] for each in bump.selection.inputs} & names
+            if not parents <= sent.keys():
+                continue
+            real = _with_real_inputs(bump, sent)
+            claim, sending = self._sending(real, targets, demand)
+            error = await self._tried(claim, _keep(sending, sent, bump.name))
+            is_doubtful = isinstance(error, ChainUnavailable) or (
+                isinstance(error, RpcError) and error.is_disputed
+            )
+            if bump.name in sent or is_doubtful:
+                relayed += inputs_of(real)
+            if isinstance(error, ChainUnavailable):
+                known.set(relayed)
+                return None
+            if bump.name in sent:
+                count += 1
+                self._log_withdrawals(bump, situation, txid(sent[bump.name]))
+            else:
+                setbacks.note(bump, _new_parents(real) if isinstance(error, RpcError) else (), situation)
+        known.set(relayed)
+        return count
+
+    def _sending(
+        self, bump: Bump, targets: Mapping[Outpoint, Stuck | Due], demand: Demand
+    ) -> tuple[Claim, Awaitable[bytes | None]]:
+        found = [targets[each.outpoint] for each in bump.requests]
+        if isinstance(stuck := found[0], Stuck):
+            assert stuck.anchor is not None, "the others were left out"
+            send = self._send_release if bump.is_release else self._send_child
+            return stuck.anchor, send(stuck, stuck.anchor, bump, demand)
+        dues = [each for each in found if isinstance(each, Due)]
+        return dues[0].claim, self._send_htlcs(dues, bump, demand)
+
+    def _log_withdrawals(self, bump: Bump, situation: Situation, name: bytes) -> None:
+        """Of bitcoind's wallet. The built-in one reports its own."""
+        builtin = self._wallets.builtin
+        for each in situation.withdrawals:
+            is_known = each.txid == EVICTED or (builtin is not None and each.txid in builtin.tracker.known)
+            if each in bump.replaces and not is_known:
+                log.warning("withdrawal_replaced", txid=each.txid[::-1].hex(), fee_bump=name[::-1].hex())
+
+    async def _signed(self, bare: bytes, claims: Sequence[Claim], bump: Bump, demand: Demand) -> bytes:
+        """By the wallets, and only within the caps. The fee is read from the transaction, not from the plan."""
+        tx, known = parse(bare), {each.outpoint: each for each in bump.selection.inputs}
+        claimed = {claim.outpoint for claim in claims}
+        inputs = [known[each.outpoint] for each in tx.inputs if each.outpoint not in claimed]
+        change_sat = sum(each.sat for each in tx.outputs[len(bump.htlcs) :])
+        caps.check(bump, inputs, change_sat, demand.height, demand.estimates)
+        return await self.coins.sign(bare, claims, inputs)
+
+    async def _send_htlcs(self, dues: Sequence[Due], bump: Bump, demand: Demand) -> bytes:
+        claims = [due.claim for due in dues]
+        inputs, change = added(
+            bump.selection, await self._health.script_for(claims[0].outpoint, can_wait=True)
+        )
+        bare = unsigned(dues, [*(claim.pays for claim in claims if claim.pays), *change], inputs)
+        tx = await signed_by_us(dues, await self._signed(bare, claims, bump, demand))  # bolt5.htlc_txs.fee
+        await self._bids.place(claims, tx, bump.selection.feerate_per_kw)
+        return tx
+
+    async def _send_child(self, stuck: Stuck, anchor: Claim, bump: Bump, demand: Demand) -> bytes | None:
+        record, chosen = stuck.record, bump.selection
+        if not await self._is_unconfirmed(record.channel, demand.height):
+            return None
+        self._bids.offered(anchor.outpoint, chosen.feerate_per_kw)
+        inputs, change = added(chosen, await self._health.script_for(anchor.outpoint, can_wait=True))
+        inputs.append(Input(*anchor.outpoint, REPLACEABLE_SEQUENCE))
+        bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
+        complete = await self._signed(bare, [anchor], bump, demand)
+        child = signed(record.channel, record.keys, anchor, complete, len(inputs) - 1)
+        if not await self._may_broadcast(stuck):
+            return None
+        try:  # one by one, bitcoind returns only once its wallet knows the child
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(stuck.tx)
+                await self._client.send_raw_transaction(child, is_child=True)
+        except RpcError:
+            with disputes_as_rejections():
+                await self._client.submit_package([stuck.tx, child])
+        self._children[anchor.outpoint] = frozenset(each.outpoint for each in inputs)
+        self._bids.adopt(anchor.outpoint, Bid(txid(child), chosen.feerate_per_kw))
+        log.info(
+            "pushed",
+            channel=record.channel.channel_id.hex(),
+            fee_sat=chosen.fee_sat + anchor.sat,
+            feerate_per_kw=chosen.feerate_per_kw,
+        )
+        return child
+
+    async def _send_release(self, stuck: Stuck, anchor: Claim, bump: Bump, demand: Demand) -> bytes | None:
+        if not await self._is_unconfirmed(stuck.record.channel, demand.height):
+            return None
+        inputs, change = added(bump.selection, await self._health.script_for(anchor.outpoint, can_wait=True))
+        marked = tuple(replace(each, sequence=RELEASE_SEQUENCE) for each in inputs)
+        tx = await self._signed(Transaction(VERSION, marked, tuple(change), 0).serialize(), [], bump, demand)
+        if not await self._may_broadcast(stuck):
+            return None
+        try:
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(stuck.tx)
+        except RpcError as error:
+            if error.code == MISSING_INPUTS:  # no child would help, so nothing is replaced for one
+                raise
+        with disputes_as_rejections():
+            await self._client.send_raw_transaction(tx, is_child=True)
+        log.info("utxo_released", txid=txid(tx)[::-1].hex(), fee_sat=bump.selection.fee_sat)
+        return tx
+
+    async def _may_broadcast(self, stuck: Stuck) -> bool:
+        """A commitment that left before its close was durable could be revoked later."""
+        await self._journal.stored()
+        return is_waiting(stuck.record.channel)
+
+    async def _is_unconfirmed(self, channel: Channel, height: int) -> bool:
+        """A block that we are yet to process may hold it, and a child would then be accepted for nothing."""
+        assert channel.funding is not None, "a commitment spends it"
+        if not self._client.is_trusted:  # a fallback proves its height, and not its UTXO set
+            return self._bids.tip_height <= height
+        with suppress(Refused):
+            outpoint = channel.funding.txid, channel.funding.output_index
+            return not channel.funding.height or (await self._client.unspent([outpoint]))[0]
+        return True
+
+
+async def _keep(sending: Awaitable[bytes | None], sent: dict[bytes, bytes], name: bytes) -> None:
+    if (tx := await sending) is not None:
+        sent[name] = tx
+
+
+def _with_real_inputs(bump: Bump, sent: Mapping[bytes, bytes]) -> Bump:
+    """In place of planned change, which is a transaction's last outputs."""
+    inputs = []
+    for utxo in bump.selection.inputs:
+        name, index = utxo.outpoint
+        if name not in sent:
+            inputs.append(utxo)
+            continue
+        outputs = parse(sent[name]).outputs
+        change = [n for n, each in enumerate(outputs) if each.script == outputs[-1].script]
+        assert outputs[change[index]].sat == utxo.sat, "it was built as planned"
+        inputs.append(replace(utxo, outpoint=(txid(sent[name]), change[index]), script=outputs[-1].script))
+    return replace(bump, selection=replace(bump.selection, inputs=tuple(inputs)))
+
+
+def _new_parents(bump: Bump) -> set[bytes]:
+    """The unconfirmed ones that what it replaces did not have."""
+    old = {coin.utxo.outpoint for each in bump.replaces for coin in each.inputs}
+    return {u.outpoint[0] for u in bump.selection.inputs if u.ancestor_weight and u.outpoint not in old}

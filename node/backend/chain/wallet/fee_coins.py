@@ -1,0 +1,251 @@
+"""The UTXOs of both wallets as the planner sees them, and the wallets' signatures. Nothing is locked.
+
+`fundrawtransaction` is of no use here. It locks inputs that are spent or foreign, which `lockunspent` then refuses to
+release, and it fails outright where the wallet could pay a little less.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from node.backend.chain.bitcoind.chain_client import (
+    ChainClient,
+    MempoolEntry,
+    Outpoint,
+    RpcError,
+    UnspentOutput,
+    WalletCoin,
+)
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.interface import Wallet
+from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
+from node.bitcoin.block import ChainTransaction
+from node.bitcoin.scripts import p2wsh
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Output, parse
+from node.channel.onchain import fee_inputs
+from node.channel.onchain.claims import Claim
+from node.channel.onchain.fee_inputs import Selection, Utxo, is_usable
+from node.errors import Refused
+from node.runtime import logs
+from node.wallet.planner.model import Coin, Pending
+
+MAX_UNCONFIRMED = 500  # UTXOs whose ancestors are looked up, the largest first
+EVICTED = b"evicted"  # stands for all withdrawals that the mempool lacks
+
+log = logs.get("fee_wallet")
+
+
+class Mempool:
+    """What bitcoind said of the wallet's unconfirmed transactions, each asked once. Outdated by any broadcast."""
+
+    def __init__(self, client: ChainClient) -> None:
+        self._client = client
+        self._entries: dict[bytes, MempoolEntry | Refused | None] = {}
+        self._parents: dict[bytes, set[bytes]] = {}
+
+    async def _ask(self, name: bytes) -> MempoolEntry | Refused | None:
+        if name not in self._entries:
+            try:
+                self._entries[name] = await self._client.mempool_entry(name)
+            except Refused as error:
+                log.warning("mempool_entry_unknown", txid=name[::-1].hex(), error=str(error))
+                self._entries[name] = error
+        return self._entries[name]
+
+    async def entry(self, name: bytes) -> MempoolEntry | None:
+        """None also where bitcoind does not say: then it is bitcoind that judges our replacement."""
+        found = await self._ask(name)
+        return found if isinstance(found, MempoolEntry) else None
+
+    async def lacks(self, name: bytes) -> bool:
+        return await self._ask(name) is None
+
+    async def utxo(self, outpoint: Outpoint, output: Output) -> Utxo:
+        """Confirmed, unless the mempool has its transaction."""
+        entry = await self._ask(outpoint[0])
+        if isinstance(
+            entry, Refused
+        ):  # better to take its parent for one that pays enough than to bid nothing
+            return Utxo(outpoint, output.sat, output.script, 1, output.sat)
+        ancestors = (entry.ancestor_weight, entry.ancestor_fee_sat) if entry else (0, 0)
+        return Utxo(outpoint, output.sat, output.script, *ancestors)
+
+    async def listed(self, coins: Sequence[WalletCoin]) -> list[Utxo]:
+        usable = [each for each in coins if is_usable(each.output.script)]
+        found = [Utxo(c.outpoint, c.output.sat, c.output.script) for c in usable if c.output.confirmations]
+        fresh = sorted((c for c in usable if not c.output.confirmations), key=lambda coin: -coin.output.sat)
+        largest = fresh[:MAX_UNCONFIRMED]
+        return found + [await self.utxo(c.outpoint, Output(c.output.sat, c.output.script)) for c in largest]
+
+    def link(self, name: bytes, inputs: Sequence[Utxo]) -> None:
+        """Before `coin` is asked for what descends from this transaction."""
+        self._parents[name] = {each.outpoint[0] for each in inputs if each.ancestor_weight}
+
+    def coin(self, utxo: Utxo) -> Coin:
+        if not utxo.ancestor_weight:
+            return Coin(utxo)
+        names = [utxo.outpoint[0]]
+        for name in names:
+            names += [each for each in self._parents.get(name, ()) if each not in names]
+        entry = self._entries.get(names[0])
+        return Coin(utxo, entry.ancestors if isinstance(entry, MempoolEntry) else 1, frozenset(names))
+
+    async def pending(self, name: bytes, inputs: Sequence[Utxo]) -> Pending:
+        found = Pending(
+            txid=name, inputs=tuple(map(self.coin, inputs)), is_doubted=not self._client.is_trusted
+        )
+        if (entry := await self.entry(name)) is None:
+            return found
+        return replace(
+            found,
+            fee_sat=entry.fee_sat,
+            weight=entry.weight,
+            descendant_fee_sat=entry.descendant_fee_sat,
+            feerate_per_kw=entry.package_per_kw,
+        )
+
+
+class FeeCoins:
+    def __init__(self, client: ChainClient, wallets: Wallets) -> None:
+        self._client = client
+        self._wallets = wallets
+        self._outputs: dict[Outpoint, Output] = {}  # that fee bumps spend
+        self._others = set[bytes]()  # unconfirmed transactions of the wallets that are no fee bumps
+        self.foreign = set[Outpoint]()  # UTXOs that it could not sign for: of a wallet that was replaced
+        self.failure: Refused | None = None  # of the last listing: the wallets may have more
+
+    async def listed(self, mempool: Mempool, taken: Collection[Outpoint] = ()) -> list[Utxo]:
+        """Of the wallets that answer."""
+        coins, self.failure = list[WalletCoin](), None
+        for wallet in self._wallets.all:
+            try:
+                coins += await wallet.wallet_coins()
+            except Refused as error:
+                self.failure = self.failure or error
+        return await mempool.listed(
+            [each for each in coins if each.outpoint not in taken and each.outpoint not in self.foreign]
+        )
+
+    def keep(self, outpoints: Collection[Outpoint]) -> None:
+        self._outputs = {each: output for each, output in self._outputs.items() if each in outpoints}
+
+    async def inputs_of(self, outpoints: Sequence[Outpoint], mempool: Mempool) -> list[Utxo]:
+        """Of a transaction in the mempool. The wallet lists them as spent, but a replacement can spend them again.
+
+        The amounts are the wallet's word and never a fallback's: what that left out would be paid as a fee.
+        """
+        unknown = [each for each in outpoints if each not in self._outputs]
+        for wallet in self._wallets.all if unknown else ():
+            with suppress(Refused):
+                raws = await wallet.raw_wallet_transactions({name for name, _ in unknown})
+                self._outputs |= {
+                    (name, n): parse(raws[name]).outputs[n] for name, n in unknown if name in raws
+                }
+        known = [(each, self._outputs[each]) for each in outpoints if each in self._outputs]
+        return [
+            await mempool.utxo(outpoint, output)
+            for outpoint, output in known
+            if is_usable(output.script) and outpoint not in self.foreign
+        ]
+
+    async def withdrawals(
+        self, mempool: Mempool, is_needed: Callable[[Outpoint], bool]
+    ) -> dict[bytes, list[Utxo]]:
+        """The inputs of those that no funding or claim depends on, by txid or `EVICTED`. Raises Refused."""
+        found: dict[bytes, list[Utxo]] = {}
+        evicted: dict[Outpoint, Utxo] = {}
+        for wallet in self._wallets.all:
+            txs = await unconfirmed(wallet)
+            details = await wallet.wallet_details([tx.raw for tx in txs], self._wallets.network)
+            for tx, ours in zip(txs, details, strict=True):
+                family = [tx, *descendants(txs, outputs_of([tx]))]
+                outpoints = [*(each.outpoint for each in tx.inputs), *outputs_of(family)]
+                if (
+                    len(ours.our_inputs) < len(tx.inputs)
+                    or is_fee_bump(tx.raw)
+                    or any(map(is_needed, outpoints))
+                ):
+                    continue
+                inputs = await self.inputs_of([each.outpoint for each in tx.inputs], mempool)
+                if await mempool.entry(tx.txid) is not None:
+                    found[tx.txid] = inputs
+                elif wallet is not self._wallets.builtin and await mempool.lacks(tx.txid):
+                    evicted |= {each.outpoint: each for each in await self._unspent(tx, inputs)}
+        if (builtin := self._wallets.builtin) is not None:
+            coins = (each for each in await builtin.last_resort_coins() if not is_needed(each.outpoint))
+            evicted |= {each.outpoint: Utxo(each.outpoint, each.sat, each.script) for each in coins}
+        return found | ({EVICTED: list(evicted.values())} if evicted else {})
+
+    async def _unspent(self, tx: ChainTransaction, inputs: Sequence[Utxo]) -> list[Utxo]:
+        """None if another version of it is in the mempool or in a block."""
+        outpoints = [each.outpoint for each in tx.inputs]
+        if any(await self._client.mempool_spenders(outpoints)):
+            return []
+        return list(inputs) if all(await self._client.unspent(outpoints)) else []
+
+    async def sign(self, tx: bytes, claims: Sequence[Claim], inputs: Sequence[Utxo]) -> bytes:
+        """With the wallets' signatures. Raises Refused."""
+        previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 0) for claim in claims}
+        previous |= {each.outpoint: UnspentOutput(each.sat, each.script, 0) for each in inputs}
+        builtin, ours = self._wallets.builtin, {each.outpoint for each in inputs}
+        is_builtin = [builtin is not None and e.script in builtin.tracker.addresses.paths for e in inputs]
+        # bitcoind's first: its nested inputs change the txid, which the built-in wallet has to know
+        if not all(is_builtin) and self._wallets.bitcoind in self._wallets.all:
+            tx = await self._wallets.bitcoind.sign(tx, previous)
+        if builtin is not None:
+            tx = await builtin.sign(tx, previous)
+        if unsigned := ours - {i.outpoint for i in parse(tx).inputs if i.witness or i.script_sig}:
+            self.foreign |= unsigned
+            raise Refused("the wallet cannot sign for its UTXOs; it needs their private keys")
+        self._outputs |= {each.outpoint: Output(each.sat, each.script) for each in inputs}
+        return tx
+
+    async def abandon_dead(self, is_wanted: Callable[[bytes], bool]) -> None:
+        """Release the UTXOs of fee bumps that are neither in the mempool nor wanted any more.
+
+        Core's wallet counts them as spent until it sees a conflict. It never sees the one that matters most: the peer's
+        commitment against ours. The bumps are recognized by their witness, so those of earlier runs are found too.
+        """
+        if (wallet := self._wallets.bitcoind) not in self._wallets.all:
+            return
+        try:
+            names = await wallet.unconfirmed_txids()
+            self._others &= set(names)
+            for name in names:
+                if name not in self._others and not is_wanted(name):
+                    await self._abandon_if_dead(wallet, name)
+        except Refused as error:
+            log.warning("not_abandoned", error=str(error))
+
+    async def _abandon_if_dead(self, wallet: Wallet, name: bytes) -> None:
+        if await self._client.mempool_entry(name) is not None:
+            return
+        if not is_fee_bump(await wallet.wallet_transaction(name)):
+            self._others.add(name)
+            return
+        try:
+            await wallet.abandon(name)
+        except RpcError as error:  # it has just confirmed, or the wallet has yet to hear that it was evicted
+            log.debug("not_abandoned", txid=name[::-1].hex(), error=str(error))
+        else:
+            log.info("fee_bump_abandoned", txid=name[::-1].hex())
+
+
+def is_fee_bump(tx: bytes) -> bool:
+    return fee_inputs.is_fee_bump(parse(tx).inputs)
+
+
+def added(chosen: Selection, script: bytes) -> tuple[list[Input], list[Output]]:
+    """The wallet's inputs, and its change."""
+    inputs = [Input(*each.outpoint, REPLACEABLE_SEQUENCE) for each in chosen.inputs]
+    return inputs, [Output(sat, script) for sat in chosen.change_sat]
+
+
+async def confirmed_utxo(client: ChainClient, wallet: Wallet, outpoint: Outpoint) -> Utxo | None:
+    """The amount is never a fallback's word: what it left out would be paid as a fee. Raises Refused."""
+    found: Output | UnspentOutput | None = await client.txout(*outpoint, with_mempool=False)
+    if found is not None and not client.is_trusted:
+        parent = (await wallet.raw_wallet_transactions([outpoint[0]])).get(outpoint[0])
+        found = None if parent is None else dict(enumerate(parse(parent).outputs)).get(outpoint[1])
+    return None if found is None else Utxo(outpoint, found.sat, found.script)

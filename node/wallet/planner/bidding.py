@@ -1,0 +1,371 @@
+"""One job's transaction within a budget: its inputs, its fee, and what it replaces."""
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from node.bitcoin.fees import DUST_P2WPKH_SAT
+from node.channel.deadlines import CONFIRMATION_BLOCKS
+from node.channel.onchain.claim_fees import (
+    BARE_WEIGHT,
+    INCREMENT_PER_KW,
+    TARGETS,
+    fee_sat,
+    is_urgent,
+    is_worth_bumping,
+)
+from node.channel.onchain.fee_inputs import (
+    MAX_CHANGE_OUTPUTS,
+    Need,
+    Selection,
+    Utxo,
+    better,
+    replacement_sat,
+    select,
+)
+from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.wallet.planner.jobs import Job, of_htlcs, wanted_per_kw
+from node.wallet.planner.model import (
+    ANCHOR_SAT,
+    WALLET_WEIGHT,
+    Bump,
+    Coin,
+    Commitment,
+    Obstacle,
+    Pending,
+    Plan,
+    Situation,
+)
+from node.wallet.planner.pool import Pool, ancestry
+
+# Transactions in a mempool chain, which Bitcoin Core limits to 25:
+MAX_URGENT_CHAIN, MAX_CHAIN, MAX_CALM_CHAIN = 25, 18, 10
+MIN_STEP_PERCENT = 105  # of the last bid, while the goal is out of reach
+MAX_VICTIMS = 10  # transactions of others that one bump replaces
+CHANGE_SCRIPT = b"\x00\x14" + bytes(20)  # of planned change, which is P2WPKH
+
+Found = tuple[Selection, tuple[Pending, ...]]  # with what it replaces
+
+
+class Bidding:
+    """Mutable, within one plan. Jobs are served in the order of their rank."""
+
+    def __init__(self, situation: Situation, jobs: Sequence[Job], plan: Plan) -> None:
+        self._situation, self._height, self._plan = situation, situation.height, plan
+        self.bids = [(job, job.bid) for job in jobs if job.bid]
+        self.pool = Pool(situation.coins, (bid for _, bid in self.bids), situation.estimates[TARGETS[0]])
+        self.waiting = 0  # transactions that will want a UTXO, for which change is split
+        self.shortage = Obstacle.NO_FUNDS  # why a job gets too little
+        self._lifted_per_kw: dict[bytes, int] = {}  # by txid: the best package among its descendants
+        for _, bid in self.bids:
+            for name in ancestry(bid.inputs):
+                self._lifted_per_kw[name] = max(self._lifted_per_kw.get(name, 0), bid.feerate_per_kw)
+        timed = [bid for job, bid in self.bids if job.deadline_height is not None]
+        self._calm_fees_sat = sum(bid.fee_sat for job, bid in self.bids if job.deadline_height is None)
+        self._timed_txids = {bid.txid for bid in timed}
+        self._needed_txids = ancestry(coin for bid in timed for coin in bid.inputs)
+        self._settled_txids = set[bytes]()  # bids of a higher rank that will confirm, and their ancestors
+        self._extended_txids = set[bytes]()  # have planned descendants
+        self._lesser = [each for each in reversed(self.bids) if any(not c.ancestors for c in each[1].inputs)]
+
+    def serve(self, job: Job, budget_sat: int, most_sat: int, least_per_kw: int) -> tuple[int, int]:
+        """Returns what its bid pays afterwards, and what the inputs of that hold.
+
+        `most_sat`: only to reach the goal. Below `least_per_kw` a batch leaves out its smallest HTLCs.
+        """
+        self.waiting -= job.bid is None
+        if chosen := self._serve(job, budget_sat, most_sat, least_per_kw):
+            return chosen.fee_sat, sum(each.sat for each in chosen.inputs)
+        if (bid := job.bid) is None or self._is_evicted(bid):
+            return 0, 0
+        if job.reaches(bid.feerate_per_kw):
+            self._settled_txids |= {bid.txid, *ancestry(bid.inputs)}
+        return bid.fee_sat, sum(each.utxo.sat for each in bid.inputs)
+
+    def _serve(self, job: Job, budget_sat: int, most_sat: int, least_per_kw: int) -> Selection | None:
+        request, bid = job.request, job.bid
+        assert request is not None, "the others are only saved for"
+        if request.is_blocked or (bid and job.deadline_height is None and bid.txid in self._needed_txids):
+            return None
+        if bid is not None and (self._is_evicted(bid) or bid.txid in self._extended_txids):
+            self._plan.is_partial = True
+            return None
+        known = self._known_per_kw(job)
+        if not self._is_due(job, known, wanted := wanted_per_kw(job, self._situation)):
+            return None
+        part, found = job, self._best(job, wanted, budget_sat, most_sat)
+        while len(part.htlcs) > 1 and (reached := found[0].feerate_per_kw if found else 0) < least_per_kw:
+            if not found:  # a replacement may be out of reach for all, and not for fewer
+                reached = min(least_per_kw // 2, most_sat * 1_000 // part.weight)
+            part = of_htlcs(part.htlcs[: max(1, len(part.htlcs) * reached // least_per_kw)], self._situation)
+            found = self._best(part, wanted_per_kw(part, self._situation), budget_sat, most_sat)
+        if found is not None and not self._is_gain(job, known, found[0].feerate_per_kw):
+            found = None
+        if not job.reaches(known) and (
+            part is not job or not found or not job.reaches(found[0].feerate_per_kw)
+        ):
+            self._note_short(job, found[0] if found and part is job else None)
+        elif part is not job:  # its bid will confirm as it is
+            return None
+        if found is not None:
+            self._add(part, *found)
+        return found[0] if found else None
+
+    # whether to bid
+
+    def _known_per_kw(self, job: Job) -> int:
+        """What miners get without a new bid."""
+        alone = job.request.feerate_per_kw if isinstance(job.request, Commitment) else 0
+        if (bid := job.bid) is None:
+            return alone
+        return max(alone, bid.feerate_per_kw, self._lifted_per_kw.get(bid.txid, 0))
+
+    def _is_due(self, job: Job, known: int, wanted: int) -> bool:
+        if job.bid is None:
+            return wanted > known
+        is_behind = is_urgent(job.deadline_height, self._height) and not job.reaches(known)
+        return is_behind or is_worth_bumping(known, wanted)  # bolt5.failing.raise_fee
+
+    def _is_gain(self, job: Job, known: int, reached: int) -> bool:
+        """A small step is none unless it reaches the goal, or each plan would pay for one more replacement."""
+        if job.bid is None or job.reaches(known):
+            return self._is_due(job, known, reached)
+        return job.reaches(reached) or reached * 100 >= known * MIN_STEP_PERCENT
+
+    def _note_short(self, job: Job, chosen: Selection | None) -> None:
+        assert job.request is not None, "the others are only saved for"
+        bid, rival = job.bid, None if job.bid else job.request.pending
+        paid_sat = chosen.fee_sat if chosen else bid.fee_sat if bid else 0
+        inputs = chosen.inputs if chosen else [each.utxo for each in bid.inputs] if bid else ()
+        is_capped = paid_sat + fee_sat(INCREMENT_PER_KW, job.weight) >= job.cap_sat and not job.wished_per_kw
+        if is_capped and not any(each.ancestor_weight for each in inputs):
+            return
+        obstacle = self.shortage
+        if rival and replacement_sat(self._need(job, 0, 0, (rival,)), job.weight) > job.cap_sat:
+            obstacle = Obstacle.OUTBID
+        elif job.deadline_height is not None or job.htlcs:
+            self._plan.lacking_sat += job.need_sat
+        for each in job.htlcs or (job.request,):
+            self._plan.obstacles[each.outpoint] = obstacle
+
+    # what to replace
+
+    def _best(self, job: Job, wanted: int, budget_sat: int, most_sat: int) -> Found | None:
+        pending = job.request.pending if job.request else None
+        own = () if pending is None else (pending,)
+        chosen = self._select(job, wanted, budget_sat, own)
+        if chosen is None and pending is not None and pending.is_doubted:  # the other bitcoinds may take it
+            own = (replace(pending, fee_sat=0, weight=0, descendant_fee_sat=0),)
+            chosen = self._select(job, wanted, budget_sat, own)
+        if job.reaches(max(chosen.feerate_per_kw if chosen else 0, self._known_per_kw(job))):
+            return None if chosen is None else (chosen, own)
+        if most_sat > budget_sat:
+            chosen = self._select(job, job.goal_per_kw, most_sat, own) or chosen
+        if job.deadline_height is not None and not (chosen and job.reaches(chosen.feerate_per_kw)):
+            for victims, freed_sat in self._victims(job, most_sat):
+                if job.parent_weight and not own and any(each.weight for each in victims):
+                    if found := self._after_release(job, min(most_sat + freed_sat, job.most_sat), victims):
+                        return found, ()
+                    continue
+                found = self._select(job, job.goal_per_kw, most_sat + freed_sat, (*own, *victims))
+                if found is not None and job.reaches(found.feerate_per_kw):
+                    return found, (*own, *victims)
+        return None if chosen is None else (chosen, own)
+
+    def _after_release(self, job: Job, budget_sat: int, victims: Sequence[Pending]) -> Selection | None:
+        """A first child can replace nothing: its anchor is a new unconfirmed input (BIP 125).
+
+        So a payment to ourselves replaces the victims, and the child spends that. It is planned only if both are paid.
+        """
+        release = replace(job, weight=BARE_WEIGHT + WALLET_WEIGHT, paid_sat=0, parent_weight=0)
+        first = self._select(release, job.goal_per_kw, budget_sat, victims)
+        if first is None or first.feerate_per_kw < job.goal_per_kw:
+            return None
+        name, need = self._next_name(), self._need(job, job.goal_per_kw, budget_sat - first.fee_sat, ())
+        change = Utxo((name, 0), first.change_sat[0], CHANGE_SCRIPT, first.weight, first.fee_sat)
+        child = select(need, [change], [each for each in self.pool.largest() if each not in first.inputs])
+        if (
+            child is None
+            or not job.reaches(child.feerate_per_kw)
+            or child.feerate_per_kw <= self._known_per_kw(job)
+        ):
+            return None
+        self._add(release, first, tuple(victims))
+        return child
+
+    def _victims(self, job: Job, most_sat: int) -> Iterator[tuple[Sequence[Pending], int]]:
+        """What it could replace for their UTXOs, the least harmful first; and what that adds to its budget."""
+        assert job.deadline_height is not None, "what can wait replaces nothing but its own bid"
+        lesser = (
+            self._lesser_than(job) if most_sat + self._calm_fees_sat >= job.least_sat - job.later_sat else []
+        )
+        for count, each in enumerate(lesser, 1):
+            for some in ([each], lesser[:count])[:count]:
+                yield (
+                    [bid for _, bid in some],
+                    sum(b.fee_sat for other, b in some if other.deadline_height is None),
+                )
+        is_late = job.deadline_height - self._height <= CONFIRMATION_BLOCKS
+        withdrawals = [
+            each
+            for each in self._situation.withdrawals
+            if (is_late or not each.weight) and self._is_free(each)
+        ]
+        withdrawals.sort(key=lambda each: (bool(each.weight), -sum(c.utxo.sat for c in each.inputs)))
+        for count, each in enumerate(withdrawals[:MAX_VICTIMS], 1):
+            for victims in ([each], withdrawals[:count])[:count]:
+                yield victims, sum(coin.utxo.sat for one in victims for coin in one.inputs)
+
+    def _lesser_than(self, job: Job) -> list[tuple[Job, Pending]]:
+        """Of the lowest rank. What cannot be replaced now cannot later in this plan either, and is forgotten."""
+        found, at = list[tuple[Job, Pending]](), 0
+        while at < min(len(self._lesser), 4 * MAX_VICTIMS) and len(found) < MAX_VICTIMS:
+            other, bid = self._lesser[at]
+            if not self._is_free(bid):
+                del self._lesser[at]
+                continue
+            if other.request is not job.request and self._yields(other, bid, job):
+                found.append((other, bid))
+            at += 1
+        return found
+
+    def _yields(self, other: Job, bid: Pending, job: Job) -> bool:
+        """A bid that will confirm gives way only to twice its value, so that two never take turns."""
+        is_lesser = 2 * other.value_sat <= job.value_sat or not other.reaches(bid.feerate_per_kw)
+        return other.deadline_height is None or is_lesser
+
+    def _is_free(self, bid: Pending) -> bool:
+        """Whether replacing it frees a confirmed UTXO, and harms no job of a higher rank."""
+        is_needed = bid.txid in self._settled_txids or bid.txid in self._extended_txids
+        return not is_needed and not self._is_evicted(bid) and any(not c.ancestors for c in bid.inputs)
+
+    def _is_evicted(self, bid: Pending) -> bool:
+        evicted = self.pool.evicted
+        return bid.txid in evicted or any(not c.ancestor_txids.isdisjoint(evicted) for c in bid.inputs)
+
+    # inputs and fee
+
+    def _need(self, job: Job, feerate_per_kw: int, max_fee_sat: int, replaced: Sequence[Pending]) -> Need:
+        request = job.request
+        funding = request.funding if job.parent_weight and isinstance(request, Commitment) else None
+        replaced_sat = replaced_per_kw = 0
+        change_outputs = max(1, 2 + self.waiting - max(1, len(self.pool)))
+        if replaced:  # RBF makes each output dear, but what it evicts needs change to build on again
+            is_parent = job.bid is not None and job.bid.descendant_fee_sat > job.bid.fee_sat
+            change_outputs = MAX_CHANGE_OUTPUTS // 2 if is_parent else 1
+            names = {each.txid for each in replaced}
+            replaced_sat = sum(e.descendant_fee_sat for e in replaced if names.isdisjoint(ancestry(e.inputs)))
+            replaced_per_kw = max(each.weight and each.fee_sat * 1_000 // each.weight for each in replaced)
+        return Need(
+            weight=job.weight - WALLET_WEIGHT,
+            feerate_per_kw=feerate_per_kw,  # bolt5.failing.anchor
+            max_fee_sat=max_fee_sat,
+            paid_sat=job.paid_sat,
+            replaced_fee_sat=replaced_sat,
+            replaced_per_kw=replaced_per_kw,
+            parent_weight=job.parent_weight,
+            own_sat=job.parent_weight and ANCHOR_SAT,
+            needs_change=not job.htlcs,
+            change_outputs=change_outputs,
+            unconfirmed=(funding,) if funding else (),
+        )
+
+    def _select(
+        self, job: Job, wanted: int, budget_sat: int, replaced: Sequence[Pending]
+    ) -> Selection | None:
+        """None where nothing within the budget would be relayed."""
+        if job.htlcs or wanted > job.wished_per_kw:  # else the operator's feerate is the cap
+            budget_sat = min(budget_sat, job.most_sat)
+        if budget_sat + job.paid_sat < fee_sat(MIN_FEERATE_PER_KW, job.weight) - 1:
+            return None
+        need = self._need(job, wanted, budget_sat, replaced)
+        if replaced and replacement_sat(need, job.weight) > budget_sat:
+            return None
+        chosen = self._inputs(job, need, replaced)
+        if chosen is not None and chosen.ancestor_weight and wanted > job.goal_per_kw:
+            flatter = min(wanted, wanted_per_kw(job, self._situation, chosen.ancestor_weight))
+            if not self._is_due(job, self._known_per_kw(job), flatter):
+                return None
+            need = replace(need, feerate_per_kw=flatter)
+            chosen = select(need, chosen.inputs, ())
+        if chosen is None or not replaced:
+            return chosen
+        is_pressed = job.deadline_height is not None or job.wished_per_kw or job.bid is None
+        is_dear = not is_pressed and chosen.feerate_per_kw > wanted + INCREMENT_PER_KW
+        return None if is_dear or chosen.fee_sat < replacement_sat(need, chosen.weight) else chosen
+
+    def _inputs(self, job: Job, need: Need, replaced: Sequence[Pending]) -> Selection | None:
+        own, pool = job.bid, self.pool
+        wanted_sat = max(fee_sat(need.feerate_per_kw, job.weight) - job.paid_sat, need.replaced_fee_sat)
+        free = pool.confirmed(min(wanted_sat + wanted_sat // 8, need.max_fee_sat) + DUST_P2WPKH_SAT)
+        if not replaced or all(each.is_rival for each in replaced):
+            chosen = select(need, (), free)
+            if (
+                chosen is not None
+                and len(chosen.inputs) == 1
+                and chosen.feerate_per_kw >= need.feerate_per_kw
+            ):
+                return chosen
+            return better(need, chosen, select(need, (), [*free, *self._unconfirmed(job)]))
+        kept, unconfirmed, has_victims = list[Utxo](), list[Utxo](), False
+        for each in replaced:
+            confirmed = sorted((c.utxo for c in each.inputs if not c.ancestors), key=lambda utxo: -utxo.sat)
+            if own is not None and each.txid == own.txid:
+                kept += confirmed
+                unconfirmed = [coin.utxo for coin in each.inputs if coin.ancestors]
+            elif not each.is_rival:
+                kept, free, has_victims = [*kept, confirmed[0]], [*free, *confirmed[1:]], True
+        # a replacement may add no unconfirmed input (BIP 125), but it may drop one for a better
+        chosen = select(need, kept, free)
+        if unconfirmed and not has_victims:
+            chosen = better(need, chosen, select(need, [*kept, *unconfirmed], free))
+        return chosen
+
+    def _unconfirmed(self, job: Job) -> list[Utxo]:
+        assert job.request is not None, "the others are only saved for"
+        avoided = job.request.avoided
+        if job.deadline_height is None:  # a descendant would raise the price of each replacement
+            return self.pool.unconfirmed(MAX_CALM_CHAIN, self._timed_txids | avoided)
+        is_pressed = is_urgent(job.deadline_height, self._height)
+        return self.pool.unconfirmed(MAX_URGENT_CHAIN if is_pressed else MAX_CHAIN, avoided)
+
+    def _next_name(self) -> bytes:
+        return b"planned %d" % len(self._plan.bumps)
+
+    def _add(self, job: Job, chosen: Selection, replaced: tuple[Pending, ...]) -> None:
+        name, pool = self._next_name(), self.pool
+        held = {coin.utxo.outpoint: coin for each in replaced for coin in each.inputs}
+        coins = [pool.take(each.outpoint) or held.pop(each.outpoint) for each in chosen.inputs]
+        if replaced:
+            pool.evicted.update(each.txid for each in replaced)
+            is_alone = replaced == (job.bid,) and replaced[0].descendant_fee_sat == replaced[0].fee_sat
+            self._plan.is_partial |= bool(held) or not is_alone
+        names = ancestry(coins)
+        self._extended_txids |= names
+        if job.deadline_height is not None:
+            self._timed_txids.add(name)
+        weight, paid_sat, ancestors = (
+            chosen.weight,
+            chosen.fee_sat + job.paid_sat,
+            1 + bool(job.parent_weight),
+        )
+        for coin in {each.utxo.outpoint[0]: each for each in coins if each.ancestors}.values():
+            weight, paid_sat = weight + coin.utxo.ancestor_weight, paid_sat + coin.utxo.ancestor_fee_sat
+            ancestors += coin.ancestors
+        with_own = names | {name}
+        change = [
+            Coin(Utxo((name, n), sat, CHANGE_SCRIPT, weight, paid_sat), ancestors, with_own)
+            for n, sat in enumerate(chosen.change_sat)
+        ]
+        pool.add(names, change)
+        commitment = job.request if isinstance(job.request, Commitment) else None
+        self._plan.bumps.append(
+            Bump(
+                name=name,
+                commitment=commitment,
+                htlcs=job.htlcs,
+                is_release=not job.htlcs and not job.parent_weight,
+                selection=chosen,
+                replaces=replaced,
+            )
+        )

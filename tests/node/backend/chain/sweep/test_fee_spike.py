@@ -1,0 +1,187 @@
+"""Blocks take only what pays, and several things need the wallet at once. On both chains."""
+
+import pytest
+from fee_bump_steps import EMBEDDED, mempool, texts_of_alarms, two_channels
+from full_blocks import HTLC_SAT, claimed_in_time, deposit, full_blocks, owed_soon, raw, withdraw_all
+from ledgers import sat
+from structlog.testing import capture_logs
+from wallets import ON_BOTH_WALLETS, ON_BUILTIN, ONLY_BITCOIND
+
+from node.channel import events as ev
+from node.channel.commitments import published
+from node.crypto.hashes import sha256
+from node.errors import Refused
+
+pytestmark = ON_BUILTIN
+
+
+async def idle_closes(rig, count):
+    """Returns a function that has Carol force-close so many channels without HTLCs."""
+    carol = await rig.peer("carol")
+    for _ in range(count):
+        await rig.bench.open_from(carol)
+
+    async def close():
+        await rig.leave(carol)
+        for half in carol.halves:
+            rig.ledger.rpc("sendrawtransaction", published(half.channel, half.keys).hex())
+        records = rig.bench.backend.channels.of_peer(carol.node_id)
+        await rig.bench.until(lambda: all(each.channel.spent for each in records))
+        await rig.seen()
+
+    return close
+
+
+async def test_idle_closes_leave_the_wallet_to_an_htlc_in_flight(rig):
+    await two_channels(rig, 100_000_000)
+    close = await idle_closes(rig, 3)
+    expiry = await owed_soon(rig)
+    rig.ledger.sat_per_vbyte = 40
+    await close()
+    assert len(mempool(rig)) == 3, "no child"
+    assert await claimed_in_time(rig, expiry)
+
+
+@ON_BOTH_WALLETS
+async def test_a_balance_is_swept_at_the_estimate_when_an_htlc_needs_it_for_fees(rig):
+    """The HTLC comes after an idle close, whose child leaves enough for the commitment or for the HTLC-success, and not for both."""
+    await two_channels(rig, 34_000)
+    close = await idle_closes(rig, 1)
+    rig.ledger.sat_per_vbyte = 40
+    await close()
+    assert len(mempool(rig)) == 2
+    await rig.forward(secret := sha256(b"late"), 900_000_000, ahead=20)
+    await rig.leave(rig.alice)
+    rig.bob.do(rig.bob.half, ev.Fulfill(0, secret))
+    await rig.bench.settle()
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.seen()
+    await full_blocks(rig, 4)
+    assert await rig.claims("htlc_delayed")
+
+
+@EMBEDDED
+async def test_a_replacement_pays_for_its_slow_parent_at_about_the_estimate(rig):
+    await two_channels(rig)
+    await deposit(rig, *[150_000] * 60)
+    await owed_soon(rig)
+    rig.ledger.sat_per_vbyte = 5
+    await withdraw_all(rig, (await rig.ask("newaddress"))["address"])
+    await full_blocks(rig, 3)
+    rig.ledger.sat_per_vbyte = 20
+    await full_blocks(rig)
+    (claim,) = await rig.claims("htlc_success")
+    entry = rig.ledger.rpc("getmempoolentry", claim["txid"])
+    assert 20 <= sat(entry["fees"]["ancestor"]) / entry["ancestorsize"] < 40
+    assert sat(entry["fees"]["base"]) < HTLC_SAT // 2
+
+
+@ON_BOTH_WALLETS
+async def test_a_withdrawal_that_leaves_a_useless_reserve_raises_an_alarm_and_yields_at_last(rig):
+    await two_channels(rig)
+    await deposit(rig, *[300_000] * 30)
+    expiry = await owed_soon(rig)
+    txid = await withdraw_all(rig, rig.ledger.rpc("getnewaddress"))
+    assert "only 0 sat of the anchor reserve" in await texts_of_alarms(rig)
+    rig.ledger.sat_per_vbyte = 20
+    await full_blocks(rig, 2)
+    for _ in range(expiry - 16 - rig.height):
+        rig.ledger.mine_only()
+    await rig.seen()
+    assert txid in rig.ledger.rpc("getrawmempool"), "there is still time for a deposit"
+    with capture_logs() as lines:
+        assert await claimed_in_time(rig, expiry)
+    assert [each["txid"] for each in lines if each["event"] == "withdrawal_replaced"] == [txid]
+    assert (await rig.ask("wallet"))["confirmed_sat"] > 8_900_000
+
+
+@EMBEDDED
+async def test_a_child_on_slow_change_moves_to_a_deposit(rig):
+    await two_channels(rig)
+    await deposit(rig, *[100_000] * 5)
+    expiry = await owed_soon(rig, 400_000)
+    txid = await withdraw_all(rig, rig.ledger.rpc("getnewaddress"))
+    rig.ledger.sat_per_vbyte = 60
+    await full_blocks(rig, 3)
+    assert len(mempool(rig)) == 3, "the withdrawal, the commitment and a child of both"
+    await deposit(rig, 5_000_000)
+    assert await claimed_in_time(rig, expiry)
+    assert txid in rig.ledger.rpc("getrawmempool")
+
+
+@EMBEDDED
+async def test_dust_htlcs_hold_nothing_back(rig):
+    await two_channels(rig, 50_000, 50_000)
+    for n in range(4):
+        await rig.forward(sha256(bytes([n])), 100_000, ahead=400)
+    await rig.forward(secret := sha256(b"large"), 900_000_000, ahead=20)
+    await rig.leave(rig.alice)
+    rig.bob.do(rig.bob.half, ev.Fulfill(max(rig.bob.channel.received), secret))
+    await rig.bench.settle()
+    rig.ledger.sat_per_vbyte = 120
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.seen()
+    await full_blocks(rig, 2)
+    assert await rig.claims("htlc_delayed")
+
+
+@EMBEDDED
+async def test_rbf_at_the_payees_cost_keeps_the_reserve(rig):
+    await rig.bench.open_from(rig.alice)
+    await deposit(rig, 5_000_000)
+    txid = await withdraw_all(rig, rig.ledger.rpc("getnewaddress"))
+    await rig.ask("rbf", txid=txid, feerate_per_kw=150 * 250, less_fee=True)
+    await rig.blocks()
+    assert (await rig.ask("wallet"))["confirmed_sat"] == 10_000
+
+
+@ONLY_BITCOIND
+async def test_a_close_during_a_migration_spends_from_both_wallets(rig):
+    await two_channels(rig, 30_000, 50_000_000)
+    expiry = await owed_soon(rig)
+    await full_blocks(rig)
+    rig.ledger.sat_per_vbyte = 80
+    await rig.ask("migratewallet", feerate_per_kw=25_000)
+    await rig.blocks(empty=True)
+    assert await claimed_in_time(rig, expiry)
+
+
+@EMBEDDED
+@ONLY_BITCOIND
+async def test_a_migration_waits_for_an_evicted_funding(rig):
+    rig.ledger.give(30_000, 5_000_000, 1_000_000)
+    opened = await rig.ask("open", node_id=rig.bob.node_id.hex(), funding_sat=2_000_000, feerate_per_kw=253)
+    await rig.seen()
+    rig.ledger.evict(txid := opened["funding_txid"])
+    rig.ledger.fill_mempool(10)
+    await rig.ask("migratewallet", feerate_per_kw=6_000)
+    await rig.blocks(3)
+    assert f"{txid} has to confirm first" in await texts_of_alarms(rig)
+    assert (await rig.ask("walletstatus"))["kind"] == "bitcoind"
+    rig.ledger.fill_mempool(0)
+    await rig.blocks(5)
+
+
+@EMBEDDED
+@ON_BOTH_WALLETS
+async def test_no_funding_spends_the_utxo_of_an_evicted_fee_bump(rig):
+    """A miner may still have the bump, and the channel would then never open."""
+    rig.ledger.give(5_000_000)
+    await rig.bench.open_from(rig.alice)
+    rig.ledger.sat_per_vbyte = 20
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.seen()
+    commitment = rig.channel(rig.alice).local_commit.txid[::-1].hex()
+    (child,) = set(rig.ledger.rpc("getrawmempool")) - {commitment}
+    package = raw(rig.ledger, commitment), raw(rig.ledger, child)
+    rig.ledger.evict(child)
+    rig.ledger.sat_per_vbyte = 1
+    rig.ledger.mine_only(package[0])
+    await rig.restart()
+    await rig.meet(rig.bob)
+    with pytest.raises(Refused, match="input of a fee bump that may still confirm"):
+        await rig.ask("open", node_id=rig.bob.node_id.hex(), funding_sat=1_000_000)
+    rig.ledger.mine_only(package[1])
+    await rig.seen()
+    await rig.bench.open_to(rig.bob)
+    assert not rig.bench.backend.chain.fundings.bump_inputs.outpoints
