@@ -24,7 +24,7 @@ from node.channel.onchain.fee_inputs import (
     select,
 )
 from node.channel.parameters import MIN_FEERATE_PER_KW
-from node.wallet.planner.jobs import Job, of_htlcs, wanted_per_kw
+from node.wallet.planner.jobs import NEAR_BLOCKS, Job, of_htlcs, wanted_per_kw
 from node.wallet.planner.model import (
     ANCHOR_SAT,
     WALLET_WEIGHT,
@@ -123,7 +123,8 @@ class Bidding:
     def _is_due(self, job: Job, known: int, wanted: int) -> bool:
         if job.bid is None:
             return wanted > known
-        is_behind = is_urgent(job.deadline_height, self._height) and not job.reaches(known)
+        is_near = job.deadline_height is not None and job.deadline_height - self._height <= NEAR_BLOCKS
+        is_behind = is_near and not job.reaches(known)
         return is_behind or is_worth_bumping(known, wanted)  # bolt5.failing.raise_fee
 
     def _is_gain(self, job: Job, known: int, reached: int) -> bool:
@@ -199,8 +200,8 @@ class Bidding:
         lesser = (
             self._lesser_than(job) if most_sat + self._calm_fees_sat >= job.least_sat - job.later_sat else []
         )
-        for count, each in enumerate(lesser, 1):
-            for some in ([each], lesser[:count])[:count]:
+        for count, last in enumerate(lesser, 1):
+            for some in ([last], lesser[:count])[:count]:
                 yield (
                     [bid for _, bid in some],
                     sum(b.fee_sat for other, b in some if other.deadline_height is None),
@@ -276,7 +277,7 @@ class Bidding:
         """None where nothing within the budget would be relayed."""
         if job.htlcs or wanted > job.wished_per_kw:  # else the operator's feerate is the cap
             budget_sat = min(budget_sat, job.most_sat)
-        if budget_sat + job.paid_sat < fee_sat(MIN_FEERATE_PER_KW, job.weight) - 1:
+        if budget_sat <= 0 or budget_sat + job.paid_sat < fee_sat(MIN_FEERATE_PER_KW, job.weight) - 1:
             return None
         need = self._need(job, wanted, budget_sat, replaced)
         if replaced and replacement_sat(need, job.weight) > budget_sat:

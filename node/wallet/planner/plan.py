@@ -20,7 +20,7 @@ from node.channel.onchain.claim_fees import (
 from node.channel.onchain.fee_inputs import net_sat
 from node.wallet.planner.bidding import Bidding
 from node.wallet.planner.jobs import NEAR_BLOCKS, Job, jobs_of
-from node.wallet.planner.model import Obstacle, Plan, Situation
+from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, Obstacle, Plan, Situation
 
 # A wallet that cannot pay the estimate for a job:
 SHARED_PERCENT = 90  # of its share is bid; the rest lets a last bid replace this one
@@ -28,6 +28,7 @@ MAX_SHORTFALL = 8  # times below the estimate; a lower bid would only tie up the
 # What has no deadline leaves HTLCs enough for five times the estimate, and for at least:
 HEADROOM_PER_KW = 25_000
 MAX_KEPT_UTXOS = 4
+CLOSE_WEIGHT = 1_296 + CHILD_WEIGHT + HTLC_TX_WEIGHT  # a commitment with one HTLC, and what follows it
 
 
 def plan(situation: Situation) -> Plan:
@@ -133,7 +134,9 @@ class _Budgets:
             )
             self._kept_utxos += 1
         bidding.waiting += sum(job.bid is None for job in self._calm)
-        bidding.shortage = Obstacle.RESERVED if self._kept_sat else Obstacle.NO_FUNDS
+        bidding.shortage = (
+            Obstacle.RESERVED if self._kept_sat or self._situation.reserve_sat else Obstacle.NO_FUNDS
+        )
         kept = pool.covering(self._kept_sat, min(self._kept_utxos, MAX_KEPT_UTXOS))
         for utxo in kept or ():
             pool.take(utxo.outpoint)
@@ -149,9 +152,13 @@ class _Budgets:
 
     def _serve_calm(self, jobs: Sequence[Job], free_sat: int | None) -> None:
         """`free_sat`: None where the HTLCs may need all that there is."""
+        reserve_sat = self._situation.reserve_sat
+        # CPFP only saves time, so it also leaves enough for an HTLC that is yet to come
+        next_close_sat = reserve_sat and fee_sat(FIRST_BID_FACTOR * self._next_block_per_kw, CLOSE_WEIGHT)
         for job in jobs:
             before_sat = job.bid.fee_sat if job.bid else 0
-            budget_sat = 0 if free_sat is None else max(0, free_sat) + before_sat
+            kept_sat = 0 if job.htlcs or job.wished_per_kw else max(0, next_close_sat - reserve_sat)
+            budget_sat = 0 if free_sat is None else max(0, free_sat - kept_sat) + before_sat
             paid_sat, _ = self._bidding.serve(job, budget_sat, budget_sat, job.goal_per_kw // MAX_SHORTFALL)
             if free_sat is not None:
                 free_sat -= paid_sat - before_sat

@@ -117,12 +117,18 @@ def test_what_has_no_deadline_leaves_the_only_utxo_to_htlcs_in_flight():
 
 
 def test_what_has_no_deadline_leaves_the_reserve_of_open_channels():
-    idle = [commitment() for _ in range(10)]
-    planned = plan(at(40, *(coin(25_000) for _ in range(4)), commitments=idle, reserve_sat=50_000))
+    timeouts = [htlc(900_000, None, locktime=900 + n) for n in range(10)]
+    planned = plan(at(40, *(coin(25_000) for _ in range(4)), htlcs=timeouts, reserve_sat=50_000))
+    assert len({name for bump in planned.bumps for name, _ in spent(bump) if len(name) == 32}) == 2
+    assert 40_000 < sum(each.selection.fee_sat for each in planned.bumps) <= 50_000
+
+
+@pytest.mark.parametrize(("wallet_sat", "is_bumped"), [(150_000, False), (170_000, True)])
+def test_cpfp_without_a_deadline_leaves_enough_for_the_next_close(wallet_sat, is_bumped):
     assert (
-        len({outpoint for bump in planned.bumps for outpoint in spent(bump) if len(outpoint[0]) == 32}) == 2
+        bool(plan(at(40, coin(wallet_sat), commitments=[commitment()], reserve_sat=10_000)).bumps)
+        == is_bumped
     )
-    assert sum(each.selection.fee_sat for each in planned.bumps) <= 50_000
 
 
 def test_a_deadline_takes_the_utxo_of_an_earlier_bid_without_one():

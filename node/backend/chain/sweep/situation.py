@@ -78,9 +78,9 @@ class Survey:
             await self._link(name, self.spends[anchor] - {anchor})
         claimed = {due.claim.outpoint for due in demand.dues}
         for due in demand.dues:
-            name = due.spender
-            if name and name not in self._inputs and self._bids.is_ours(due.claim.outpoint, name):
-                await self._link(name, await self._spends(name) - claimed)
+            bid = due.spender
+            if bid and bid not in self._inputs and self._bids.is_ours(due.claim.outpoint, bid):
+                await self._link(bid, await self._spends(bid) - claimed)
         taken = reserved.union(self._publisher.claim_coins, *self.spends.values())
         self._free = await self._coins.listed(self._mempool, taken)
 

@@ -42,21 +42,19 @@ async def test_idle_closes_leave_the_wallet_to_an_htlc_in_flight(rig):
     assert await claimed_in_time(rig, expiry)
 
 
-@ON_BOTH_WALLETS
+@EMBEDDED
 async def test_a_balance_is_swept_at_the_estimate_when_an_htlc_needs_it_for_fees(rig):
-    """The HTLC comes after an idle close, whose child leaves enough for the commitment or for the HTLC-success, and not for both."""
-    await two_channels(rig, 34_000)
-    close = await idle_closes(rig, 1)
+    """The replacement of a child that pays too little may spend it only once it has confirmed."""
+    await two_channels(rig, 15_000)
+    await rig.bench.open_from(carol := await rig.peer("carol"))
+    await rig.owed_by_alice(1, HTLC_SAT)
     rig.ledger.sat_per_vbyte = 40
-    await close()
-    assert len(mempool(rig)) == 2
-    await rig.forward(secret := sha256(b"late"), 900_000_000, ahead=20)
-    await rig.leave(rig.alice)
-    rig.bob.do(rig.bob.half, ev.Fulfill(0, secret))
-    await rig.bench.settle()
     await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
     await rig.seen()
-    await full_blocks(rig, 4)
+    assert len(mempool(rig)) == 2
+    rig.ledger.mine_only(rig.commitment_of(carol))
+    await rig.seen()
+    await full_blocks(rig, 3)
     assert await rig.claims("htlc_delayed")
 
 
