@@ -29,7 +29,8 @@ class Shop:
         return str(self._call(f"/v1/invoice/{order_id}")["state"])
 
     def _call(self, path: str, body: dict[str, Any] | None = None) -> Any:
-        request = Request(self._url + path, body and json.dumps(body).encode(), self._headers)  # noqa: S310 - https
+        data = None if body is None else json.dumps(body).encode()
+        request = Request(self._url + path, data, self._headers)  # noqa: S310 - https
         with urlopen(request, context=self._tls, timeout=30) as answer:  # noqa: S310 - https
             return json.load(answer)
 

@@ -1,5 +1,7 @@
 """Forwards that have settled."""
 
+from typing import Any
+
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed
 from lndapi.handlers.paging import MAX_INDEX, US
@@ -41,9 +43,8 @@ async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[Vi
     dropped, found = skip if filters else 0, list[View]()  # the node skips only without a filter
     while len(found) < most:
         count = min(PAGE, dropped + most - len(found))
-        page = await node.ask(
-            "forwards", after=after, before=before, count=count, **filters or {"skip": skip}
-        )
+        narrowed: dict[str, Any] = filters or {"skip": skip}
+        page = await node.ask("forwards", after=after, before=before, count=count, **narrowed)
         found += page[dropped:]
         if len(page) < count:
             break
