@@ -10,9 +10,9 @@ from lnsim.commands.bench.plan import Figures, Plan
 from node.channel.onchain.claim_fees import TARGETS
 from node.channel.onchain.fee_inputs import Utxo
 from node.crypto.hashes import sha256
-from node.wallet.planner.bidding import CHANGE_SCRIPT
 from node.wallet.planner.model import Bump, Coin, Commitment, Htlc, Pending, Situation, Stake
 from node.wallet.planner.plan import plan as plan_fees
+from node.wallet.planner.pool import CHANGE_SCRIPT
 
 HEIGHT, FEERATE_PER_KW = 900_000, 50_000
 HTLCS_PER_CHANNEL = 10

@@ -27,9 +27,10 @@ _INPUT_WEIGHTS = {
     (23, OP_HASH160 + PUSH_20): 364,
     (25, OP_DUP + OP_HASH160): 593,
 }
+_SAT = attrgetter("sat")
 
 
-class Utxo(Struct, frozen=True):
+class Utxo(Struct, frozen=True, gc=False):
     outpoint: tuple[bytes, int]
     sat: int
     script: bytes
@@ -42,7 +43,7 @@ class Utxo(Struct, frozen=True):
         return _INPUT_WEIGHTS[len(self.script), self.script[:2]]
 
 
-class Need(Struct, frozen=True, kw_only=True):
+class Need(Struct, frozen=True, kw_only=True, gc=False):
     """A transaction, or a commitment with its child, before the wallet has added anything."""
 
     weight: int
@@ -58,17 +59,13 @@ class Need(Struct, frozen=True, kw_only=True):
     unconfirmed: tuple[Utxo, ...] = ()  # that it spends already: the funding output of a zero-conf channel
 
 
-class Selection(Struct, frozen=True):
+class Selection(Struct, frozen=True, gc=False):
     inputs: tuple[Utxo, ...]
     change_sat: tuple[int, ...]
     weight: int  # with inputs and change
     feerate_per_kw: int  # that is reached, unconfirmed ancestors included
+    fee_sat: int  # what leaves the wallet
     ancestor_weight: int = 0  # of those that it pays for
-
-    @property
-    def fee_sat(self) -> int:
-        """What leaves the wallet."""
-        return sum(each.sat for each in self.inputs) - sum(self.change_sat)
 
 
 def is_fee_bump(inputs: Iterable[Input]) -> bool:
@@ -103,9 +100,10 @@ def select(need: Need, kept: Sequence[Utxo], free: Sequence[Utxo]) -> Selection 
     unconfirmed ones, that whose ancestors cost least.
     """
     start = _with(need, tuple(kept)) if kept else None
-    if not free or _suffices(need, start):
+    if not free or (start and _suffices(need, start)):
         return start
-    confirmed = sorted((each for each in free if not each.ancestor_weight), key=attrgetter("sat"))
+    confirmed = [each for each in free if not each.ancestor_weight]
+    confirmed.sort(key=_SAT)
     for utxo in confirmed:
         if _suffices(need, found := _with(need, (*kept, utxo))):
             return found
@@ -164,35 +162,39 @@ def replacement_sat(need: Need, weight: int) -> int:
 
 def _with(need: Need, inputs: tuple[Utxo, ...]) -> Selection | None:
     """The best that these inputs can do."""
-    total_sat, bare_weight = 0, need.weight
+    total_sat, bare_weight, is_confirmed = 0, need.weight, not need.unconfirmed
     for each in inputs:
         total_sat += each.sat
         bare_weight += each.weight
-    ancestor_weight, ancestor_fee_sat = _slow_ancestors(need, inputs)
-    most = max(1, min(need.change_outputs, MAX_CHANGE_OUTPUTS, total_sat // MIN_SPLIT_SAT))
-    for outputs in range(most, 0, -1):
+        is_confirmed = is_confirmed and not each.ancestor_weight
+    ancestor_weight, ancestor_fee_sat = (0, 0) if is_confirmed else _slow_ancestors(need, inputs)
+    outputs = need.change_outputs
+    if outputs > 1:
+        outputs = min(outputs, MAX_CHANGE_OUTPUTS, total_sat // MIN_SPLIT_SAT) or 1
+    while True:
         weight = bare_weight + outputs * CHANGE_WEIGHT
-        lacking_sat = (
-            fee_sat(need.feerate_per_kw, weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
-        )
-        wanted_sat = max(lacking_sat, replacement_sat(need, weight))
-        left_sat = total_sat - min(wanted_sat, need.max_fee_sat)
+        wanted_sat = fee_sat(need.feerate_per_kw, weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
+        wanted_sat = max(wanted_sat, need.replaced_fee_sat and replacement_sat(need, weight))
+        is_paid = wanted_sat <= need.max_fee_sat
+        left_sat = total_sat - (wanted_sat if is_paid else need.max_fee_sat)
         # the change is split only where that does not cost feerate
-        if outputs == 1 or (wanted_sat <= need.max_fee_sat and left_sat >= outputs * MIN_SPLIT_SAT):
+        if outputs == 1 or (is_paid and left_sat >= outputs * MIN_SPLIT_SAT):
             break
+        outputs -= 1
     if left_sat >= DUST_P2WPKH_SAT:
         part_sat = left_sat // outputs
-        change: tuple[int, ...] = (*[part_sat] * (outputs - 1), left_sat - part_sat * (outputs - 1))
+        change = (part_sat,) * (outputs - 1) + (left_sat - part_sat * (outputs - 1),)
     elif need.needs_change or total_sat > need.max_fee_sat:
-        change = (DUST_P2WPKH_SAT,)
+        change, left_sat = (DUST_P2WPKH_SAT,), DUST_P2WPKH_SAT
     else:
-        change, weight = (), bare_weight
-    paid_sat = total_sat - sum(change)
-    if paid_sat < 0:
+        change, left_sat, weight = (), 0, bare_weight
+    if total_sat < left_sat:
         return None
-    paid_sat += need.paid_sat
-    package_per_kw = (paid_sat + ancestor_fee_sat) * 1_000 // (weight + ancestor_weight)
-    return Selection(inputs, change, weight, min(paid_sat * 1_000 // weight, package_per_kw), ancestor_weight)
+    paid_sat = total_sat - left_sat + need.paid_sat
+    rate = paid_sat * 1_000 // weight
+    if ancestor_weight:
+        rate = min(rate, (paid_sat + ancestor_fee_sat) * 1_000 // (weight + ancestor_weight))
+    return Selection(inputs, change, weight, rate, total_sat - left_sat, ancestor_weight)
 
 
 def _slow_ancestors(need: Need, inputs: Sequence[Utxo]) -> tuple[int, int]:

@@ -1,6 +1,7 @@
 """One job's transaction within a budget: its inputs, its fee, and what it replaces."""
 
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Collection, Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -29,20 +30,23 @@ from node.wallet.planner.model import (
     ANCHOR_SAT,
     WALLET_WEIGHT,
     Bump,
-    Coin,
     Commitment,
     Obstacle,
     Pending,
     Plan,
     Situation,
 )
-from node.wallet.planner.pool import Pool, ancestry
+from node.wallet.planner.pool import (
+    CHANGE_SCRIPT,
+    MAX_CALM_CHAIN,
+    MAX_CHAIN,
+    MAX_URGENT_CHAIN,
+    Pool,
+    ancestry,
+)
 
-# Transactions in a mempool chain, which Bitcoin Core limits to 25:
-MAX_URGENT_CHAIN, MAX_CHAIN, MAX_CALM_CHAIN = 25, 18, 10
 MIN_STEP_PERCENT = 105  # of the last bid, while the goal is out of reach
 MAX_VICTIMS = 10  # transactions of others that one bump replaces
-CHANGE_SCRIPT = b"\x00\x14" + bytes(20)  # of planned change, which is P2WPKH
 
 Found = tuple[Selection, tuple[Pending, ...]]  # with what it replaces
 
@@ -66,7 +70,7 @@ class Bidding:
         self._needed_txids = ancestry(coin for bid in timed for coin in bid.inputs)
         self._settled_txids = set[bytes]()  # bids of a higher rank that will confirm, and their ancestors
         self._extended_txids = set[bytes]()  # have planned descendants
-        self._lesser = [each for each in reversed(self.bids) if any(not c.ancestors for c in each[1].inputs)]
+        self._lesser = deque(reversed(self.bids))
 
     def serve(self, job: Job, budget_sat: int, most_sat: int, least_per_kw: int) -> tuple[int, int]:
         """Returns what its bid pays afterwards, and what the inputs of that hold.
@@ -75,7 +79,7 @@ class Bidding:
         """
         self.waiting -= job.bid is None
         if chosen := self._serve(job, budget_sat, most_sat, least_per_kw):
-            return chosen.fee_sat, sum(each.sat for each in chosen.inputs)
+            return chosen.fee_sat, chosen.fee_sat + sum(chosen.change_sat)
         if (bid := job.bid) is None or self._is_evicted(bid):
             return 0, 0
         if job.reaches(bid.feerate_per_kw):
@@ -91,14 +95,20 @@ class Bidding:
             self._plan.is_partial = True
             return None
         known = self._known_per_kw(job)
+        if bid is None and self._is_hopeless(job, most_sat) and not job.reaches(known):
+            self._note_short(job, None)
+            return None
         if not self._is_due(job, known, wanted := wanted_per_kw(job, self._situation)):
             return None
-        part, found = job, self._best(job, wanted, budget_sat, most_sat)
+        part, found = job, self._best(job, known, wanted, budget_sat, most_sat)
+        if found is not None and found[0].feerate_per_kw >= wanted:
+            self._add(job, *found)
+            return found[0]
         while len(part.htlcs) > 1 and (reached := found[0].feerate_per_kw if found else 0) < least_per_kw:
             if not found:  # a replacement may be out of reach for all, and not for fewer
                 reached = min(least_per_kw // 2, most_sat * 1_000 // part.weight)
             part = of_htlcs(part.htlcs[: max(1, len(part.htlcs) * reached // least_per_kw)], self._situation)
-            found = self._best(part, wanted_per_kw(part, self._situation), budget_sat, most_sat)
+            found = self._best(part, known, wanted_per_kw(part, self._situation), budget_sat, most_sat)
         if found is not None and not self._is_gain(job, known, found[0].feerate_per_kw):
             found = None
         if not job.reaches(known) and (
@@ -112,6 +122,12 @@ class Bidding:
         return found[0] if found else None
 
     # whether to bid
+
+    def _is_hopeless(self, job: Job, most_sat: int) -> bool:
+        """For a first bid. It saves the search, which most jobs of a large spike would make in vain."""
+        if most_sat > 0 and not self.pool.is_empty(self._max_chain(job)):
+            return False
+        return job.deadline_height is None or next(self._victims(job, most_sat), None) is None
 
     def _known_per_kw(self, job: Job) -> int:
         """What miners get without a new bid."""
@@ -151,14 +167,14 @@ class Bidding:
 
     # what to replace
 
-    def _best(self, job: Job, wanted: int, budget_sat: int, most_sat: int) -> Found | None:
+    def _best(self, job: Job, known: int, wanted: int, budget_sat: int, most_sat: int) -> Found | None:
         pending = job.request.pending if job.request else None
         own = () if pending is None else (pending,)
         chosen = self._select(job, wanted, budget_sat, own)
         if chosen is None and pending is not None and pending.is_doubted:  # the other bitcoinds may take it
             own = (replace(pending, fee_sat=0, weight=0, descendant_fee_sat=0),)
             chosen = self._select(job, wanted, budget_sat, own)
-        if job.reaches(max(chosen.feerate_per_kw if chosen else 0, self._known_per_kw(job))):
+        if (chosen and job.reaches(chosen.feerate_per_kw)) or job.reaches(known):
             return None if chosen is None else (chosen, own)
         if most_sat > budget_sat:
             chosen = self._select(job, job.goal_per_kw, most_sat, own) or chosen
@@ -192,6 +208,7 @@ class Bidding:
         ):
             return None
         self._add(release, first, tuple(victims))
+        self.pool.sort()
         return child
 
     def _victims(self, job: Job, most_sat: int) -> Iterator[tuple[Sequence[Pending], int]]:
@@ -206,6 +223,8 @@ class Bidding:
                     [bid for _, bid in some],
                     sum(b.fee_sat for other, b in some if other.deadline_height is None),
                 )
+        if not self._situation.withdrawals:
+            return
         is_late = job.deadline_height - self._height <= CONFIRMATION_BLOCKS
         withdrawals = [
             each
@@ -242,7 +261,7 @@ class Bidding:
 
     def _is_evicted(self, bid: Pending) -> bool:
         evicted = self.pool.evicted
-        return bid.txid in evicted or any(not c.ancestor_txids.isdisjoint(evicted) for c in bid.inputs)
+        return bid.txid in evicted or not evicted.isdisjoint(ancestry(bid.inputs))
 
     # inputs and fee
 
@@ -250,13 +269,14 @@ class Bidding:
         request = job.request
         funding = request.funding if job.parent_weight and isinstance(request, Commitment) else None
         replaced_sat = replaced_per_kw = 0
-        change_outputs = max(1, 2 + self.waiting - max(1, len(self.pool)))
+        change_outputs = max(1, 2 + self.waiting - (self.pool.count or 1))
         if replaced:  # RBF makes each output dear, but what it evicts needs change to build on again
             is_parent = job.bid is not None and job.bid.descendant_fee_sat > job.bid.fee_sat
             change_outputs = MAX_CHANGE_OUTPUTS // 2 if is_parent else 1
-            names = {each.txid for each in replaced}
-            replaced_sat = sum(e.descendant_fee_sat for e in replaced if names.isdisjoint(ancestry(e.inputs)))
-            replaced_per_kw = max(each.weight and each.fee_sat * 1_000 // each.weight for each in replaced)
+            for each in replaced:
+                replaced_per_kw = max(replaced_per_kw, each.weight and each.fee_sat * 1_000 // each.weight)
+                if len(replaced) == 1 or ancestry(each.inputs).isdisjoint(other.txid for other in replaced):
+                    replaced_sat += each.descendant_fee_sat
         return Need(
             weight=job.weight - WALLET_WEIGHT,
             feerate_per_kw=feerate_per_kw,  # bolt5.failing.anchor
@@ -297,6 +317,10 @@ class Bidding:
 
     def _inputs(self, job: Job, need: Need, replaced: Sequence[Pending]) -> Selection | None:
         own, pool = job.bid, self.pool
+        if own and len(replaced) == len(own.inputs) == 1 and not own.inputs[0].ancestors:
+            chosen = select(need, (own.inputs[0].utxo,), ())
+            if chosen and chosen.change_sat and chosen.change_sat[0] > DUST_P2WPKH_SAT:  # more would not help
+                return chosen
         wanted_sat = max(fee_sat(need.feerate_per_kw, job.weight) - job.paid_sat, need.replaced_fee_sat)
         free = pool.confirmed(min(wanted_sat + wanted_sat // 8, need.max_fee_sat) + DUST_P2WPKH_SAT)
         if not replaced or all(each.is_rival for each in replaced):
@@ -322,51 +346,43 @@ class Bidding:
             chosen = better(need, chosen, select(need, [*kept, *unconfirmed], free))
         return chosen
 
+    def _max_chain(self, job: Job) -> int:
+        if job.deadline_height is None:
+            return MAX_CALM_CHAIN
+        return MAX_URGENT_CHAIN if is_urgent(job.deadline_height, self._height) else MAX_CHAIN
+
     def _unconfirmed(self, job: Job) -> list[Utxo]:
         assert job.request is not None, "the others are only saved for"
-        avoided = job.request.avoided
+        avoided: Collection[bytes] = job.request.avoided
         if job.deadline_height is None:  # a descendant would raise the price of each replacement
-            return self.pool.unconfirmed(MAX_CALM_CHAIN, self._timed_txids | avoided)
-        is_pressed = is_urgent(job.deadline_height, self._height)
-        return self.pool.unconfirmed(MAX_URGENT_CHAIN if is_pressed else MAX_CHAIN, avoided)
+            avoided = self._timed_txids.union(avoided) if avoided else self._timed_txids
+        return self.pool.unconfirmed(self._max_chain(job), avoided)
 
     def _next_name(self) -> bytes:
         return b"planned %d" % len(self._plan.bumps)
 
     def _add(self, job: Job, chosen: Selection, replaced: tuple[Pending, ...]) -> None:
-        name, pool = self._next_name(), self.pool
-        held = {coin.utxo.outpoint: coin for each in replaced for coin in each.inputs}
-        coins = [pool.take(each.outpoint) or held.pop(each.outpoint) for each in chosen.inputs]
-        if replaced:
-            pool.evicted.update(each.txid for each in replaced)
-            is_alone = replaced == (job.bid,) and replaced[0].descendant_fee_sat == replaced[0].fee_sat
-            self._plan.is_partial |= bool(held) or not is_alone
+        pool, held = self.pool, {}
+        for each in replaced:
+            pool.evicted.add(each.txid)
+            for coin in each.inputs:
+                held[coin.utxo.outpoint] = coin
+            if each is not job.bid or each.descendant_fee_sat > each.fee_sat:
+                self._plan.is_partial = True
+        coins = [held.pop(each.outpoint, None) or pool.take(each.outpoint) for each in chosen.inputs]
+        if held:
+            self._plan.is_partial = True
+        bump = Bump(
+            name=self._next_name(),
+            commitment=job.request if isinstance(job.request, Commitment) else None,
+            htlcs=job.htlcs,
+            is_release=not job.htlcs and not job.parent_weight,
+            selection=chosen,
+            replaces=replaced,
+        )
         names = ancestry(coins)
-        self._extended_txids |= names
+        self._extended_txids.update(names)
         if job.deadline_height is not None:
-            self._timed_txids.add(name)
-        weight, paid_sat, ancestors = (
-            chosen.weight,
-            chosen.fee_sat + job.paid_sat,
-            1 + bool(job.parent_weight),
-        )
-        for coin in {each.utxo.outpoint[0]: each for each in coins if each.ancestors}.values():
-            weight, paid_sat = weight + coin.utxo.ancestor_weight, paid_sat + coin.utxo.ancestor_fee_sat
-            ancestors += coin.ancestors
-        with_own = names | {name}
-        change = [
-            Coin(Utxo((name, n), sat, CHANGE_SCRIPT, weight, paid_sat), ancestors, with_own)
-            for n, sat in enumerate(chosen.change_sat)
-        ]
-        pool.add(names, change)
-        commitment = job.request if isinstance(job.request, Commitment) else None
-        self._plan.bumps.append(
-            Bump(
-                name=name,
-                commitment=commitment,
-                htlcs=job.htlcs,
-                is_release=not job.htlcs and not job.parent_weight,
-                selection=chosen,
-                replaces=replaced,
-            )
-        )
+            self._timed_txids.add(bump.name)
+        pool.add(bump, coins, names)
+        self._plan.bumps.append(bump)

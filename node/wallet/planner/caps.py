@@ -29,9 +29,10 @@ def commitment_cap_sat(commitment: Commitment) -> int:
 
 
 def htlcs_cap_sat(htlcs: Iterable[Htlc], height: int) -> int:
-    return (
-        sum(e.sat * _percent(e.deadline_height, height, is_wished=e.wished_per_kw > 0) for e in htlcs) // 100
-    )
+    hundredths = 0
+    for each in htlcs:
+        hundredths += each.sat * _percent(each.deadline_height, height, is_wished=each.wished_per_kw > 0)
+    return hundredths // 100
 
 
 def _percent(deadline_height: int | None, height: int, *, is_wished: bool) -> int:

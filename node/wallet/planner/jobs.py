@@ -8,9 +8,11 @@ from msgspec import Struct
 from node.channel.onchain.claim_fees import (
     BARE_WEIGHT,
     BUDGET_PERCENT,
+    FIRST_BID_FACTOR,
     LAST_BUDGET_PERCENT,
     MAX_FEERATE_PER_KW,
     MAX_TOGETHER,
+    TARGETS,
     URGENT_BLOCKS,
     curve_per_kw,
     fee_sat,
@@ -40,7 +42,7 @@ REACHED_PERCENT = 98  # of the goal; the rest is rounding
 NEAR_BLOCKS = 144  # a later deadline leaves time for a deposit, and ranks below all nearer ones
 
 
-class Job(Struct, kw_only=True):
+class Job(Struct, kw_only=True, gc=False):
     """One transaction. Without a `request` it cannot be broadcast yet, and the wallet saves for it."""
 
     request: Request | None = None  # the commitment, or the largest HTLC
@@ -52,23 +54,16 @@ class Job(Struct, kw_only=True):
     parent_weight: int = 0  # the commitment's
     paid_sat: int = 0  # by the commitment and its anchor
     cap_sat: int
+    most_sat: int = 0  # for a commitment, the operator's feerate is paid whatever is at stake
     wished_per_kw: int = 0
     goal_per_kw: int  # the estimate, or the operator's feerate, as far as the cap allows
     need_sat: int  # from the wallet to reach that
     least_sat: int = 0  # ... for its largest HTLC alone
     later_weight: int = 0  # of the HTLC transaction that has to follow a child; its fee is in `need_sat`
+    later_sat: int = 0  # that fee
     value_per_fee: float
     after: "Job | None" = None  # useless unless that is paid for
     granted_sat: int = 0
-
-    @property
-    def later_sat(self) -> int:
-        return self.later_weight and fee_sat(self.goal_per_kw, self.later_weight)
-
-    @property
-    def most_sat(self) -> int:
-        """For a commitment, the operator's feerate is paid whatever is at stake."""
-        return self.cap_sat if self.htlcs else max(self.cap_sat, fee_sat(self.wished_per_kw, self.weight))
 
     def reaches(self, feerate_per_kw: int) -> bool:
         return feerate_per_kw * 100 >= self.goal_per_kw * REACHED_PERCENT
@@ -100,7 +95,7 @@ def wanted_per_kw(job: Job, situation: Situation, ancestor_weight: int = 0) -> i
         rate = job.goal_per_kw if deadline is None else curve_per_kw(job.goal_per_kw, most, deadline - height)
         if request.pending is None:  # whoever evicts a bid must not reset its feerate
             rate = max(rate, min(most, request.last_per_kw))
-    if rate > job.goal_per_kw:
+    if rate > FIRST_BID_FACTOR * estimates[TARGETS[0]]:
         rate = min(rate, caps.ceiling_per_kw(job.htlcs or (request,), estimates))
     return max(rate, job.goal_per_kw)
 
@@ -140,6 +135,8 @@ def _of_commitment(commitment: Commitment, situation: Situation) -> Iterator[Job
         need_sat=need_sat,
         least_sat=need_sat,
         later_weight=later_weight,
+        later_sat=fee_sat(goal, later_weight),
+        most_sat=max(cap_sat, fee_sat(wished, weight)),
         value_per_fee=value_per_fee,
     )
     yield child
@@ -177,6 +174,7 @@ def of_htlcs(htlcs: Sequence[Htlc], situation: Situation) -> Job:
         request=first if first.locktime <= height else None,
         htlcs=tuple(htlcs),
         bid=bid,
+        most_sat=cap_sat,
         value_sat=value_sat,
         deadline_height=deadline,
         weight=weight,
@@ -216,10 +214,10 @@ def _batches(situation: Situation, plan: Plan) -> list[list[Htlc]]:
 
 def _is_worth_claiming(htlc: Htlc, market_per_kw: int, height: int) -> bool:
     """Near the deadline the estimate may be wrong, and a bid that no block takes costs nothing."""
-    is_urgent = htlc.deadline_height is not None and htlc.deadline_height - height < URGENT_BLOCKS
     weight = BARE_WEIGHT + htlc.weight + WALLET_WEIGHT
     if market_per_kw * weight <= htlc.sat * BUDGET_PERCENT * 10:
         return True
+    is_urgent = htlc.deadline_height is not None and htlc.deadline_height - height < URGENT_BLOCKS
     is_pressing = is_urgent or bool(htlc.wished_per_kw)
     return is_pressing and fee_sat(MIN_FEERATE_PER_KW, weight) <= caps.htlcs_cap_sat((htlc,), height)
 

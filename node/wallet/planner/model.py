@@ -17,7 +17,7 @@ HTLC_WEIGHT = 664  # that an HTLC-success adds to a transaction; an HTLC-timeout
 HTLC_TX_WEIGHT = BARE_WEIGHT + HTLC_WEIGHT + WALLET_WEIGHT
 
 
-class Coin(Struct, frozen=True):
+class Coin(Struct, frozen=True, gc=False):
     """A UTXO of either wallet."""
 
     utxo: Utxo
@@ -105,7 +105,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     withdrawals: Sequence[Pending] = ()  # unconfirmed; replaced as a last resort
 
 
-class Bump(Struct, frozen=True, kw_only=True):
+class Bump(Struct, frozen=True, kw_only=True, gc=False):
     """A transaction to broadcast: the CPFP child of `commitment`, or else one for all `htlcs`."""
 
     name: bytes  # stands for its txid where a later bump spends its change: (name, index in `change_sat`)

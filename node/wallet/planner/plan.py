@@ -76,10 +76,15 @@ class _Budgets:
                 spare_sat = max(0, spare_sat + own_sat - paid_sat)
             elif job.granted_sat < job.need_sat and job.deadline_height - self._height <= NEAR_BLOCKS:
                 self._plan.lacking_sat += job.need_sat
-            most_sat = min(job.value_sat, fee_sat(self._headroom_per_kw, job.weight + job.later_weight))
-            if most_sat > inputs_sat:
-                self._kept_sat += most_sat - inputs_sat
-                self._kept_utxos += job.after is None
+            if self._calm:
+                self._keep_for(job, inputs_sat)
+
+    def _keep_for(self, job: Job, inputs_sat: int) -> None:
+        """What its later bids may need besides the inputs that it has."""
+        most_sat = min(job.value_sat, fee_sat(self._headroom_per_kw, job.weight + job.later_weight))
+        if most_sat > inputs_sat:
+            self._kept_sat += most_sat - inputs_sat
+            self._kept_utxos += job.after is None
 
     def _wallet_sat(self) -> int:
         """As if no bid with a deadline was out. Without UTXOs that cost more than they bring."""
@@ -145,7 +150,7 @@ class _Budgets:
         self._serve_calm([job for job in jobs if job.wished_per_kw], None if kept is None else pool.sat)
         reserve_sat = max(0, self._situation.reserve_sat - sum(each.sat for each in kept or ()))
         free_sat, reserve = pool.sat - reserve_sat, pool.covering(reserve_sat, 0) or []
-        if len(reserve) < len(pool):  # else its change is split, and the next HTLC may replace the bid
+        if len(reserve) < pool.count:  # else its change is split, and the next HTLC may replace the bid
             for utxo in reserve:
                 pool.take(utxo.outpoint)
         self._serve_calm([job for job in jobs if not job.wished_per_kw], None if kept is None else free_sat)

@@ -3,17 +3,25 @@
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
-from itertools import islice
 
 from node.channel.onchain.fee_inputs import MAX_INPUTS, Utxo, ancestors_lack_sat, net_sat
-from node.wallet.planner.model import Coin, Outpoint, Pending
+from node.wallet.planner.model import ANCHOR_SAT, Bump, Coin, Outpoint, Pending
 
+# Transactions in a mempool chain, which Bitcoin Core limits to 25: near a deadline, with one, and without
+MAX_URGENT_CHAIN, MAX_CHAIN, MAX_CALM_CHAIN = 25, 18, 10
+CHAIN_LIMITS = MAX_URGENT_CHAIN, MAX_CHAIN, MAX_CALM_CHAIN
+CHANGE_SCRIPT = b"\x00\x14" + bytes(20)  # of planned change, which is P2WPKH
 MAX_UNCONFIRMED_OFFERED = 6  # to one transaction
 MAX_UNCONFIRMED_SCANNED = 64  # for those, by value
+_NONE = frozenset[bytes]()
 
 
 def ancestry(coins: Iterable[Coin]) -> frozenset[bytes]:
-    return frozenset[bytes]().union(*(each.ancestor_txids for each in coins))
+    found = _NONE
+    for each in coins:
+        if each.ancestors:
+            found |= each.ancestor_txids
+    return found
 
 
 def payable_sat(coins: Iterable[Utxo], feerate_per_kw: int) -> int:
@@ -33,23 +41,41 @@ def payable_sat(coins: Iterable[Utxo], feerate_per_kw: int) -> int:
 
 
 class Pool:
-    """Mutable, within one plan."""
+    """Mutable, within one plan. Unconfirmed UTXOs are sorted only once a job asks for one: most never do."""
 
     def __init__(self, coins: Sequence[Coin], pendings: Iterable[Pending], feerate_per_kw: int) -> None:
         self._feerate_per_kw = feerate_per_kw
-        self._coins = {each.utxo.outpoint: each for each in coins}
-        self._confirmed = sorted((c.utxo.sat, c.utxo.outpoint) for c in coins if not c.ancestors)
-        self._unconfirmed = sorted(self._entry(each) for each in coins if each.ancestors)
-        self._descendants = Counter(name for each in pendings for name in ancestry(each.inputs))
+        self._coins = {each.utxo.outpoint: each for each in coins if not each.ancestors}
+        self._confirmed = sorted([(each.utxo.sat, outpoint) for outpoint, each in self._coins.items()])
+        self._unsorted = [each for each in coins if each.ancestors]
+        self._planned: list[
+            tuple[Bump, Sequence[Coin]]
+        ] = []  # with their inputs; their change is no Coin yet
+        self._unconfirmed: dict[int, list[tuple[int, Outpoint]]] = {each: [] for each in CHAIN_LIMITS}
+        self._descendants = Counter([name for each in pendings for name in ancestry(each.inputs)])
+        self.count = len(coins)
         self.evicted = set[bytes]()  # txids that the plan replaces
 
-    def _entry(self, coin: Coin) -> tuple[int, Outpoint]:
-        return -net_sat(coin.utxo, self._feerate_per_kw), coin.utxo.outpoint
+    def sort(self) -> None:
+        """Puts all unconfirmed UTXOs on offer."""
+        for bump, inputs in self._planned:
+            self._unsorted += _change(bump, inputs)
+        for coin in self._unsorted:
+            self._coins[coin.utxo.outpoint] = coin
+            entry = -net_sat(coin.utxo, self._feerate_per_kw), coin.utxo.outpoint
+            for entries in self._unconfirmed.values():
+                insort(entries, entry)
+        self._planned, self._unsorted = [], []
 
     @property
     def sat(self) -> int:
+        self.sort()
         coins = self._coins.values()
         return sum(each.utxo.sat for each in coins if each.ancestor_txids.isdisjoint(self.evicted))
+
+    def is_empty(self, max_chain: int) -> bool:
+        """True only if it has nothing for a job with this limit."""
+        return not (self._confirmed or self._unconfirmed[max_chain] or self._planned or self._unsorted)
 
     def confirmed(self, fee_sat: int) -> list[Utxo]:
         """The smallest that has this much, which leaves the large ones to others; or else the largest."""
@@ -62,40 +88,35 @@ class Pool:
 
     def unconfirmed(self, max_chain: int, avoided: Collection[bytes]) -> list[Utxo]:
         """The best that do not descend from `avoided`, and whose chains have room."""
-        found = []
-        for _, outpoint in islice(self._unconfirmed, MAX_UNCONFIRMED_SCANNED):
-            coin = self._coins[outpoint]
-            names = coin.ancestor_txids
-            if (
-                coin.ancestors + 2 <= max_chain  # a child brings its commitment
-                and names.isdisjoint(avoided)
-                and names.isdisjoint(self.evicted)
-                and all(self._descendants[name] + 2 <= max_chain for name in names)
-            ):
+        self.sort()
+        entries, found, at = self._unconfirmed[max_chain], list[Utxo](), 0
+        while at < len(entries) and at < MAX_UNCONFIRMED_SCANNED and len(found) < MAX_UNCONFIRMED_OFFERED:
+            coin = self._coins.get(entries[at][1])
+            if coin is None or not self._has_room(coin, max_chain):  # nor will it later in this plan
+                del entries[at]
+                continue
+            if coin.ancestor_txids.isdisjoint(avoided):
                 found.append(coin.utxo)
-                if len(found) == MAX_UNCONFIRMED_OFFERED:
-                    break
+            at += 1
         return found
 
-    def take(self, outpoint: Outpoint) -> Coin | None:
-        """None if it was not here: an input of a transaction that is replaced."""
-        coin = self._coins.pop(outpoint, None)
-        if coin is not None and coin.ancestors:
-            del self._unconfirmed[bisect_left(self._unconfirmed, self._entry(coin))]
-        elif coin is not None:
+    def _has_room(self, coin: Coin, max_chain: int) -> bool:
+        if coin.ancestors + 2 > max_chain or not coin.ancestor_txids.isdisjoint(self.evicted):
+            return False  # a child brings its commitment
+        return max(map(self._descendants.__getitem__, coin.ancestor_txids), default=0) + 2 <= max_chain
+
+    def take(self, outpoint: Outpoint) -> Coin:
+        coin = self._coins.pop(outpoint)
+        self.count -= 1
+        if not coin.ancestors:
             del self._confirmed[bisect_left(self._confirmed, (coin.utxo.sat, outpoint))]
         return coin
 
-    def add(self, ancestor_txids: Iterable[bytes], change: Iterable[Coin]) -> None:
-        """A planned transaction."""
+    def add(self, bump: Bump, inputs: Sequence[Coin], ancestor_txids: Iterable[bytes]) -> None:
         for name in ancestor_txids:
             self._descendants[name] += 1
-        for coin in change:
-            self._coins[coin.utxo.outpoint] = coin
-            insort(self._unconfirmed, self._entry(coin))
-
-    def __len__(self) -> int:
-        return len(self._coins)
+        self._planned.append((bump, inputs))
+        self.count += len(bump.selection.change_sat)
 
     def covering(self, sat: int, count: int) -> list[Utxo] | None:
         """At least `count` confirmed UTXOs with this much in all; None where there are not enough."""
@@ -108,3 +129,18 @@ class Pool:
             found.append(self._coins[outpoint].utxo)
             sat -= found[-1].sat
         return found
+
+
+def _change(bump: Bump, inputs: Sequence[Coin]) -> list[Coin]:
+    chosen, parent = bump.selection, None if bump.is_release else bump.commitment
+    weight, paid_sat, ancestors = chosen.weight, chosen.fee_sat, 1
+    if parent is not None:
+        paid_sat, ancestors = paid_sat + parent.fee_sat + ANCHOR_SAT, 2
+    for coin in {each.utxo.outpoint[0]: each for each in inputs if each.ancestors}.values():
+        weight, paid_sat = weight + coin.utxo.ancestor_weight, paid_sat + coin.utxo.ancestor_fee_sat
+        ancestors += coin.ancestors
+    names = ancestry(inputs) | {bump.name}
+    return [
+        Coin(Utxo((bump.name, n), sat, CHANGE_SCRIPT, weight, paid_sat), ancestors, names)
+        for n, sat in enumerate(chosen.change_sat)
+    ]
