@@ -202,6 +202,11 @@ def _closes(node: Node) -> Iterator[View]:
             f"may be lost in {max(0, deadline - node.chain.height)} blocks",
             "`lnnode closes` shows them, and `lnnode bump` raises the feerate by CPFP",
         )
+    if found.has_failed:
+        yield _alarm(
+            "an internal error keeps force closes from being fee-bumped",
+            "restart the backend, and report `internal_error` from its log",
+        )
     if found.rejected:
         yield _alarm(
             f"bitcoind rejects the sweep or fee bump of {found.rejected} outputs near their deadline",

@@ -56,6 +56,7 @@ class Need(Struct, frozen=True, kw_only=True, gc=False):
     own_sat: int = 0  # of `paid_sat`: the anchor, which counts as the child's fee
     needs_change: bool = False  # it has no other output
     change_outputs: int = 1  # more split a large UTXO, so that the next transactions have one each
+    min_part_sat: int = MIN_SPLIT_SAT  # of those
     unconfirmed: tuple[Utxo, ...] = ()  # that it spends already: the funding output of a zero-conf channel
 
 
@@ -170,7 +171,7 @@ def _with(need: Need, inputs: tuple[Utxo, ...]) -> Selection | None:
     ancestor_weight, ancestor_fee_sat = (0, 0) if is_confirmed else _slow_ancestors(need, inputs)
     outputs = need.change_outputs
     if outputs > 1:
-        outputs = min(outputs, MAX_CHANGE_OUTPUTS, total_sat // MIN_SPLIT_SAT) or 1
+        outputs = min(outputs, MAX_CHANGE_OUTPUTS, total_sat // need.min_part_sat) or 1
     while True:
         weight = bare_weight + outputs * CHANGE_WEIGHT
         wanted_sat = fee_sat(need.feerate_per_kw, weight + ancestor_weight) - ancestor_fee_sat - need.paid_sat
@@ -178,7 +179,7 @@ def _with(need: Need, inputs: tuple[Utxo, ...]) -> Selection | None:
         is_paid = wanted_sat <= need.max_fee_sat
         left_sat = total_sat - (wanted_sat if is_paid else need.max_fee_sat)
         # the change is split only where that does not cost feerate
-        if outputs == 1 or (is_paid and left_sat >= outputs * MIN_SPLIT_SAT):
+        if outputs == 1 or (is_paid and left_sat >= outputs * need.min_part_sat):
             break
         outputs -= 1
     if left_sat >= DUST_P2WPKH_SAT:

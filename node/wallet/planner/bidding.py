@@ -17,6 +17,7 @@ from node.channel.onchain.claim_fees import (
 )
 from node.channel.onchain.fee_inputs import (
     MAX_CHANGE_OUTPUTS,
+    MIN_SPLIT_SAT,
     Need,
     Selection,
     Utxo,
@@ -59,6 +60,7 @@ class Bidding:
         self.bids = [(job, job.bid) for job in jobs if job.bid]
         self.pool = Pool(situation.coins, (bid for _, bid in self.bids), situation.estimates[TARGETS[0]])
         self.waiting = 0  # transactions that will want a UTXO, for which change is split
+        self.split_sat = 0  # what the job may spend on that
         self.shortage = Obstacle.NO_FUNDS  # why a job gets too little
         self._lifted_per_kw: dict[bytes, int] = {}  # by txid: the best package among its descendants
         for _, bid in self.bids:
@@ -187,6 +189,14 @@ class Bidding:
                 found = self._select(job, job.goal_per_kw, most_sat + freed_sat, (*own, *victims))
                 if found is not None and job.reaches(found.feerate_per_kw):
                     return found, (*own, *victims)
+            if (
+                chosen
+                and chosen.ancestor_weight
+                and not job.is_last(self._height)
+                and chosen.fee_sat > 2 * job.need_sat
+            ):
+                # it misses the estimate anyway, and a replacement on a better UTXO would have to pay as much
+                chosen = self._select(job, job.goal_per_kw, 2 * job.need_sat, own)
         return None if chosen is None else (chosen, own)
 
     def _after_release(self, job: Job, budget_sat: int, victims: Sequence[Pending]) -> Selection | None:
@@ -270,6 +280,10 @@ class Bidding:
         funding = request.funding if job.parent_weight and isinstance(request, Commitment) else None
         replaced_sat = replaced_per_kw = 0
         change_outputs = max(1, 2 + self.waiting - (self.pool.count or 1))
+        if change_outputs > 1:  # each costs an output now, and perhaps one more input later
+            change_outputs = min(
+                change_outputs, 1 + self.split_sat // (1 + fee_sat(feerate_per_kw, WALLET_WEIGHT))
+            )
         if replaced:  # RBF makes each output dear, but what it evicts needs change to build on again
             is_parent = job.bid is not None and job.bid.descendant_fee_sat > job.bid.fee_sat
             change_outputs = MAX_CHANGE_OUTPUTS // 2 if is_parent else 1
@@ -288,6 +302,7 @@ class Bidding:
             own_sat=job.parent_weight and ANCHOR_SAT,
             needs_change=not job.htlcs,
             change_outputs=change_outputs,
+            min_part_sat=max(MIN_SPLIT_SAT, job.need_sat),
             unconfirmed=(funding,) if funding else (),
         )
 

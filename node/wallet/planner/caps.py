@@ -9,7 +9,6 @@ from node.channel.onchain.claim_fees import (
     LAST_BLOCKS,
     LAST_BUDGET_PERCENT,
     MAX_FEERATE_PER_KW,
-    TARGETS,
     fee_sat,
     paced,
 )
@@ -44,7 +43,7 @@ def ceiling_per_kw(requests: Iterable[Request], estimates: Mapping[int, int]) ->
     """Of the package: a bid starts near the estimate, and grows only as blocks leave it out."""
     last = max(requests, key=lambda each: each.last_per_kw)
     return paced(
-        MAX_FEERATE_PER_KW, estimates[TARGETS[0]], last.last_per_kw, is_next_block=last.is_passed_over
+        MAX_FEERATE_PER_KW, max(estimates.values()), last.last_per_kw, is_next_block=last.is_passed_over
     )
 
 

@@ -5,10 +5,12 @@ from operator import attrgetter
 
 from msgspec import Struct
 
+from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.onchain.claim_fees import (
     BARE_WEIGHT,
     BUDGET_PERCENT,
     FIRST_BID_FACTOR,
+    LAST_BLOCKS,
     LAST_BUDGET_PERCENT,
     MAX_FEERATE_PER_KW,
     MAX_TOGETHER,
@@ -17,6 +19,7 @@ from node.channel.onchain.claim_fees import (
     curve_per_kw,
     fee_sat,
     htlc_market_per_kw,
+    is_urgent,
     push_feerate_per_kw,
     push_market_per_kw,
 )
@@ -65,6 +68,15 @@ class Job(Struct, kw_only=True, gc=False):
     after: "Job | None" = None  # useless unless that is paid for
     granted_sat: int = 0
 
+    def is_last(self, height: int) -> bool:
+        """Whether it is in its last blocks. A commitment has to leave time for what spends it."""
+        blocks = LAST_BLOCKS if self.htlcs else CONFIRMATION_BLOCKS
+        return (
+            self.request is not None
+            and self.deadline_height is not None
+            and self.deadline_height - height <= blocks
+        )
+
     def reaches(self, feerate_per_kw: int) -> bool:
         return feerate_per_kw * 100 >= self.goal_per_kw * REACHED_PERCENT
 
@@ -80,6 +92,11 @@ def jobs_of(situation: Situation, plan: Plan) -> tuple[list[Job], list[Job]]:
             calm.append(job)
         else:
             (near if job.deadline_height - situation.height <= NEAR_BLOCKS else far).append(job)
+    # what is only saved for, and has time for a deposit or a lower feerate, yields to a job in its last blocks
+    end = max((n + 1 for n, job in enumerate(near) if job.is_last(situation.height)), default=0)
+    near[:end] = sorted(
+        near[:end], key=lambda job: not job.request and not is_urgent(job.deadline_height, situation.height)
+    )
     return near + far, calm
 
 
@@ -217,8 +234,7 @@ def _is_worth_claiming(htlc: Htlc, market_per_kw: int, height: int) -> bool:
     weight = BARE_WEIGHT + htlc.weight + WALLET_WEIGHT
     if market_per_kw * weight <= htlc.sat * BUDGET_PERCENT * 10:
         return True
-    is_urgent = htlc.deadline_height is not None and htlc.deadline_height - height < URGENT_BLOCKS
-    is_pressing = is_urgent or bool(htlc.wished_per_kw)
+    is_pressing = is_urgent(htlc.deadline_height, height) or bool(htlc.wished_per_kw)
     return is_pressing and fee_sat(MIN_FEERATE_PER_KW, weight) <= caps.htlcs_cap_sat((htlc,), height)
 
 

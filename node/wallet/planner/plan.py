@@ -8,12 +8,10 @@
 
 from collections.abc import Sequence
 
-from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.onchain.claim_fees import (
     BUDGET_PERCENT,
     FIRST_BID_FACTOR,
     INCREMENT_PER_KW,
-    LAST_BLOCKS,
     TARGETS,
     fee_sat,
 )
@@ -65,9 +63,7 @@ class _Budgets:
             inputs_sat = 0
             if job.request is not None:
                 # open channels may close next, but a certain loss comes first
-                is_last = job.deadline_height - self._height <= (
-                    LAST_BLOCKS if job.htlcs else CONFIRMATION_BLOCKS
-                )
+                is_last = job.is_last(self._height)
                 shared_sat = spare_sat if is_last else max(spare_sat - exposed_sat, spare_sat // 2)
                 share_sat = shared_sat * job.value_sat // value_sat
                 value_sat -= job.value_sat
@@ -119,6 +115,7 @@ class _Budgets:
     ) -> tuple[int, int]:
         if not job.granted_sat and is_last:
             share_sat = spare_sat
+        self._bidding.split_sat = spare_sat // 4
         budget_sat = own_sat + share_sat * job.weight // (job.weight + job.later_weight)
         if job.granted_sat >= job.need_sat or is_last or (job.htlcs and job.htlcs[0].is_rejected):
             most_sat = own_sat + spare_sat if job.granted_sat >= job.least_sat else budget_sat
@@ -164,6 +161,7 @@ class _Budgets:
             before_sat = job.bid.fee_sat if job.bid else 0
             kept_sat = 0 if job.htlcs or job.wished_per_kw else max(0, next_close_sat - reserve_sat)
             budget_sat = 0 if free_sat is None else max(0, free_sat - kept_sat) + before_sat
+            self._bidding.split_sat = budget_sat // 4
             paid_sat, _ = self._bidding.serve(job, budget_sat, budget_sat, job.goal_per_kw // MAX_SHORTFALL)
             if free_sat is not None:
                 free_sat -= paid_sat - before_sat

@@ -186,6 +186,29 @@ def test_a_withdrawal_is_replaced_in_the_last_blocks_or_once_it_is_evicted(left,
     assert not plan(at(20, commitments=[commitment()], withdrawals=[sent])).bumps
 
 
+def test_a_tight_wallet_does_not_split_its_change():
+    both = [commitment(800_000, 800_000, left=left, fee_sat=3_670) for left in (106, 128)]
+    planned = plan(at(200, coin(360_000), commitments=both))
+    assert [(len(each.selection.change_sat), each.selection.feerate_per_kw) for each in planned.bumps] == [
+        (1, 50_000)
+    ] * 2
+
+
+def test_an_htlc_in_its_last_blocks_gets_what_is_saved_for_a_later_one():
+    later, last = htlc(9_000_000, 100, locktime=HEIGHT + 44), htlc(200_000, 3)
+    (bump,) = plan(at(100, coin(30_000), htlcs=[later, last])).bumps
+    assert (bump.htlcs, bump.selection.feerate_per_kw >= 25_000) == ((last,), True)
+
+
+def test_a_bid_that_its_ancestors_keep_below_the_estimate_stays_cheap_to_replace():
+    before = at(80, coin(8_900_000, 2_100), htlcs=[htlc(287_000)])
+    planned = plan(before)
+    assert list(planned.obstacles.values()) == [Obstacle.NO_FUNDS]
+    after = broadcast(before, planned)
+    (bump,) = plan(replace(after, coins=(*after.coins, coin(1_000_000)))).bumps
+    assert (bump.selection.feerate_per_kw >= 20_000, bump.selection.fee_sat < 60_000) == (True, True)
+
+
 def test_a_transaction_that_cannot_be_broadcast_takes_no_utxo():
     blocked, other = commitment(900_000, is_blocked=True), commitment(50_000)
     assert [each.commitment for each in plan(at(20, coin(20_000), commitments=[blocked, other])).bumps] == [
@@ -264,11 +287,11 @@ def spike(seed, **how):
                 break
         else:
             raise AssertionError(f"seed {seed}: its bids keep replacing each other")
-        rate = max(253, int(situation.estimates[2] * draw.choice([0.5, 1, 1.5, 3])))
+        rate = max(253, int(min(situation.estimates.values()) * draw.choice([0.5, 1, 1.5, 3])))
         situation = replace(
             situation,
             height=situation.height + 1,
-            estimates=dict.fromkeys(TARGETS, rate),
+            estimates={target: rate * draw.choice([1, 1, 1, 1, 8]) for target in TARGETS},  # not monotonic
             coins=(*situation.coins, *[coin(200_000)] * (draw.random() < 0.2)),
         )
 

@@ -11,7 +11,7 @@ from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
 from node.backend.chain.publisher import CLAIM, Publisher
 from node.backend.chain.sweep.bids import Bid, Bids, Due
 from node.backend.chain.sweep.requests import Stuck, commitment_of, htlc_of
-from node.backend.chain.wallet.fee_coins import EVICTED, FeeCoins, Mempool
+from node.backend.chain.wallet.fee_coins import EVICTED, MAX_DOUBTED_WEIGHT, FeeCoins
 from node.backend.channels.channels import Record
 from node.bitcoin.transaction import parse
 from node.channel.onchain.claims import Claim
@@ -19,8 +19,6 @@ from node.channel.onchain.fee_inputs import Utxo
 from node.channel.opening import output_script
 from node.errors import Refused
 from node.wallet.planner.model import Commitment, Exposure, Htlc, Pending, Request, Situation
-
-MAX_DOUBTED_WEIGHT = 4_000  # of a funding and its ancestors, which a fallback could make up to raise our fee
 
 R = TypeVar("R", bound=Request)
 
@@ -53,7 +51,7 @@ class Survey:
         self._bids = bids
         self._coins = coins
         self._demand = demand
-        self._mempool = Mempool(client)
+        self._mempool = coins.mempool()
         self._children: dict[Outpoint, bytes] = {}  # txids, by anchor
         self._inputs: dict[bytes, list[Utxo]] = {}  # the wallet's, of our bids
         self._withdrawals: dict[bytes, list[Utxo]] = {}

@@ -56,6 +56,7 @@ class OpenClaims(Struct, frozen=True, kw_only=True):
     unconfirmed_deadline_height: int | None = None  # the first of those
     lacking_sat: int = 0  # fees of urgent transactions that the wallet could not pay in full
     rejected: int = 0  # urgent outputs whose last bid bitcoind did not accept
+    has_failed: bool = False  # a bug of ours has kept fee bumps from being planned or sent
     claims: int = 0  # outputs that the next block may give us
     sat: int = 0  # in them
     deadline_height: int | None = None  # the first: from there on it may be somebody else's
@@ -97,6 +98,7 @@ class Sweeper:
         self._tidied_height = 0
         self._retries = 0  # since the last block
         self._is_incomplete = False  # the last round met a failure that may pass before the next block
+        self._has_failed = False  # ... or a bug of ours
         self.open = OpenClaims()
         self.needs_wallet_soon = False  # for a commitment or an HTLC transaction with a deadline
         self.cheated = 0  # revoked commitments seen in this life
@@ -203,27 +205,28 @@ class Sweeper:
             self._is_running = False
 
     async def _round(self) -> None:
-        self._is_incomplete = False
+        self._is_incomplete = self._has_failed = False
         await self._tell_height()
         await self._look_up_revoked()
-        due, later, stuck = await self._wanted()
+        height = self._height  # a block that comes meanwhile has a round of its own
+        due, later, stuck = await self._wanted(height)
         outpoints = frozenset(claim.outpoint for _, claim in due)
         anchors = frozenset(each.anchor.outpoint for each in stuck if each.anchor)
         self._bids.keep(outpoints | anchors)
         self._wallet.keep(outpoints | anchors)
         self._publisher.claimed(outpoints)
         self._bumps.begin(anchors, is_idle=not due and not stuck)
-        self._report(due, stuck, self.open.lacking_sat)
+        self._report(due, stuck, self.open.lacking_sat, has_failed=self.open.has_failed)
         self.needs_wallet_soon = any(each.anchor and each.stakes for each in stuck) or any(
             needs_wallet(record, claim) and claim.deadline_height for record, claim in due
         )
         if due or stuck:
             try:
-                await self._bid_for(due, later, stuck)
+                await self._bid_for(due, later, stuck, height)
             except ChainUnavailable as error:
                 log.warning("no_claims_now", error=str(error))
                 self._is_incomplete = True
-        self._report(due, stuck, self._bumps.lacking_sat)
+        self._report(due, stuck, self._bumps.lacking_sat, has_failed=self._has_failed)
         self._is_asked |= self._bids.has_evicted
         self._bids.has_evicted = False
         self._is_incomplete |= self._bumps.is_incomplete
@@ -235,7 +238,14 @@ class Sweeper:
             await self._fundings.bump_inputs.prune(self._client, self._height, outpoints, waiting)
         self._fundings.claiming(self._bumps.in_use)
 
-    def _report(self, due: Sequence[tuple[Record, Claim]], stuck: Sequence[Stuck], lacking_sat: int) -> None:
+    def _report(
+        self,
+        due: Sequence[tuple[Record, Claim]],
+        stuck: Sequence[Stuck],
+        lacking_sat: int,
+        *,
+        has_failed: bool,
+    ) -> None:
         self.open = OpenClaims(
             unconfirmed=len(stuck),
             unconfirmed_sat=sum(each.sat for each in stuck),
@@ -243,6 +253,7 @@ class Sweeper:
                 filter(None, (each.deadline_height for each in stuck)), default=None
             ),
             lacking_sat=lacking_sat,
+            has_failed=has_failed,
             rejected=sum(
                 is_urgent(claim.deadline_height, self._height) and claim.outpoint in self._bids.rejected
                 for _, claim in due
@@ -260,10 +271,14 @@ class Sweeper:
                 await asyncio.sleep(0)
 
     async def _bid_for(
-        self, wanted: Sequence[tuple[Record, Claim]], later: Sequence[Claim], stuck: Sequence[Stuck]
+        self,
+        wanted: Sequence[tuple[Record, Claim]],
+        later: Sequence[Claim],
+        stuck: Sequence[Stuck],
+        height: int,
     ) -> None:
         """Penalties and the like go first, since the wallet cannot hold them up. Raises ChainUnavailable."""
-        height, estimates = self._height, await self._estimate()
+        estimates = await self._estimate()
         self._bids.tip_height = height
         with suppress(Refused):
             self._bids.tip_height = max(height, (await self._client.best_block()).height)
@@ -277,7 +292,13 @@ class Sweeper:
             if all(isinstance(error, ChainUnavailable) for error in errors) and len(part) == AT_ONCE:
                 raise ChainUnavailable(str(errors[0]))
         if with_wallet or any(each.anchor for each in stuck):
-            await self._bumps.run(self._demand(with_wallet, later, stuck, height, estimates))
+            try:
+                await self._bumps.run(self._demand(with_wallet, later, stuck, height, estimates))
+            except ChainUnavailable:
+                raise
+            except Exception:  # the sweeps that need no wallet do not wait for it
+                log.exception("internal_error", what="fee bumps")
+                self._is_incomplete = self._has_failed = True
         if self._may_wait():
             return
         # what they bring may be all that can pay for an HTLC
@@ -319,7 +340,7 @@ class Sweeper:
         self._put_off = (self._put_off or self._height) if self._is_asked else 0
         return self._put_off == self._height
 
-    async def _wanted(self) -> tuple[list[tuple[Record, Claim]], list[Claim], list[Stuck]]:
+    async def _wanted(self, height: int) -> tuple[list[tuple[Record, Claim]], list[Claim], list[Stuck]]:
         """What the next block may hold, the most urgent first; what needs the wallet later; and waiting commitments.
 
         The loop has its turn between any two channels.
@@ -332,7 +353,7 @@ class Sweeper:
                 if is_waiting(channel):
                     stuck.append(stuck_of(record, partial(self._is_forward, channel)))
                 for claim in self._claims(record):
-                    if claim.from_height <= self._height + 1:
+                    if claim.from_height <= height + 1:
                         due.append((record, claim))
                     elif needs_wallet(record, claim):
                         later.append(claim)
@@ -351,7 +372,8 @@ class Sweeper:
                 self._is_incomplete = True
                 break
             self._estimates[target] = max(last, MIN_FEERATE_PER_KW)
-        return {target: self._estimates.get(target, max(last, MIN_FEERATE_PER_KW)) for target in TARGETS}
+        found = [self._estimates.get(target, max(last, MIN_FEERATE_PER_KW)) for target in TARGETS]
+        return {target: max(found[n:]) for n, target in enumerate(TARGETS)}  # haste is never cheaper
 
     async def _tried(self, claim: Claim, bidding: Awaitable[None]) -> Exception | None:
         """What kept it from being bid for; whatever that is, the others do not wait."""

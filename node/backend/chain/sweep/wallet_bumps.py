@@ -74,7 +74,8 @@ class _Setbacks:
         return replace(situation, commitments=list(commitments), htlcs=list(htlcs))
 
     def _apply(self, request: R) -> R:
-        if (avoided := self._avoided.get(request.outpoint)) is None:
+        avoided = self._avoided.get(request.outpoint, frozenset())
+        if not avoided and request.outpoint not in self.blocked:
             return request
         return replace(
             request, avoided=request.avoided | avoided, is_blocked=request.outpoint in self.blocked
@@ -117,6 +118,7 @@ class WalletBumps:
         """A round of the sweeper."""
         self._children = {each: spends for each, spends in self._children.items() if each in anchors}
         self.lacking_sat, self.is_incomplete = 0, False
+        self.coins.begin()
         self.coins.keep(self.in_use)
         if is_idle or self._generation != self._health.generation:
             self.coins.foreign, self._generation = set(), self._health.generation
@@ -172,7 +174,10 @@ class WalletBumps:
                     situation = await survey.situation()
                     continue
             self._report(planned, demand, setbacks)
+            excluded = self.coins.excluded
             sent = await self._broadcast_all(planned, demand, situation, setbacks)
+            if self.coins.excluded > excluded:
+                return True
             if sent is None:
                 return False
             if sent or not planned.bumps:
@@ -211,7 +216,7 @@ class WalletBumps:
             if not parents <= sent.keys():
                 continue
             real = _with_real_inputs(bump, sent)
-            claim, sending = self._sending(real, targets, demand)
+            excluded, (claim, sending) = self.coins.excluded, self._sending(real, targets, demand)
             error = await self._tried(claim, _keep(sending, sent, bump.name))
             is_doubtful = isinstance(error, ChainUnavailable) or (
                 isinstance(error, RpcError) and error.is_disputed
@@ -224,10 +229,28 @@ class WalletBumps:
             if bump.name in sent:
                 count += 1
                 self._log_withdrawals(bump, situation, txid(sent[bump.name]))
-            else:
-                setbacks.note(bump, _new_parents(real) if isinstance(error, RpcError) else (), situation)
+            elif (
+                self.coins.excluded == excluded
+            ):  # else its UTXOs were at fault, and are out of the next plan
+                await self._note_failure(real, error, situation, setbacks)
         known.set(relayed)
         return count
+
+    async def _note_failure(
+        self, bump: Bump, error: Exception | None, situation: Situation, setbacks: _Setbacks
+    ) -> None:
+        """One input that is gone holds up neither the other HTLCs of a batch nor the wallet's other UTXOs."""
+        if not isinstance(error, RpcError):
+            setbacks.note(bump, (), situation)
+            return
+        old = {coin.utxo.outpoint for each in bump.replaces for coin in each.inputs}
+        new = [each for each in bump.selection.inputs if each.outpoint not in old]
+        htlcs = [each.outpoint for each in bump.htlcs if each.pending is None and len(bump.htlcs) > 1]
+        gone = await self.coins.missing([*(each.outpoint for each in new), *htlcs])
+        self.coins.exclude(gone.difference(htlcs))
+        setbacks.blocked |= gone.intersection(htlcs)
+        if not gone:
+            setbacks.note(bump, {each.outpoint[0] for each in new if each.ancestor_weight}, situation)
 
     def _sending(
         self, bump: Bump, targets: Mapping[Outpoint, Stuck | Due], demand: Demand
@@ -271,7 +294,6 @@ class WalletBumps:
         record, chosen = stuck.record, bump.selection
         if not await self._is_unconfirmed(record.channel, demand.height):
             return None
-        self._bids.offered(anchor.outpoint, chosen.feerate_per_kw)
         inputs, change = added(chosen, await self._health.script_for(anchor.outpoint, can_wait=True))
         inputs.append(Input(*anchor.outpoint, REPLACEABLE_SEQUENCE))
         bare = Transaction(VERSION, tuple(inputs), tuple(change), 0).serialize()
@@ -279,6 +301,7 @@ class WalletBumps:
         child = signed(record.channel, record.keys, anchor, complete, len(inputs) - 1)
         if not await self._may_broadcast(stuck):
             return None
+        self._bids.offered(anchor.outpoint, chosen.feerate_per_kw)
         try:  # one by one, bitcoind returns only once its wallet knows the child
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(stuck.tx)
@@ -349,9 +372,3 @@ def _with_real_inputs(bump: Bump, sent: Mapping[bytes, bytes]) -> Bump:
         assert outputs[change[index]].sat == utxo.sat, "it was built as planned"
         inputs.append(replace(utxo, outpoint=(txid(sent[name]), change[index]), script=outputs[-1].script))
     return replace(bump, selection=replace(bump.selection, inputs=tuple(inputs)))
-
-
-def _new_parents(bump: Bump) -> set[bytes]:
-    """The unconfirmed ones that what it replaces did not have."""
-    old = {coin.utxo.outpoint for each in bump.replaces for coin in each.inputs}
-    return {u.outpoint[0] for u in bump.selection.inputs if u.ancestor_weight and u.outpoint not in old}

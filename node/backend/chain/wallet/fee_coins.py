@@ -11,12 +11,14 @@ from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import (
     ChainClient,
+    ChainUnavailable,
     MempoolEntry,
     Outpoint,
     RpcError,
     UnspentOutput,
     WalletCoin,
 )
+from node.backend.chain.wallet.builtin import BuiltinWallet
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.interface import Wallet
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
@@ -31,6 +33,9 @@ from node.runtime import logs
 from node.wallet.planner.model import Coin, Pending
 
 MAX_UNCONFIRMED = 500  # UTXOs whose ancestors are looked up, the largest first
+MAX_DOUBTED_WEIGHT = (
+    4_000  # of ancestors that only a fallback knows, which could make them up to raise our fee
+)
 EVICTED = b"evicted"  # stands for all withdrawals that the mempool lacks
 
 log = logs.get("fee_wallet")
@@ -39,18 +44,23 @@ log = logs.get("fee_wallet")
 class Mempool:
     """What bitcoind said of the wallet's unconfirmed transactions, each asked once. Outdated by any broadcast."""
 
-    def __init__(self, client: ChainClient) -> None:
+    def __init__(self, client: ChainClient, builtin: BuiltinWallet | None = None) -> None:
+        """`builtin`: bounds what a fallback says of ancestors."""
         self._client = client
+        self._builtin = builtin
         self._entries: dict[bytes, MempoolEntry | Refused | None] = {}
         self._parents: dict[bytes, set[bytes]] = {}
+        self._silence: ChainUnavailable | None = None  # one timeout is enough
+        self.is_wallet_silent = False
 
     async def _ask(self, name: bytes) -> MempoolEntry | Refused | None:
         if name not in self._entries:
             try:
-                self._entries[name] = await self._client.mempool_entry(name)
+                self._entries[name] = self._silence or await self._client.mempool_entry(name)
             except Refused as error:
                 log.warning("mempool_entry_unknown", txid=name[::-1].hex(), error=str(error))
                 self._entries[name] = error
+                self._silence = error if isinstance(error, ChainUnavailable) else None
         return self._entries[name]
 
     async def entry(self, name: bytes) -> MempoolEntry | None:
@@ -61,22 +71,31 @@ class Mempool:
     async def lacks(self, name: bytes) -> bool:
         return await self._ask(name) is None
 
-    async def utxo(self, outpoint: Outpoint, output: Output) -> Utxo:
-        """Confirmed, unless the mempool has its transaction."""
-        entry = await self._ask(outpoint[0])
-        if isinstance(
-            entry, Refused
+    async def utxo(self, outpoint: Outpoint, output: Output, *, is_unconfirmed: bool = False) -> Utxo:
+        """Confirmed, unless the wallet says otherwise or the mempool has its transaction."""
+        known = self._builtin.tracker.known.get(outpoint[0]) if self._builtin else None
+        entry = None if known and known.height else await self._ask(outpoint[0])
+        if entry is None and not is_unconfirmed:
+            return Utxo(outpoint, output.sat, output.script)
+        if not isinstance(
+            entry, MempoolEntry
         ):  # better to take its parent for one that pays enough than to bid nothing
             return Utxo(outpoint, output.sat, output.script, 1, output.sat)
-        ancestors = (entry.ancestor_weight, entry.ancestor_fee_sat) if entry else (0, 0)
-        return Utxo(outpoint, output.sat, output.script, *ancestors)
+        weight = entry.ancestor_weight
+        if not self._client.is_trusted:
+            ancestors = self._builtin.tracker.ancestors(outpoint[0]) if self._builtin else ()
+            weight = min(weight, MAX_DOUBTED_WEIGHT + sum(each.tx.weight for each in ancestors))
+        return Utxo(outpoint, output.sat, output.script, weight, entry.ancestor_fee_sat)
 
     async def listed(self, coins: Sequence[WalletCoin]) -> list[Utxo]:
         usable = [each for each in coins if is_usable(each.output.script)]
         found = [Utxo(c.outpoint, c.output.sat, c.output.script) for c in usable if c.output.confirmations]
         fresh = sorted((c for c in usable if not c.output.confirmations), key=lambda coin: -coin.output.sat)
         largest = fresh[:MAX_UNCONFIRMED]
-        return found + [await self.utxo(c.outpoint, Output(c.output.sat, c.output.script)) for c in largest]
+        return found + [
+            await self.utxo(c.outpoint, Output(c.output.sat, c.output.script), is_unconfirmed=True)
+            for c in largest
+        ]
 
     def link(self, name: bytes, inputs: Sequence[Utxo]) -> None:
         """Before `coin` is asked for what descends from this transaction."""
@@ -114,17 +133,58 @@ class FeeCoins:
         self._others = set[bytes]()  # unconfirmed transactions of the wallets that are no fee bumps
         self.foreign = set[Outpoint]()  # UTXOs that it could not sign for: of a wallet that was replaced
         self.failure: Refused | None = None  # of the last listing: the wallets may have more
+        self._refusal: Refused | None = None  # of bitcoind's wallet to sign, while the built-in one may
+        self._spent = set[Outpoint]()  # listed by the wallet, and unknown to bitcoind
+
+    def mempool(self) -> Mempool:
+        return Mempool(self._client, self._wallets.builtin)
+
+    def begin(self) -> None:
+        """A round: what has failed is tried again."""
+        self._refusal, self._spent = None, set()
+
+    @property
+    def excluded(self) -> int:
+        """Grows whenever a failure has shown UTXOs to be unusable."""
+        return len(self.foreign) + len(self._spent) + (self._refusal is not None)
+
+    @property
+    def _signers(self) -> list[Wallet]:
+        return [each for each in self._wallets.all if self._refusal is None or each is self._wallets.builtin]
+
+    def _is_builtin(self, script: bytes) -> bool:
+        builtin = self._wallets.builtin
+        return builtin is not None and script in builtin.tracker.addresses.paths
+
+    def _is_spendable(self, outpoint: Outpoint, script: bytes) -> bool:
+        is_signed = self._refusal is None or self._is_builtin(script)
+        return is_signed and outpoint not in self.foreign and outpoint not in self._spent
+
+    async def missing(self, outpoints: Sequence[Outpoint]) -> set[Outpoint]:
+        """After a rejection: those that bitcoind has as spent, or not at all."""
+        found = set[Outpoint]()
+        with suppress(Refused):
+            for each in outpoints:
+                found |= set() if await self._client.txout(*each) else {each}
+        return found
+
+    def exclude(self, outpoints: Collection[Outpoint]) -> None:
+        self._spent.update(outpoints)
 
     async def listed(self, mempool: Mempool, taken: Collection[Outpoint] = ()) -> list[Utxo]:
         """Of the wallets that answer."""
-        coins, self.failure = list[WalletCoin](), None
-        for wallet in self._wallets.all:
+        coins, self.failure = list[WalletCoin](), self._refusal
+        for wallet in self._signers:
             try:
                 coins += await wallet.wallet_coins()
             except Refused as error:
                 self.failure = self.failure or error
         return await mempool.listed(
-            [each for each in coins if each.outpoint not in taken and each.outpoint not in self.foreign]
+            [
+                each
+                for each in coins
+                if each.outpoint not in taken and self._is_spendable(each.outpoint, each.output.script)
+            ]
         )
 
     def keep(self, outpoints: Collection[Outpoint]) -> None:
@@ -136,9 +196,12 @@ class FeeCoins:
         The amounts are the wallet's word and never a fallback's: what that left out would be paid as a fee.
         """
         unknown = [each for each in outpoints if each not in self._outputs]
-        for wallet in self._wallets.all if unknown else ():
-            with suppress(Refused):
+        for wallet in self._signers if unknown and not mempool.is_wallet_silent else ():
+            try:
                 raws = await wallet.raw_wallet_transactions({name for name, _ in unknown})
+            except Refused as error:
+                mempool.is_wallet_silent = isinstance(error, ChainUnavailable)
+            else:
                 self._outputs |= {
                     (name, n): parse(raws[name]).outputs[n] for name, n in unknown if name in raws
                 }
@@ -146,7 +209,7 @@ class FeeCoins:
         return [
             await mempool.utxo(outpoint, output)
             for outpoint, output in known
-            if is_usable(output.script) and outpoint not in self.foreign
+            if is_usable(output.script) and self._is_spendable(outpoint, output.script)
         ]
 
     async def withdrawals(
@@ -189,10 +252,16 @@ class FeeCoins:
         previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 0) for claim in claims}
         previous |= {each.outpoint: UnspentOutput(each.sat, each.script, 0) for each in inputs}
         builtin, ours = self._wallets.builtin, {each.outpoint for each in inputs}
-        is_builtin = [builtin is not None and e.script in builtin.tracker.addresses.paths for e in inputs]
         # bitcoind's first: its nested inputs change the txid, which the built-in wallet has to know
-        if not all(is_builtin) and self._wallets.bitcoind in self._wallets.all:
-            tx = await self._wallets.bitcoind.sign(tx, previous)
+        if (
+            not all(self._is_builtin(each.script) for each in inputs)
+            and self._wallets.bitcoind in self._wallets.all
+        ):
+            try:
+                tx = await self._wallets.bitcoind.sign(tx, previous)
+            except Refused as error:
+                self._refusal = None if builtin is None else error
+                raise
         if builtin is not None:
             tx = await builtin.sign(tx, previous)
         if unsigned := ours - {i.outpoint for i in parse(tx).inputs if i.witness or i.script_sig}:

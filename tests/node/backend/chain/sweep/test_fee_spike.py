@@ -2,6 +2,7 @@
 
 import pytest
 from fee_bump_steps import EMBEDDED, mempool, texts_of_alarms, two_channels
+from force_closes import seen, spending
 from full_blocks import HTLC_SAT, claimed_in_time, deposit, full_blocks, owed_soon, raw, withdraw_all
 from ledgers import sat
 from structlog.testing import capture_logs
@@ -183,3 +184,50 @@ async def test_no_funding_spends_the_utxo_of_an_evicted_fee_bump(rig):
     await rig.seen()
     await rig.bench.open_to(rig.bob)
     assert not rig.bench.backend.chain.fundings.bump_inputs.outpoints
+
+
+@EMBEDDED
+@ONLY_BITCOIND
+async def test_the_built_in_wallet_pays_while_bitcoinds_is_locked_during_a_migration(rig):
+    await two_channels(rig, 200_000, 50_000_000)
+    await rig.owed_by_alice(1, HTLC_SAT)
+    await rig.ask("migratewallet")
+    rig.ledger.failing["signrawtransactionwithwallet"] = -13
+    rig.ledger.sat_per_vbyte = 1
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.blocks(2)
+    assert await rig.claims("htlc_delayed")
+    rig.ledger.failing.clear()
+    await rig.blocks(4)
+
+
+@EMBEDDED
+async def test_an_htlc_that_the_peer_spends_unseen_does_not_sink_its_batch(rig):
+    await two_channels(rig, 1_000_000)
+    secrets = [sha256(bytes([n])) for n in range(3)]
+    for secret in secrets:
+        await rig.forward(secret, 100_000_000, ahead=20)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.bob))
+    await rig.blocks(1)
+    ours = rig.channel(rig.bob).spent
+    await rig.leave(rig.bob)
+    rig.bob.do(rig.bob.half, ev.Fulfill(0, secrets[0]))
+    await rig.mine(18)
+    rig.ledger.rpc(
+        "sendrawtransaction",
+        spending(rig.bob.half, seen(rig.bob.half, ours.tx, ours.height)["success"]).hex(),
+    )
+    rig.ledger.failing["gettxspendingprevout"] = -1
+    await rig.blocks(2, empty=True)
+    assert sum(each["txid"] is not None for each in await rig.claims("htlc_timeout")) == 2
+
+
+@EMBEDDED
+async def test_a_bug_in_the_planner_raises_an_alarm_and_stops_no_other_sweep(rig, monkeypatch):
+    await two_channels(rig, 1_000_000)
+    monkeypatch.setattr("node.wallet.planner.plan.HEADROOM_PER_KW", None)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    rig.ledger.mine_only(rig.commitment_of(rig.bob))
+    await rig.seen()
+    assert "an internal error keeps force closes" in await texts_of_alarms(rig)
+    assert [each["state"] for each in await rig.claims("to_remote")] == ["waits for a block"]
