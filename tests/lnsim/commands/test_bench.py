@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from rich.console import Console
 from typer.testing import CliRunner
 
-from lnsim.commands.bench import onion_replay
+from lnsim.commands.bench import fee_market, onion_replay
 from lnsim.commands.bench.command import _show, app
 from lnsim.commands.bench.measure import MIN_ROUNDS, Timed, compare, percentile
 from lnsim.commands.bench.plan import Load, Plan
@@ -156,6 +156,13 @@ def test_a_long_life(plan):
 
 
 @pytest.mark.e2e
+def test_fees_and_losses_stand_beside_the_oracles(plan, monkeypatch):
+    monkeypatch.setattr(fee_market, "TRACES", {"spike": fee_market.TRACES["spike"]})
+    figures = BENCHMARKS["fee_market"].run(replace(plan, market_seeds=1))["spike"]
+    assert figures["at_stake_sat"] > figures["fees_sat"] > figures["oracle_fees_sat"] > 0
+    assert figures["lost_sat"] == figures["oracle_lost_sat"] == 0
+
+
 def test_a_crowd(plan, monkeypatch):
     monkeypatch.setattr("lnsim.commands.bench.crowd.FRONTENDS", 2)
     figures = BENCHMARKS["crowd"].run(plan)
