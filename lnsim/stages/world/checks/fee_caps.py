@@ -77,7 +77,7 @@ class FeeCaps:
             yield f"and the cap for what it claims is {cap_sat:,.0f} sat"
         ancestors = [self._chain.mempool.entries[txid] for txid in self._chain.mempool.ancestors(tx)]
         per_kw = min(_feerate_per_kw([entry]), _feerate_per_kw([entry, *ancestors]))
-        most_per_kw = self._most_per_kw(claimed)
+        most_per_kw = self._most_per_kw(hub, claimed)
         for each in claimed:
             if per_kw > self._bids.get(each.outpoint, (0, 0))[0]:
                 self._bids[each.outpoint] = per_kw, self._chain.height
@@ -106,12 +106,12 @@ class FeeCaps:
         balance_sat = (channel.local_msat + channel.local_view.offered_msat) / 1_000
         return ANCHOR_SAT + max(SHARE * htlcs_sat, min(IDLE_SHARE * balance_sat, MAX_IDLE_SAT))
 
-    def _most_per_kw(self, claimed: Sequence[_Claimed]) -> float:
+    def _most_per_kw(self, hub: Backend, claimed: Sequence[_Claimed]) -> float:
         height = self._chain.height
-        if not any(map(_may_have_deadline, claimed)):
-            return MAX_SWEEP_PER_KW
         recent = (self._estimates_per_kw.get(height - back, 0) for back in range(ESTIMATE_BLOCKS + 1))
         estimate_per_kw = max(*recent, FALLBACK_PER_KW if self._lines.failures else 0)
+        if not any(map(_may_have_deadline, claimed)):  # its output may be wanted for the fee of an HTLC
+            return max(MAX_SWEEP_PER_KW, estimate_per_kw if any(htlcs_with_deadlines(hub, height)) else 0)
         bids = [self._bids[each.outpoint] for each in claimed if each.outpoint in self._bids]
         # a commitment is the first bid for its anchor
         parents = (self._chain.mempool.entries.get(each.outpoint[0]) for each in claimed)
