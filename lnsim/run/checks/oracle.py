@@ -16,7 +16,7 @@ ANCHOR_SAT = 330
 CHILD_WEIGHT = 717  # the anchor, a wallet input and change
 HTLC_WEIGHT = 706  # HTLC-success; a timeout is lighter
 INPUT_WEIGHT, FEE_INPUT_WEIGHT = 272, 396  # P2WPKH; with its change
-PARENT_WEIGHT = 1_200  # the most that unconfirmed change may cost: a larger parent is the node's own doing
+PARENT_WEIGHT = 1_200  # the most that a withdrawal's change may cost: the node can replace a larger one
 CAP = 0.5  # of their value: claims that cost more are not asked for
 MARGIN = 1.25  # a node does not know the price in advance, and bids in steps
 NOTICE_BLOCKS = 12  # before a deadline, by which the funds and the preimage have to be there
@@ -178,15 +178,18 @@ def _after(
     spent: set[Outpoint],
     history: History,
 ) -> Wallet:
-    """Once the last versions of the operator's transactions have confirmed. A funding's change waits for its block."""
+    """Once the last versions of the operator's transactions have confirmed."""
     utxos = {outpoint: (sat, 0) for outpoint, sat in confirmed.items()}
     last = {i.outpoint: tx.txid for tx in sent for i in tx.inputs}
     for tx in sent:
         if any(i.outpoint in spent or last[i.outpoint] != tx.txid for i in tx.inputs):
             continue
         inputs = [utxos.pop(i.outpoint, None) for i in tx.inputs]
-        if all(inputs) and not any(output.script.startswith(P2WSH) for output in tx.outputs):
-            weight = min(tx.weight, PARENT_WEIGHT)
+        if all(inputs):
+            # a funding cannot be replaced, and if it is evicted it needs a child of its own
+            is_funding = any(output.script.startswith(P2WSH) for output in tx.outputs)
+            weight = tx.weight + CHILD_WEIGHT if is_funding else min(tx.weight, PARENT_WEIGHT)
+            weight += sum(each[1] for each in inputs if each) if is_funding else 0
             utxos |= {outpoint: (sat, weight) for outpoint, sat in _own(tx, history).items()}
     return list(utxos.values())
 

@@ -92,9 +92,9 @@ def test_what_another_close_took_from_the_wallet_is_no_excuse():
 
 @pytest.mark.parametrize(
     ("script", "change_sat", "is_at_fault"),
-    [(THEIRS, 40_000, True), (THEIRS, 20_000, False), (SCRIPT, 40_000, False)],
+    [(THEIRS, 40_000, True), (THEIRS, 20_000, False), (SCRIPT, 40_000, False), (SCRIPT, 50_000, True)],
 )
-def test_an_unconfirmed_withdrawal_leaves_its_change_and_a_funding_nothing(script, change_sat, is_at_fault):
+def test_unconfirmed_change_counts_less_what_its_parent_costs(script, change_sat, is_at_fault):
     coin = deposit(500_000)
     pending = spend(coin, (499_000 - change_sat, script), (change_sat, OURS))
     assert bool(verdict([(1, coin), LATE], sent=[(10, pending)]).complaints) == is_at_fault
