@@ -107,6 +107,13 @@ groups:
         annotations:
           summary: "The wallet balance is below the anchor reserve"
           description: "Fund the wallet: an HTLC that can't pay its fee is lost at its expiry."
+      - alert: WalletShortOfFeeSpike
+        expr: lnnode_stress_deposit_sat > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The wallet could not claim the HTLCs in flight in a fee spike"
+          description: "`lnnode stress` shows how much to deposit."
       - alert: WalletUnusable
         expr: lnnode_wallet_usable == 0
         for: 1m

@@ -422,6 +422,7 @@ class Backend:
             found.wallet_script,
             self.config.channels.feerate_per_kw,
             self.htlcs.tied_to,
+            self.config.stress,
         )
         self.wallets.create(self.store, tip, self.node_id)
         with loading("database" if self.config.database else self.config.directory):
@@ -445,6 +446,8 @@ class Backend:
         if self.bitcoinds is not None:
             self.bitcoinds.on_switch = self.chain.broadcast_again
         spawn(self.recovery.begin(), "recovery")
+        if self.chain.stress.limit is not None:  # else the first HTLCs would meet an empty wallet
+            await self.chain.stress.refresh_limit()
         await self._open_ports()
         log.info("started", node_id=self.node_id.hex(), height=tip.height, channels=len(self.channels.by_id))
 
@@ -603,6 +606,7 @@ class Backend:
             self.openings.sweep()
             self.recovery.sweep()
             self._past.sweep()
+            self.chain.stress.sweep(self.chain.height)
             if turn % BEAT_EVERY == 0:
                 self.switchboard.beat()
                 self.shared_limits.beat()

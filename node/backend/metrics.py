@@ -38,6 +38,7 @@ def gather(node: Backend) -> Iterator[Metric]:
     yield from _store_and_chain(node)
     yield from _bitcoinds(node)
     yield from _closes(node)
+    yield from _stress(node)
     yield from _graph(node)
     overdue = node.waits.overdue_counts
     rows: Rows = [((wait.label,), overdue[wait]) for wait in Wait]
@@ -215,6 +216,22 @@ def _closes(node: Backend) -> Iterator[Metric]:
     yield gauge("lnnode_wallet_usable", about, node.chain.wallet.trouble is None)
     wallet: Rows = [] if reserve.wallet_sat is None else [((), float(reserve.wallet_sat))]
     yield gauges("lnnode_wallet_sat", "spendable on-chain balance", (), wallet)
+
+
+def _stress(node: Backend) -> Iterator[Metric]:
+    stress, name, by = node.chain.stress, "lnnode_stress", ("case",)
+    outcomes = {} if stress.last is None else stress.last.outcomes
+    yield gauge(f"{name}_feerate_per_kw", "feerate of the stress test", stress.feerate_per_kw)
+    rows: Rows = [((case,), each.expected.fee_sat) for case, each in outcomes.items()]
+    yield gauges(f"{name}_fee_sat", "fees if all channels were force-closed at that feerate", by, rows)
+    rows = [((case,), each.worst.lost_sat) for case, each in outcomes.items()]
+    yield gauges(f"{name}_lost_sat", "HTLCs that those force closes would lose", by, rows)
+    rows = [] if stress.last is None else [((), stress.last.deposit_sat)]
+    yield gauges(
+        f"{name}_deposit_sat", "deposit that would prevent the avoidable part of that loss", (), rows
+    )
+    refused = 0 if stress.limit is None else stress.limit.refused
+    yield counter(f"{name}_htlcs_refused", "HTLCs failed by stress.limit_htlcs", refused)
 
 
 def _graph(node: Backend) -> Iterator[Metric]:

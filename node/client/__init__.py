@@ -43,6 +43,9 @@ from node.client.results import (
     Refund,
     RefundClaim,
     SentTotals,
+    Stress,
+    StressedChannel,
+    StressOutcome,
     Withdrawal,
 )
 from node.client.states import (
@@ -126,6 +129,9 @@ __all__ = [
     "RefundClaim",
     "RefundState",
     "SentTotals",
+    "Stress",
+    "StressOutcome",
+    "StressedChannel",
     "Unauthorized",
     "UnexpectedAnswer",
     "Unreachable",

@@ -340,6 +340,12 @@ class Calls:
         """Return the on-chain balance."""
 
     @TypedCall
+    def stress(
+        self, *, feerate_per_kw: int | None = None, node_id: str | None = None, cached: bool = False
+    ) -> r.Stress:
+        """Forecast the fees and losses of force-closing all channels, or one peer's, at a feerate."""
+
+    @TypedCall
     def newaddress(
         self, *, address_type: str = "bech32", change: bool = False, unused: bool = False
     ) -> r.Address:

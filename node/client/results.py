@@ -451,6 +451,47 @@ class Balance(Struct, frozen=True):
     immature_sat: int = 0
 
 
+class StressOutcome(Struct, frozen=True):
+    """What force closes by one side would cost. The four parts add up to `fee_sat`."""
+
+    fee_sat: int
+    commitment_fee_sat: int
+    cpfp_fee_sat: int
+    htlc_fee_sat: int
+    sweep_fee_sat: int
+    wallet_fee_sat: int
+    lost_sat: int
+    unavoidable_sat: int
+    deposit_sat: int
+    waiting_channels: int
+    waiting_fee_sat: int
+
+
+class StressedChannel(Struct, frozen=True):
+    """A channel's fees and loss, whichever side's close is worse."""
+
+    channel_id: str
+    short_channel_id: str | None
+    node_id: str
+    htlcs: int
+    fee_sat: int
+    lost_sat: int
+
+
+class Stress(Struct, frozen=True):
+    """A forecast of force closes in a fee spike."""
+
+    feerate_per_kw: int
+    height: int
+    channels: int
+    htlcs: int
+    wallet_sat: int
+    deposit_sat: int
+    peers_close: StressOutcome
+    we_close: StressOutcome
+    worst_channels: list[StressedChannel]
+
+
 class Address(Struct, frozen=True):
     """An address of the on-chain wallet."""
 

@@ -22,6 +22,7 @@ from node.operations import (
     seed,
     settings,
     signing,
+    stress,
     upgrade,
     wallet,
     wallet_upkeep,
@@ -44,6 +45,7 @@ def register(app: typer.Typer) -> None:
     wallet.register(app)
     coins.register(app)
     wallet_upkeep.register(app)
+    stress.register(app)
     signing.register(app)
     app.add_typer(psbt.app, name="psbt", rich_help_panel="On-chain wallet")
     routing.register(app)

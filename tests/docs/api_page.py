@@ -67,7 +67,7 @@ TITLES = {
     "AttemptCalls": "Payment attempts", "PairCalls": "Mission control",
     "RouteCalls": "Routes", "FeeCalls": "Routing policy", "BookCalls": "History and events",
     "WalletCalls": "Wallet and message signing", "CoinCalls": "UTXOs and transactions", "LookupCalls": "Lookups",
-    "UpkeepCalls": "Wallet status, rescan and migration", "PsbtCalls": "PSBT funding", "SigningCalls": "Signed messages",
+    "StressCalls": "Fee spike stress test", "UpkeepCalls": "Wallet status, rescan and migration", "PsbtCalls": "PSBT funding", "SigningCalls": "Signed messages",
     "DetailCalls": "Details for dashboards", "BackupCalls": "Channel backups", "MessageCalls": "Custom messages",
     "ForwardCalls": "HTLC interceptor", "LedgerCalls": "Accounts", "LspCalls": "LSP",
     "OfferCalls": "Offers", "RefundCalls": "Refunds",

@@ -50,6 +50,7 @@ async def test_the_cluster_and_its_payments(cluster, page):
     await shows(page, "document.querySelectorAll('#channels tr').length", 3)
     free_sat = (await cluster.api.call("wallet"))["free_sat"]
     await shows(page, "document.querySelector('#wallet div:last-child dd')?.textContent", f"{free_sat:,}")
+    await shows(page, "document.querySelectorAll('#stress-section:not([hidden]) dd').length", 4)
     payer, payee = cluster.peers
     paid = await payer.call("keysend", node_id=payee.node_id, amount_msat=123_000_000, timeout_s=20)
     assert paid["status"] == "settled"

@@ -22,6 +22,7 @@ from node.backend.api.calls.refund_calls import RefundCalls
 from node.backend.api.calls.route_calls import RouteCalls
 from node.backend.api.calls.settings_calls import SettingsCalls
 from node.backend.api.calls.signing_calls import SigningCalls
+from node.backend.api.calls.stress_calls import StressCalls
 from node.backend.api.calls.upkeep_calls import UpkeepCalls
 from node.backend.api.calls.wallet_calls import WalletCalls
 
@@ -45,6 +46,7 @@ class Commands(
     SigningCalls,
     CoinCalls,
     UpkeepCalls,
+    StressCalls,
     LookupCalls,
     DetailCalls,
     BackupCalls,
@@ -96,6 +98,7 @@ READS = frozenset(
         "events",
         "wallet",
         "walletstatus",
+        "stress",
         "transactions",
         "coins",
         "verifymessage",

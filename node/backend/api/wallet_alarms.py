@@ -41,6 +41,12 @@ def wallet_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
             f"run `lnnode rescan --from {progress.unread_height}` with a bitcoind that is not pruned",
             False,
         )
+    if (stress := node.chain.stress.last) is not None and stress.deposit_sat:
+        yield (
+            f"force closes at {node.config.stress.sat_per_vbyte} sat/vB would lose {stress.unfunded_sat:,} sat of HTLCs for lack of fees",
+            f"send {stress.deposit_sat:,} sat to `lnnode address`; `lnnode stress` has the details",
+            False,
+        )
     for name, height in node.chain.conflicts.heights.items():
         yield (
             f"the funding transaction {name[::-1].hex()} was double-spent in block {height}, so its channels never open",

@@ -12,6 +12,7 @@ from node.backend.chain.commitment_fees import CommitmentFees
 from node.backend.chain.outlook import STALLED, Outlook
 from node.backend.chain.public_channels import PUBLIC, PublicChannels
 from node.backend.chain.publisher import FUNDING, MUTUAL_CLOSE, Publisher
+from node.backend.chain.stress.stress import Stress
 from node.backend.chain.sweep.sweeper import Sweeper
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.funding_conflicts import FUNDING_INPUT, FundingConflicts
@@ -43,6 +44,7 @@ from node.errors import Refused
 from node.gossip.validation import FundingOutput
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
+from node.runtime.config.stress import StressConfig
 from node.runtime.in_turns import in_turns
 from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
@@ -86,6 +88,7 @@ class ChannelsOnChain:
         shutdown_script: bytes,
         default_feerate_per_kw: int,
         tied_to: Callable[[HtlcKey], HtlcKey | None],
+        stress: StressConfig,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
@@ -120,6 +123,7 @@ class ChannelsOnChain:
         self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
         spending = self.reserve, self.precedence, self.fundings, self.publisher, self.manual
         self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, tied_to)
+        self.stress = Stress(runtime, stress, channels, client, wallets, self.reserve, self.fundings, tied_to)
         self.unused_addresses: dict[AddressType, str] = {}  # of each type, the last asked for as unused
         self.watches = ChannelWatches(journal, channels, watcher, self.sweeper.look)
         self._looking = False
@@ -175,6 +179,9 @@ class ChannelsOnChain:
         # a long gap between blocks may be chance: a payment to us then only needs a later expiry
         return None if trouble is None or (is_final and trouble.cause == STALLED) else trouble.text
 
+    def can_claim(self, key: HtlcKey, outgoing: ChannelId | None = None) -> bool:
+        return self.stress.limit is None or self.stress.limit.admits(key, outgoing)
+
     @property
     def unconfirmed(self) -> int:
         """Transactions of ours that are not in a block yet."""
@@ -204,6 +211,8 @@ class ChannelsOnChain:
         """After a restart: every channel's outputs are watched again, from where all was told."""
         self._watcher.resume(self._trail)
         self.public.drop_unused()
+        if self.stress.limit is not None:
+            self.stress.limit.resume()
         self.watches.resume(self._trail.read_height)
 
     async def run(self) -> None:

@@ -28,6 +28,10 @@ class ChainView(Protocol):
 
     def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None: ...
 
+    def can_claim(self, key: HtlcKey, outgoing: ChannelId | None = None) -> bool:
+        """Whether `stress.limit_htlcs` lets us keep this incoming HTLC, and forward it by that channel."""
+        ...
+
 
 class ChannelHtlcs:
     def __init__(self, channels: Channels, chain: Callable[[], ChainView]) -> None:
@@ -48,6 +52,11 @@ class ChannelHtlcs:
                 assert isinstance(effect.value, int)
                 return HtlcKey(channel_id, True, effect.value)
         raise AssertionError("a channel answers every Add")
+
+    def forward(self, incoming: HtlcKey, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
+        if not self._chain().can_claim(incoming, channel_id):
+            return "the wallet could not claim it at the stress feerate"
+        return self.offer(channel_id, event)
 
     def answer(self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.Release) -> None:
         record = self._channels.by_id.get(key.channel_id)

@@ -108,7 +108,7 @@ class Forwards:
         )
         if extra_fee_msat:
             add = msgspec.structs.replace(add, extra_fee_msat=extra_fee_msat)
-        downstream = self._htlcs.offer(decision.channel_id, add)
+        downstream = self._htlcs.forward(htlc.key, decision.channel_id, add)
         if isinstance(downstream, str):
             log.debug("not_offered", payment_hash=htlc.payment_hash, reason=downstream)
             self._history.failed(circuit, TemporaryChannelFailure.name, decision.channel_id)

@@ -232,6 +232,8 @@ class Htlcs:
             case relay.Forward():
                 if not (self.provider and self.provider.diverts(record, effect, htlc, opened, decision)):
                     self.forwards.begin(htlc, decision)
+            case relay.Final() if not (self._chain().can_claim(htlc.key) or self.payee.holds(htlc)):
+                self.fail(FailHtlc(htlc.key, relay.refuse(opened).reason))
             case relay.Final():
                 self.payee.part_arrived(htlc, decision)
             case relay.Fail(_, why) if self.provider and self.provider.takes(

@@ -125,7 +125,7 @@ def awaited(ch: Channel, is_forward: Callable[[int], bool]) -> list[tuple[int, i
     """What the commitment has to be in a block for: each HTLC's satoshis, and the height at which it is lost."""
     offered = [(h, True) for h in ch.offered.values() if _is_awaited(h, is_forward)]
     received = [(h, False) for h in ch.received.values() if isinstance(h.resolution, Fulfilled)]
-    return [(h.amount_msat // SAT, _deadline(h, is_offered=side)) for h, side in (*offered, *received)]
+    return [(h.amount_msat // SAT, deadline_of(h, is_offered=side)) for h, side in (*offered, *received)]
 
 
 def _of_ours(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:
@@ -155,7 +155,7 @@ def _of_ours(ch: Channel, keys: ChannelKeys, spent: Spent) -> Iterator[Claim]:
             sequence=spending.inputs[0].sequence,
             locktime=spending.locktime,
             from_height=max(spent.height + 1, spending.locktime + 1),
-            deadline_height=_deadline(htlc, is_offered=is_offered),
+            deadline_height=deadline_of(htlc, is_offered=is_offered),
             pays=spending.outputs[0],
             signature=commit.htlc_signatures[SIGNATURE_SIZE * place : SIGNATURE_SIZE * (place + 1)],
         )
@@ -191,7 +191,7 @@ def _of_theirs(ch: Channel, spent: Spent) -> Iterator[Claim]:
             sequence=ch.form.sequence,
             locktime=locktime,
             from_height=max(spent.height + 1, locktime + 1),
-            deadline_height=_deadline(htlc, is_offered=is_offered),
+            deadline_height=deadline_of(htlc, is_offered=is_offered),
         )
 
 
@@ -324,7 +324,7 @@ def _preimage(htlc: Htlc) -> bytes:
     return htlc.resolution.preimage
 
 
-def _deadline(htlc: Htlc, *, is_offered: bool) -> int:
+def deadline_of(htlc: Htlc, *, is_offered: bool) -> int:
     """When the peer may take a received one back, or the one that we forwarded it for may expire."""
     return htlc.cltv_expiry + (MIN_DELTA_BLOCKS if is_offered else 0) - REORGANISATION_BLOCKS
 

@@ -15,6 +15,7 @@ from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConf
 from node.runtime.config.limits import LimitsConfig
 from node.runtime.config.lsp import LspConfig
 from node.runtime.config.section import Section, about
+from node.runtime.config.stress import StressConfig
 from node.runtime.config.tor import TorConfig
 from node.runtime.config.wallet import WalletConfig
 from node.runtime.config.web import WebConfig
@@ -232,6 +233,7 @@ class BackendConfig(Section, frozen=True):
     cluster: ClusterConfig = ClusterConfig()
     wallet: WalletConfig = WalletConfig()
     lsp: LspConfig = LspConfig()
+    stress: StressConfig = StressConfig()
 
     def __post_init__(self) -> None:
         _fill_tls(self)

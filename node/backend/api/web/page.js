@@ -217,6 +217,19 @@ async function showWallet() {
   ] : []).map(([name, value]) => element("div", {}, ...pairs([[name, count.format(value)]]))));
 }
 
+async function showStress() {
+  const stress = await ask("stress", { cached: true }).catch(() => null);  // the wallet's section says why
+  $("stress-section").hidden = !stress?.channels;
+  if (!stress) return;
+  const { peers_close: theirs, we_close: ours } = stress;
+  const lost = Math.max(theirs.lost_sat, ours.lost_sat);
+  $("stress-about").textContent = `if all channels were force-closed at ${count.format(stress.feerate_per_kw / 250)} sat/vB`;
+  $("stress").replaceChildren(...[
+    ["fees if peers close, sat", theirs.fee_sat], ["fees if we close, sat", ours.fee_sat],
+    ["HTLCs lost, sat", lost, lost], ["deposit needed, sat", stress.deposit_sat, stress.deposit_sat],
+  ].map(([name, value, isBad]) => element("div", isBad ? { class: "short" } : {}, ...pairs([[name, count.format(value)]]))));
+}
+
 // offers
 
 const price = (offer) => (offer.amount_msat === null ? "any amount" : exact(offer.amount_msat));
@@ -403,5 +416,6 @@ again(showCluster, EVERY_MS);
 again(showNode, EVERY_MS);
 again(showChannels, CHANNELS_MS);
 again(showWallet, CHANNELS_MS);
+again(showStress, CHANNELS_MS);
 again(showOffers, CHANNELS_MS);
 again(listen, EVERY_MS);

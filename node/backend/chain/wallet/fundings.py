@@ -116,6 +116,14 @@ class Fundings:
         return frozenset().union(*self._published.values())
 
     @property
+    def funding_inputs(self) -> frozenset[Outpoint]:
+        return self._needed | self._unaccepted
+
+    @property
+    def claim_inputs(self) -> frozenset[Outpoint]:
+        return self._claiming
+
+    @property
     def unpublished(self) -> list[bytes]:
         """The fundings that peers are signing for."""
         return list(self._unpublished)
@@ -362,7 +370,7 @@ class Fundings:
     async def exclusive(self) -> AsyncIterator[frozenset[Outpoint]]:
         """No funding or withdrawal selects coins meanwhile. Yields those that fundings need."""
         async with self._one:
-            yield self._needed | self._unaccepted
+            yield self.funding_inputs
 
     async def leave_wallet(self, switch: Callable[[], None]) -> None:
         """Call `switch` at a moment when nothing needs a signature of the present wallet. Raises Refused."""

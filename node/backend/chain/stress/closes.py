@@ -1,0 +1,142 @@
+"""A channel as the forecast sees its force close. No transaction is built for an open channel."""
+
+from collections.abc import Callable, Collection, Iterator
+
+from node.backend.channels.channels import Record
+from node.bitcoin.fees import HTLC_OUTPUT_WEIGHT, commitment_fee_sat, commitment_weight, htlc_fee_sat
+from node.channel import views
+from node.channel.model import OPENING, SAT, Channel, Fulfilled, Htlc, Phase
+from node.channel.onchain.claims import claims, deadline_of
+from node.payment.htlc import HtlcKey
+from node.wallet.forecast import Close, Due
+from node.wire.ids import ChannelId
+
+TiedTo = Callable[[HtlcKey], HtlcKey | None]
+
+
+def can_close(ch: Channel) -> bool:
+    """Whether it has a commitment that a block could take, or has taken with HTLCs."""
+    if ch.local_commit is None or ch.phase in OPENING or ch.phase is Phase.CLOSING:
+        return False
+    if ch.is_on_chain:
+        return bool(ch.offered or ch.received)
+    return bool(ch.depth) or ch.is_zero_conf
+
+
+class Closes:
+    """Of channels that close together.
+
+    Where both channels of a forward do, `is_settled` says whether the downstream peer reveals the preimage or lets its
+    HTLC time out. Any other received HTLC that may yet be fulfilled is taken to be.
+    """
+
+    def __init__(
+        self, closing: Collection[ChannelId], tied_to: TiedTo, *, we_close: bool, is_settled: bool
+    ) -> None:
+        self._closing = closing
+        self._tied_to = tied_to
+        self._we_close = we_close
+        self._is_settled = is_settled
+        self.has_open_outcome = False  # `is_settled` made a difference
+
+    def of(self, record: Record) -> Close:
+        ch = record.channel
+        if ch.spent is not None:
+            is_ours = ch.spent.kind == "local"
+        else:
+            is_ours = ch.phase is Phase.FORCE_CLOSED or (self._we_close and not ch.is_stale)
+        if ch.is_on_chain:
+            return Close(
+                channel_id=ch.channel_id,
+                is_ours=is_ours,
+                has_anchor=False,
+                is_confirmed=True,
+                htlcs=tuple(self._unclaimed(record, is_ours=is_ours)),
+            )
+        return self._unconfirmed(ch, is_ours=is_ours)
+
+    def _unconfirmed(self, ch: Channel, *, is_ours: bool) -> Close:
+        _, local_commit, remote_commit = ch.funded
+        commit = local_commit if is_ours else ch.remote_next or remote_commit
+        rate, form = commit.feerate_per_kw, ch.form
+        limits = views.dust(ch, local=is_ours, feerate_per_kw=rate)
+        offered, received = views.select(ch, views.SIGNED, local=is_ours)
+        sides = [(h, True, h.amount_msat >= limits.offered_msat) for h in offered]
+        sides += [(h, False, h.amount_msat >= limits.received_msat) for h in received]
+        count = sum(has_output for _, _, has_output in sides)
+        dues = [(self._due(ch, h, is_offered=o, is_ours=is_ours), has) for h, o, has in sides]
+        fee_sat = commitment_fee_sat(form, rate, count)
+        cost_sat = fee_sat + 2 * form.anchor_sat
+        least_sat = (ch.local if is_ours else ch.remote).dust_limit_sat
+        ours_sat = commit.local_msat // SAT - cost_sat * ch.is_opener
+        theirs_sat = commit.remote_msat // SAT - cost_sat * (not ch.is_opener)
+        # without a balance there is no output, and without HTLCs then no anchor either
+        absent = sum(sat < least_sat for sat in (ours_sat, theirs_sat)) * (
+            1 + (form.has_anchors and not count)
+        )
+        return Close(
+            channel_id=ch.channel_id,
+            is_ours=is_ours,
+            has_anchor=form.has_anchors and (ours_sat >= least_sat or count > 0),
+            weight=commitment_weight(form, count) - absent * HTLC_OUTPUT_WEIGHT,
+            fee_sat=fee_sat + sum(h.amount_msat // SAT for h, _, has_output in sides if not has_output),
+            opener_sat=cost_sat if ch.is_opener else 0,
+            balance_sat=ours_sat if ours_sat >= least_sat else 0,
+            offered_sat=sum(each.amount_msat for each in offered) // SAT,
+            dust_sat=sum(due.sat for due, has_output in dues if due and due.is_claimed and not has_output),
+            htlcs=tuple(due for due, has_output in dues if due and has_output),
+        )
+
+    def _due(self, ch: Channel, htlc: Htlc, *, is_offered: bool, is_ours: bool) -> Due | None:
+        is_fulfilled = isinstance(htlc.resolution, Fulfilled)
+        if is_fulfilled if is_offered else htlc.resolution is not None and not is_fulfilled:
+            return None
+        key = HtlcKey(ch.channel_id, is_offered, htlc.id)
+        other = self._tied_to(key)
+        is_open = other is not None and other.channel_id in self._closing and htlc.resolution is None
+        self.has_open_outcome |= is_open
+        if is_open and not is_offered and not self._is_settled:
+            return None
+        rate = ch.funded.local_commit.feerate_per_kw if is_ours and not ch.form.has_anchors else None
+        return Due(
+            payment=other if is_offered and other is not None else key,
+            sat=htlc.amount_msat // SAT,
+            deadline_height=None
+            if is_offered and other is None
+            else deadline_of(htlc, is_offered=is_offered),
+            locktime=htlc.cltv_expiry if is_offered else 0,
+            is_claimed=not (is_open and is_offered and self._is_settled),
+            is_late=is_open and not is_offered,
+            presigned_per_kw=rate,
+            presigned_fee_sat=htlc_fee_sat(ch.form, rate or 0, is_offered),
+        )
+
+    def _unclaimed(self, record: Record, *, is_ours: bool) -> Iterator[Due]:
+        """Of a confirmed commitment."""
+        ch = record.channel
+        assert ch.spent is not None, "a block has it"
+        for claim in claims(ch, record.keys):
+            if claim.htlc_id is not None:
+                due = self._due(ch, ch.offered[claim.htlc_id], is_offered=True, is_ours=is_ours)
+                yield from filter(None, [due])
+            elif claim.deadline_height is not None:
+                is_presigned = claim.pays is not None and not ch.form.has_anchors
+                rate = ch.funded.local_commit.feerate_per_kw if is_presigned else None
+                yield Due(
+                    payment=claim.outpoint,
+                    sat=claim.sat,
+                    deadline_height=claim.deadline_height,
+                    presigned_per_kw=rate,
+                    presigned_fee_sat=htlc_fee_sat(ch.form, rate or 0, False),
+                )
+        if ch.spent.kind in {"local", "remote", "remote_next"}:
+            undecided = (
+                h for h in ch.received.values() if h.resolution is None and h.cltv_expiry > ch.height
+            )
+            dust_msat = views.dust(ch, local=is_ours).received_msat
+            dues = (
+                self._due(ch, h, is_offered=False, is_ours=is_ours)
+                for h in undecided
+                if h.amount_msat >= dust_msat
+            )
+            yield from filter(None, dues)

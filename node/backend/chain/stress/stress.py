@@ -1,0 +1,210 @@
+"""Runs the forecast on the node's channels and UTXOs: when asked, and now and then at the configured feerate."""
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import TypeVar
+
+from msgspec import Struct
+
+from node.backend.chain.bitcoind.chain_client import ChainClient
+from node.backend.chain.stress.closes import Closes, TiedTo, can_close
+from node.backend.chain.stress.htlc_limit import HtlcLimit
+from node.backend.chain.sweep.requests import exposure_of
+from node.backend.chain.wallet.choice import Wallets
+from node.backend.chain.wallet.fee_coins import FeeCoins, Mempool
+from node.backend.chain.wallet.fundings import Fundings
+from node.backend.chain.wallet.reserve import Reserve, wanted_for
+from node.backend.channels.channels import Channels, Record
+from node.channel.model import Channel
+from node.channel.onchain.fee_inputs import net_sat
+from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.errors import Refused
+from node.payment.htlc import HtlcKey
+from node.runtime import logs
+from node.runtime.config.stress import StressConfig
+from node.runtime.in_turns import in_turns
+from node.runtime.runtime import Runtime
+from node.wallet.forecast import Forecast, Wallet, Work, forecast
+from node.wallet.planner.model import Coin
+from node.wallet.planner.pool import payable_sat
+from node.wire.ids import NodeId
+
+PAUSE_S = 10.0  # between two tests at the configured feerate
+PAUSE_FACTOR = 100  # ... or so many times as long as the last took, up to:
+MAX_PAUSE_S = 600.0
+CHANNELS_A_TURN = 50
+KW_PER_VBYTE = 250
+
+T = TypeVar("T")
+
+log = logs.get("stress")
+
+
+class Outcome(Struct, frozen=True):
+    """Of closes by one side. A forward may time out or be settled on-chain, and the loss is the larger of the two."""
+
+    expected: Forecast  # forwards time out
+    worst: Forecast
+    deposit_sat: int
+
+
+class Result(Struct, frozen=True, kw_only=True):
+    feerate_per_kw: int
+    height: int
+    channels: Sequence[Channel]
+    wallet_sat: int  # that can pay at this feerate
+    peers_close: Outcome
+    we_close: Outcome
+
+    @property
+    def outcomes(self) -> dict[str, Outcome]:
+        return {"peers_close": self.peers_close, "we_close": self.we_close}
+
+    @property
+    def deposit_sat(self) -> int:
+        return max(self.peers_close.deposit_sat, self.we_close.deposit_sat)
+
+    @property
+    def unfunded_sat(self) -> int:
+        """The loss that the deposit would prevent."""
+        return max(each.worst.lost_sat - each.worst.unavoidable_sat for each in self.outcomes.values())
+
+
+class Stress:
+    def __init__(
+        self,
+        runtime: Runtime,
+        config: StressConfig,
+        channels: Channels,
+        client: ChainClient,
+        wallets: Wallets,
+        reserve: Reserve,
+        fundings: Fundings,
+        tied_to: TiedTo,
+    ) -> None:
+        self._runtime = runtime
+        self._channels = channels
+        self._client = client
+        self._wallets = wallets
+        self._reserve = reserve
+        self._fundings = fundings
+        self._tied_to = tied_to
+        self.feerate_per_kw = max(MIN_FEERATE_PER_KW, config.sat_per_vbyte * KW_PER_VBYTE)
+        self.limit = HtlcLimit(channels, tied_to, self.feerate_per_kw) if config.limit_htlcs else None
+        self.last: Result | None = (
+            None  # of all channels at that feerate; None while the wallet does not answer
+        )
+        self._one = asyncio.Lock()
+        self._due_s = runtime.monotonic() + PAUSE_S
+        self._limited_for: tuple[int, int | None] | None = None  # height and balance
+
+    def sweep(self, height: int) -> None:
+        if self._runtime.monotonic() >= self._due_s:
+            self._due_s = float("inf")
+            self._runtime.spawn(self._refresh(height), "stress")
+        if self.limit is not None and self._limited_for != (height, self._reserve.wallet_sat):
+            self._limited_for = height, self._reserve.wallet_sat
+            self._runtime.spawn(self.refresh_limit(), "htlc limit")
+
+    async def refresh_limit(self) -> None:
+        try:
+            await self._coins()
+        except Refused as error:
+            log.debug("not_seen", error=str(error))
+
+    async def _refresh(self, height: int) -> None:
+        began_s = self._runtime.monotonic()
+        try:
+            await self.test(height)
+        except Refused as error:
+            self.last = None
+            log.debug("not_seen", error=str(error))
+        except Exception:  # a forecast is no reason to end the node
+            self.last = None
+            log.exception("internal_error", news="stress")
+        now_s = self._runtime.monotonic()
+        self._due_s = now_s + min(MAX_PAUSE_S, max(PAUSE_S, PAUSE_FACTOR * (now_s - began_s)))
+
+    async def test(
+        self, height: int, feerate_per_kw: int | None = None, peer: NodeId | None = None
+    ) -> Result:
+        """All channels close, or one peer's beside those that are closing already. Raises Refused."""
+        rate = feerate_per_kw or self.feerate_per_kw
+        async with self._one:
+            coins = await self._coins()
+            closing, staying = list[Record](), list[Channel]()
+            for record in self._channels.by_id.values():  # copies, since payments go on meanwhile
+                channel = record.channel
+                is_closing = peer in {None, record.node_id} or channel.channel_id in self._channels.closing
+                if is_closing and can_close(channel):
+                    closing.append(Record(channel, record.keys, record.key_index))
+                elif not is_closing:
+                    staying.append(channel)
+            exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in staying)
+            wallet = Wallet(
+                coins=coins,
+                exposures=list(filter(None, exposures)),
+                reserve_sat=wanted_for(sum(each.form.has_anchors for each in staying)),
+            )
+            ties = {key: self._tied_to(key) for each in closing for key in _keys(each.channel)}
+            outcome = partial(_outcome, closing, ties.get, wallet, height, rate)
+            result = Result(
+                feerate_per_kw=rate,
+                height=height,
+                channels=[each.channel for each in closing],
+                wallet_sat=payable_sat((each.utxo for each in coins), rate),
+                peers_close=await outcome(we_close=False),
+                we_close=await outcome(we_close=True),
+            )
+        if peer is None and rate == self.feerate_per_kw:
+            self.last = result
+        return result
+
+    def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
+        return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None
+
+    async def _coins(self) -> list[Coin]:
+        """As if no fee bump was out, since each can be replaced. Updates the limit. Raises Refused."""
+        wallets, mempool = FeeCoins(self._client, self._wallets), Mempool(self._client)
+        in_use = sorted(self._fundings.claim_inputs)
+        spenders = await self._client.mempool_spenders(in_use) if in_use else []
+        spent = await wallets.inputs_of([o for o, by in zip(in_use, spenders, strict=True) if by], mempool)
+        listed = await wallets.listed(mempool, self._fundings.funding_inputs)
+        if wallets.failure is not None:
+            raise Refused(f"the wallet's UTXOs cannot be listed: {wallets.failure}")
+        bumps = set(spenders)
+        utxos = {each.outpoint: each for each in (*listed, *spent) if each.outpoint[0] not in bumps}
+        if self.limit is not None:
+            self.limit.wallet_sat = sum(max(0, net_sat(each, self.feerate_per_kw)) for each in utxos.values())
+            self.limit.recount()
+        return [mempool.coin(each) for each in utxos.values()]
+
+
+def _keys(channel: Channel) -> list[HtlcKey]:
+    offered = [HtlcKey(channel.channel_id, True, each) for each in channel.offered]
+    return offered + [HtlcKey(channel.channel_id, False, each) for each in channel.received]
+
+
+async def _outcome(
+    records: Sequence[Record], tied_to: TiedTo, wallet: Wallet, height: int, rate: int, *, we_close: bool
+) -> Outcome:
+    ids, found = {each.channel.channel_id for each in records}, list[Forecast]()
+    for is_settled in (False, True):
+        closes = Closes(ids, tied_to, we_close=we_close, is_settled=is_settled)
+        each = [closes.of(record) async for part in in_turns(records, CHANNELS_A_TURN) for record in part]
+        found.append(await _finished(forecast(each, wallet, height, rate)))
+        if not closes.has_open_outcome:
+            break
+    worst = max(found, key=lambda each: (each.lost_sat, each.deposit_sat))
+    return Outcome(found[0], worst, max(each.deposit_sat for each in found))
+
+
+async def _finished(work: Work[T]) -> T:
+    while True:
+        try:
+            next(work)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        await asyncio.sleep(0)

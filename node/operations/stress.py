@@ -1,0 +1,98 @@
+"""`lnnode stress`: what force closes would cost in a fee spike."""
+
+from collections.abc import Iterator
+from typing import Annotated, Any
+
+import typer
+
+from node.errors import Refused
+from node.operations.asking import Node, asks
+from node.operations.daily import KW_PER_VBYTE, AsJson, channel_name, per_kw, print_json, print_table
+
+ROWS = {
+    "fee_sat": "fees",
+    "commitment_fee_sat": "  commitments and anchors",
+    "cpfp_fee_sat": "  CPFP",
+    "htlc_fee_sat": "  HTLC claims",
+    "sweep_fee_sat": "  later sweeps",
+    "wallet_fee_sat": "fees paid by the wallet",
+    "lost_sat": "HTLCs lost",
+    "unavoidable_sat": "  even with a deposit",
+}
+MAX_SHOWN = 5  # channels
+ANSWER_S = 300.0  # thousands of HTLCs and a short wallet take hundreds of plans
+
+
+def register(app: typer.Typer) -> None:
+    app.command(rich_help_panel="On-chain wallet")(asks(stress))
+
+
+def stress(
+    node: Node,
+    peer: Annotated[
+        str | None,
+        typer.Argument(help="Node id, or its first digits. Default: all peers.", show_default=False),
+    ] = None,
+    sat_per_vbyte: Annotated[
+        float | None,
+        typer.Option(
+            "--feerate",
+            "--sat-per-vbyte",
+            min=1,
+            max=1_000,
+            help="What blocks take, in sat/vB. Default: the setting stress.sat_per_vbyte.",
+        ),
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Forecast the fees and losses of force closes in a fee spike, and the deposit that prevents them. Closes nothing."""
+    node_id = None if peer is None else _node_id(node, peer)
+    rate = None if sat_per_vbyte is None else per_kw(sat_per_vbyte)
+    seen = node("stress", answer_s=ANSWER_S, feerate_per_kw=rate, node_id=node_id)
+    if as_json:
+        print_json(seen)
+        return
+    if not seen["channels"]:
+        typer.echo("no channel to close")
+        return
+    typer.echo(
+        f"Force close of {_counted(seen['channels'], 'channel')} with {_counted(seen['htlcs'], 'HTLC')} at "
+        f"{seen['feerate_per_kw'] / KW_PER_VBYTE:.4g} sat/vB. The wallet can pay {seen['wallet_sat']:,} sat.\n"
+    )
+    width = max(map(len, ROWS.values()))
+    typer.echo(f"{'sat':<{width}}  {'peers close':>13}  {'we close':>13}")
+    for field, name in ROWS.items():
+        typer.echo(f"{name:<{width}}  {seen['peers_close'][field]:>13,}  {seen['we_close'][field]:>13,}")
+    if worst := [each for each in seen["worst_channels"] if each["htlcs"]][:MAX_SHOWN]:
+        typer.echo()
+        rows = (
+            (channel_name(c), c["node_id"][:16], str(c["htlcs"]), f"{c['fee_sat']:,}", f"{c['lost_sat']:,}")
+            for c in worst
+        )
+        print_table(("worst channels", "peer", "HTLCs", "fees", "lost"), rows, "", aside=("peer",))
+    typer.echo("\n" + "\n".join(_advice(seen)))
+
+
+def _node_id(node: Node, peer: str) -> str:
+    start = peer.partition("@")[0].lower()
+    found = {each["node_id"] for each in node("channels") if each["node_id"].startswith(start)}
+    if len(found) != 1 or not start:
+        raise Refused(f'"{peer}" matches {len(found) or "no"} peers with channels; see `lnnode channels`')
+    return str(found.pop())
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def _advice(seen: dict[str, Any]) -> Iterator[str]:
+    outcomes = seen["peers_close"], seen["we_close"]
+    if waiting := max(each["waiting_channels"] for each in outcomes):
+        most_sat = max(each["waiting_fee_sat"] for each in outcomes)
+        yield f"{_counted(waiting, 'close')} without a deadline would wait for lower fees, and cost up to {most_sat:,} sat more."
+    if any(each["unavoidable_sat"] for each in outcomes):
+        yield "No deposit saves dust, HTLCs worth less than their fee, or those of channels without anchors."
+    if seen["deposit_sat"]:
+        yield f"Deposit {seen['deposit_sat']:,} sat to `lnnode address`."
+    else:
+        yield "No deposit is needed."

@@ -1,0 +1,356 @@
+"""What force closes would cost and lose at one feerate: the planner, run block by block on a copy of the wallet.
+
+A block takes each fee bump that reaches the feerate, and the feerate lasts. Blocks in which nothing can change are
+skipped, so there are three stages: now, when the offered HTLCs have expired, and just before the deadlines. The
+generators yield after each plan, so that the event loop has its turn.
+"""
+
+from collections.abc import Generator, Hashable, Iterable, Sequence
+from typing import TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from node.channel.onchain import claim_fees
+from node.channel.onchain.claim_fees import LAST_BLOCKS, LAST_BUDGET_PERCENT, TARGETS, fee_sat
+from node.channel.onchain.fee_inputs import Utxo, ancestors_lack_sat
+from node.wallet.planner.bidding import CHANGE_SCRIPT
+from node.wallet.planner.caps import commitment_cap_sat
+from node.wallet.planner.jobs import REACHED_PERCENT
+from node.wallet.planner.model import (
+    ANCHOR_SAT,
+    CHILD_WEIGHT,
+    HTLC_WEIGHT,
+    WALLET_WEIGHT,
+    Bump,
+    Coin,
+    Commitment,
+    Exposure,
+    Htlc,
+    Outpoint,
+    Situation,
+    Stake,
+)
+from node.wallet.planner.plan import plan
+from node.wallet.planner.pool import payable_sat
+
+T = TypeVar("T")
+Work = Generator[None, None, T]
+
+# BOLT 3, in a transaction with one P2WPKH output:
+SWEEP_WEIGHT, SUCCESS_WEIGHT, TIMEOUT_WEIGHT = 483, 581, 555
+TIMEOUT_SAVES_WEIGHT = 40  # of an HTLC-timeout, against an HTLC-success
+MAX_BLOCKS = 36  # of one stage; what needs more has run out of time
+AMPLE_SAT = 21_000_000 * 100_000_000
+DEPOSIT_STEP_SAT = 1_000
+MARGIN_PERCENT = 105  # of the first that is tried: a tight wallet needs more inputs and smaller batches
+MAX_DEPOSITS = 8  # that are tried, each a quarter larger
+
+
+class Due(Struct, frozen=True, kw_only=True):
+    """An HTLC that is ours to claim."""
+
+    payment: Hashable  # the same for both HTLCs of a forward, whose amount can be lost only once
+    sat: int
+    deadline_height: int | None  # None: the timeout of our own payment
+    locktime: int = 0  # 0: by its preimage
+    is_claimed: bool = True  # else only its commitment has to confirm: the peer then reveals the preimage
+    is_late: bool = False  # its preimage comes that way
+    presigned_per_kw: int | None = None  # of its HTLC transaction, in our commitment without anchors
+    presigned_fee_sat: int = 0
+
+
+class Close(Struct, frozen=True, kw_only=True):
+    channel_id: bytes
+    is_ours: bool
+    has_anchor: bool  # of ours
+    is_confirmed: bool = False
+    weight: int = 0
+    fee_sat: int = 0
+    opener_sat: int = 0  # the fee and the anchors, if we pay them
+    balance_sat: int = 0  # our output
+    offered_sat: int = 0
+    dust_sat: int = 0  # our HTLCs without an output
+    htlcs: tuple[Due, ...] = ()
+
+
+class Wallet(Struct, frozen=True, kw_only=True):
+    coins: Sequence[Coin]
+    exposures: Sequence[Exposure] = ()  # of the channels that stay open
+    reserve_sat: int = 0
+
+
+class Cost(Struct):
+    """Of one close. Mutable."""
+
+    commitment_sat: int = 0
+    cpfp_sat: int = 0
+    htlc_fee_sat: int = 0
+    sweep_sat: int = 0
+    wallet_sat: int = 0  # of those fees
+    lost_sat: int = 0
+    # nothing in it has a deadline, and it confirms only when fees fall:
+    is_waiting: bool = False
+    waiting_fee_sat: int = 0  # the most that its CPFP then costs
+
+    @property
+    def fee_sat(self) -> int:
+        return self.commitment_sat + self.cpfp_sat + self.htlc_fee_sat + self.sweep_sat
+
+
+class Forecast(Struct, frozen=True, kw_only=True):
+    costs: dict[bytes, Cost]  # by channel id
+    unavoidable_sat: int  # of the loss: no deposit helps
+    deposit_sat: int
+
+    @property
+    def fee_sat(self) -> int:
+        return sum(each.fee_sat for each in self.costs.values())
+
+    @property
+    def lost_sat(self) -> int:
+        return _lost_sat(self.costs)
+
+
+def forecast(closes: Sequence[Close], wallet: Wallet, height: int, feerate_per_kw: int) -> Work[Forecast]:
+    def with_deposit(sat: int) -> _Run:
+        coins = [*wallet.coins, Coin(Utxo((b"deposit", 0), sat, CHANGE_SCRIPT))] if sat else wallet.coins
+        return _Run(closes, replace(wallet, coins=coins), height, feerate_per_kw)
+
+    costs = yield from with_deposit(0).run()
+    if _lost_sat(costs) == (dust_sat := sum(each.dust_sat for each in closes)):
+        return Forecast(costs=costs, unavoidable_sat=dust_sat, deposit_sat=0)
+    ample = with_deposit(AMPLE_SAT)
+    unavoidable_sat = min(_lost_sat(costs), _lost_sat((yield from ample.run())))
+    deposit_sat = 0
+    if _lost_sat(costs) > unavoidable_sat:
+        has_sat = payable_sat((each.utxo for each in wallet.coins), feerate_per_kw)
+        deposit_sat = max(0, ample.needed_sat * MARGIN_PERCENT // 100 - has_sat) + fee_sat(
+            feerate_per_kw, WALLET_WEIGHT
+        )
+        for _ in range(MAX_DEPOSITS):
+            deposit_sat += -deposit_sat % DEPOSIT_STEP_SAT
+            if _lost_sat((yield from with_deposit(deposit_sat).run())) <= unavoidable_sat:
+                break
+            deposit_sat += max(deposit_sat, ample.needed_sat // 2) // 4
+    return Forecast(costs=costs, unavoidable_sat=unavoidable_sat, deposit_sat=deposit_sat)
+
+
+def _lost_sat(costs: dict[bytes, Cost]) -> int:
+    return sum(each.lost_sat for each in costs.values())
+
+
+class _Run:
+    def __init__(self, closes: Sequence[Close], wallet: Wallet, height: int, feerate_per_kw: int) -> None:
+        self._closes = {each.channel_id: each for each in closes}
+        self._wallet = wallet
+        self._height = height
+        self._feerate_per_kw = feerate_per_kw
+        self._coins = {each.utxo.outpoint: each for each in wallet.coins}
+        self._costs = {each.channel_id: Cost(each.opener_sat, lost_sat=each.dust_sat) for each in closes}
+        self._unconfirmed: dict[bytes, Commitment] = {}  # by channel id
+        self._commitments: dict[bytes, Commitment] = {}  # those of them that CPFP may confirm
+        self._late = {  # by payment, until its preimage comes
+            due.payment: (close, n) for close in closes for n, due in enumerate(close.htlcs) if due.is_late
+        }
+        self._htlcs: dict[Outpoint, Htlc] = {}  # unclaimed, by channel id and position
+        self._lost_payments = set[Hashable]()
+        self._plans = 0
+        self._is_expired = self._is_last = False
+        self.needed_sat = 0  # from the wallet, for what has a deadline, at no more than the feerate
+
+    def run(self) -> Work[dict[bytes, Cost]]:
+        for close in self._closes.values():
+            self._request(close)
+        for close in self._closes.values():
+            if close.is_confirmed or self._reaches(close.fee_sat * 1_000 // close.weight):
+                self._confirm(close)
+        yield from self._stage()
+        if any(each.locktime > self._height for each in self._htlcs.values()):
+            self._is_expired = True
+            self._htlcs = {outpoint: self._staged(each) for outpoint, each in self._htlcs.items()}
+            yield from self._stage()
+        self._is_expired = self._is_last = True
+        self._htlcs = {key: self._staged(each) for key, each in self._htlcs.items() if each.deadline_height}
+        for name in list(self._commitments):
+            self._request(self._closes[name])
+        if self._htlcs or any(each.stakes for each in self._commitments.values()):
+            yield from self._stage()
+        for name, each in self._unconfirmed.items():
+            self._stuck(self._closes[name], each)
+        for name, position in self._htlcs:
+            self._lose(self._closes[name], self._closes[name].htlcs[position])
+        return self._costs
+
+    def _reaches(self, feerate_per_kw: int) -> bool:
+        return feerate_per_kw * 100 >= self._feerate_per_kw * REACHED_PERCENT
+
+    def _known(self, close: Close) -> list[tuple[int, Due]]:
+        return [(n, h) for n, h in enumerate(close.htlcs) if not (h.is_late and h.payment in self._late)]
+
+    def _request(self, close: Close) -> None:
+        """Anew whenever its HTLCs or their deadlines change."""
+        last_height = self._height + LAST_BLOCKS if self._is_last else None
+        dues = (due for _, due in self._known(close))
+        commitment = self._unconfirmed[close.channel_id] = Commitment(
+            outpoint=(close.channel_id, -1),
+            weight=close.weight,
+            fee_sat=close.fee_sat,
+            is_ours=close.is_ours,
+            balance_sat=close.balance_sat + close.offered_sat,
+            stakes=tuple(Stake(h.sat, last_height or h.deadline_height) for h in dues if h.deadline_height),
+        )
+        most_sat = commitment_cap_sat(commitment) + close.fee_sat + ANCHOR_SAT
+        is_in_reach = commitment.stakes or self._reaches(most_sat * 1_000 // (close.weight + CHILD_WEIGHT))
+        if close.has_anchor and is_in_reach:
+            self._commitments[close.channel_id] = commitment
+
+    def _stuck(self, close: Close, commitment: Commitment) -> None:
+        cost = self._costs[close.channel_id]
+        cost.is_waiting = not commitment.stakes
+        cost.waiting_fee_sat = commitment_cap_sat(commitment) if cost.is_waiting and close.has_anchor else 0
+        self._sweep(close, close.balance_sat)
+        for _, each in self._known(close):
+            self._lose(close, each)
+
+    def _confirm(self, close: Close) -> None:
+        del self._unconfirmed[close.channel_id]
+        self._commitments.pop(close.channel_id, None)
+        self._sweep(close, close.balance_sat)
+        upstreams = {}
+        for position, due in self._known(close):
+            if due.is_claimed:
+                self._claim(close, position)
+            elif late := self._late.pop(due.payment, None):
+                if late[0].channel_id in self._unconfirmed:
+                    upstreams[late[0].channel_id] = late[0]
+                else:
+                    self._claim(*late)
+        for upstream in upstreams.values():
+            self._request(upstream)
+
+    def _claim(self, close: Close, position: int) -> None:
+        due = close.htlcs[position]
+        if due.presigned_per_kw is not None:
+            self._claim_presigned(close, due, due.presigned_per_kw)
+        elif not close.is_ours:
+            self._claim_directly(close, due)
+        else:
+            htlc = Htlc(
+                outpoint=(close.channel_id, position),
+                sat=due.sat,
+                deadline_height=due.deadline_height,
+                weight=HTLC_WEIGHT - (TIMEOUT_SAVES_WEIGHT if due.locktime else 0),
+                locktime=due.locktime,
+            )
+            self._htlcs[htlc.outpoint] = self._staged(htlc)
+
+    def _staged(self, htlc: Htlc) -> Htlc:
+        """With its heights as they are in this stage. Locktimes stay apart, since they decide the batches."""
+        deadline = htlc.deadline_height
+        if self._is_expired and htlc.locktime > self._height:
+            deadline = deadline and self._height + deadline - htlc.locktime
+            htlc = replace(htlc, locktime=-htlc.locktime, deadline_height=deadline)
+        return (
+            replace(htlc, deadline_height=self._height + LAST_BLOCKS) if self._is_last and deadline else htlc
+        )
+
+    def _claim_presigned(self, close: Close, due: Due, feerate_per_kw: int) -> None:
+        if due.deadline_height and not self._reaches(feerate_per_kw):
+            self._lose(close, due)
+        else:
+            self._costs[close.channel_id].htlc_fee_sat += due.presigned_fee_sat
+            self._sweep(close, due.sat - due.presigned_fee_sat)
+
+    def _claim_directly(self, close: Close, due: Due) -> None:
+        """From the peer's commitment. The output pays, by the sweeper's curve."""
+        weight, rate = TIMEOUT_WEIGHT if due.locktime else SUCCESS_WEIGHT, self._feerate_per_kw
+        if fee_sat(rate, weight) * 100 > due.sat * LAST_BUDGET_PERCENT:
+            self._lose(close, due)
+            return
+        if due.deadline_height:
+            left_blocks = due.deadline_height - max(self._height, due.locktime)
+            most = min(due.sat * claim_fees.BUDGET_PERCENT * 10 // weight, claim_fees.MAX_FEERATE_PER_KW)
+            rate = min(claim_fees.curve_per_kw(rate, most, left_blocks), claim_fees.FIRST_BID_FACTOR * rate)
+        self._costs[close.channel_id].htlc_fee_sat += fee_sat(rate, weight)
+
+    def _sweep(self, close: Close, sat: int) -> None:
+        """It has no deadline, and waits for a low feerate."""
+        rate = min(self._feerate_per_kw, claim_fees.CALM_FEERATE_PER_KW)
+        self._costs[close.channel_id].sweep_sat += min(sat, fee_sat(rate, SWEEP_WEIGHT))
+
+    def _lose(self, close: Close, due: Due) -> None:
+        if due.deadline_height and due.payment not in self._lost_payments:
+            self._lost_payments.add(due.payment)
+            self._costs[close.channel_id].lost_sat += due.sat
+
+    def _stage(self) -> Work[None]:
+        """Until a block takes nothing."""
+        for _ in range(MAX_BLOCKS):
+            if not self._commitments and all(each.locktime > self._height for each in self._htlcs.values()):
+                return
+            situation = Situation(
+                height=self._height,
+                estimates=dict.fromkeys(TARGETS, self._feerate_per_kw),
+                coins=list(self._coins.values()),
+                commitments=list(self._commitments.values()),
+                htlcs=list(self._htlcs.values()),
+                exposures=self._wallet.exposures,
+                reserve_sat=self._wallet.reserve_sat,
+            )
+            mined = self._mined(plan(situation).bumps)
+            yield
+            if not mined:
+                return
+            self._height += not self._is_expired
+            self._connect(mined)
+
+    def _mined(self, bumps: Sequence[Bump]) -> list[Bump]:
+        """Those that pay enough, and those that they pay for. Parents first."""
+        mined, parents = [], set[bytes]()
+        for bump in reversed(bumps):
+            if bump.name in parents or self._reaches(bump.selection.feerate_per_kw):
+                mined.append(bump)
+                parents.update(each.outpoint[0] for each in bump.selection.inputs)
+        return mined[::-1]
+
+    def _connect(self, bumps: Iterable[Bump]) -> None:
+        for bump in bumps:
+            chosen = bump.selection
+            above_per_kw = max(0, chosen.feerate_per_kw - self._feerate_per_kw)
+            above_sat = min(chosen.fee_sat, fee_sat(above_per_kw, chosen.weight))
+            # it would have confirmed on its way up, when it first reached the feerate
+            saved_sat = above_sat if self._is_last else 0
+            for utxo in chosen.inputs:
+                del self._coins[utxo.outpoint]
+            for n, sat in enumerate(chosen.change_sat or [0] * bool(saved_sat)):
+                outpoint = bump.name, n
+                self._coins[outpoint] = Coin(Utxo(outpoint, sat + (0 if n else saved_sat), CHANGE_SCRIPT))
+            if bump.commitment.stakes if bump.commitment else bump.htlcs[0].deadline_height:
+                self.needed_sat += chosen.fee_sat - above_sat
+            self._pay(bump, chosen.fee_sat - saved_sat)
+        self._plans += 1
+        coins = (self._settled(each) for each in self._coins.values())
+        self._coins = {each.utxo.outpoint: each for each in coins}
+
+    def _settled(self, coin: Coin) -> Coin:
+        """After a block. Its name changes, since each plan uses the same ones."""
+        utxo = coin.utxo
+        if ancestors_lack_sat(utxo, self._feerate_per_kw):
+            return coin
+        return Coin(
+            Utxo((b"%d %s" % (self._plans, utxo.outpoint[0]), utxo.outpoint[1]), utxo.sat, utxo.script)
+        )
+
+    def _pay(self, bump: Bump, paid_sat: int) -> None:
+        if bump.commitment is not None:
+            close = self._closes[bump.commitment.outpoint[0]]
+            self._costs[close.channel_id].cpfp_sat += paid_sat
+            self._costs[close.channel_id].wallet_sat += paid_sat
+            self._confirm(close)
+        for position, htlc in enumerate(bump.htlcs):
+            close, share_sat = self._closes[htlc.outpoint[0]], (paid_sat + position) // len(bump.htlcs)
+            del self._htlcs[htlc.outpoint]
+            self._costs[close.channel_id].htlc_fee_sat += share_sat
+            self._costs[close.channel_id].wallet_sat += share_sat
+            self._sweep(close, htlc.sat)
