@@ -30,7 +30,7 @@ HIDDEN = "..."
 
 
 def is_driven(spec: NodeSpec) -> bool:
-    """Whether lnsim has its API. Any other node can only be paid, by keysend."""
+    """Whether it names an API. Any other is one of these again, by its `id`, or can only be paid by keysend."""
     return bool(spec.implementation)
 
 
@@ -61,6 +61,12 @@ def without_passwords(scenario: Scenario) -> Scenario:
     nodes = scenario.topology.nodes
     hidden = {name: replace(spec, password=HIDDEN) if spec.password else spec for name, spec in nodes.items()}
     return replace(scenario, topology=replace(scenario.topology, nodes=hidden))
+
+
+def check_simulated(scenario: Scenario, command: str) -> None:
+    """For a command that starts all nodes itself. Raises Refused."""
+    if scenario.topology.nodes:
+        raise Refused(f"topology.nodes: {command} starts its own nodes; use topology.peers, or `lnsim run`")
 
 
 def running_complaints(scenario: Scenario) -> Complaints:
@@ -117,8 +123,6 @@ def _workload(workload: wl.Workload, nodes: dict[str, NodeSpec]) -> Complaints:
         for name in (each for each in names if each not in nodes):
             yield field, f'"{name}" is not in topology.nodes; there are {", ".join(nodes)}'
             return
-    for name in (each for each in workload.payers if not is_driven(nodes[each])):
-        yield "payers", f"{name} has no address, so it can only be paid"
     if not isinstance(workload, wl.Payments):
         return
     for field in ("prepared", "offers", "multipart"):

@@ -23,6 +23,7 @@ from lnsim.process.waiting import all_of
 from lnsim.run.builder import Builder
 from lnsim.scenario.load import load
 from lnsim.scenario.model import OURS, Scenario
+from lnsim.scenario.running import check_simulated
 from lnsim.scenario.workloads import BACKEND
 from lnsim.stages.cluster.stage import ClusterStage
 from lnsim.testing.lnd_endpoint import LndEndpoint, start_lnd_api
@@ -93,6 +94,7 @@ class Cluster:
     def from_file(cls, path: str | os.PathLike[str], *, tcp: bool = False, lnd: bool = False) -> Self:
         """The `topology` of a scenario file. Nothing else of the file runs."""
         cluster, scenario = cls(tcp=tcp, lnd=lnd), load(Path(path), TOPOLOGY_ALONE)
+        check_simulated(scenario, "a Cluster")
         if scenario.topology.cluster.standby:
             raise Refused(f"{path}: topology.cluster.standby: a Cluster has one backend; leave it out")
         cluster._scenario = scenario

@@ -16,6 +16,7 @@ from lnsim.report.time_left import TimeLeft, spoken
 from lnsim.scenario.library import find
 from lnsim.scenario.load import dump, load
 from lnsim.scenario.model import Scenario
+from lnsim.scenario.running import check_simulated
 from node.errors import Refused
 
 BROKEN = 1
@@ -51,6 +52,8 @@ def explore(
 
     try:
         scenario = None if file is None else load(find(file))
+        if scenario is not None:
+            check_simulated(scenario, "explore")
         until_s = _seconds(time_) if time_ else None
     except Refused as error:
         _fail(str(error))

@@ -88,18 +88,12 @@ def scenario_of(running: Running) -> tuple[Scenario, list[str]]:
     """With its notes. Raises Refused."""
     nodes: dict[str, NodeSpec] = {}
     names: dict[str, str] = {}
-    for label, spec in (*running.nodes, *_payees(running)):
+    for label, spec in (*running.nodes, *_others(running)):
         key = label.lower() if NODE_ID.fullmatch(label) else label
         if key in names:
             raise Refused(f"nodes: {quoted(label)} is the id of two nodes; give each its own")
         names[key] = unused("" if NODE_ID.fullmatch(label) else label, key, {*RESERVED, *nodes})
         nodes[names[key]] = spec
-    for number, each in enumerate(running.activity):
-        payer = names.get(each.source) or names.get(each.source.lower())
-        if payer is None or not nodes[payer].implementation:
-            raise Refused(
-                f"activity[{number}].source: {quoted(each.source)} is not the id of one of `nodes`; write that id"
-            )
     if running.activity:
         workloads, notes = sim_ln.declared(running.activity, names)
     else:
@@ -123,10 +117,10 @@ def scenario_of(running: Running) -> tuple[Scenario, list[str]]:
     ]
 
 
-def _payees(running: Running) -> Iterator[tuple[str, NodeSpec]]:
-    """Destinations that are not among the nodes: sim-ln looks them up in the graph."""
+def _others(running: Running) -> Iterator[tuple[str, NodeSpec]]:
+    """What activities name besides the nodes' ids: their pubkeys or aliases, or destinations in the graph."""
     known = {label.lower() if NODE_ID.fullmatch(label) else label for label, _ in running.nodes}
-    named = (each.destination for each in running.activity)
+    named = (label for each in running.activity for label in (each.source, each.destination))
     for label in dict.fromkeys(each.lower() if NODE_ID.fullmatch(each) else each for each in named):
         if label not in known:
             yield label, NodeSpec(id=label)

@@ -85,16 +85,11 @@ class NodesRun(Run):
 
     async def _middle(self, opened: Mapping[tuple[str, str], End], timeline: Timeline | None) -> None:
         stage = self.stage
-        paying = {
-            name
-            for each in stage.scenario.workloads
-            if isinstance(each, wl.Payments | wl.Script)
-            for name in each.payers
-        }
-        payers = [node for name, node in stage.nodes.items() if name in paying]
+        workloads = (each for each in stage.scenario.workloads if isinstance(each, wl.Payments | wl.Script))
+        payers = list(dict.fromkeys(stage.nodes[name] for each in workloads for name in each.payers))
         before = await all_of(*map(_settled, payers))
         ledger = Ledger(
-            stage.nodes, {name: node.node_id for name, node in stage.nodes.items()}, hub_alone=False
+            stage.nodes, {node.name: node.node_id for node in stage.nodes.values()}, hub_alone=False
         )
         self._clock.restart()
         self.judge.begin()
@@ -152,12 +147,14 @@ async def connect(scenario: Scenario, seed: int, recorder: Recorder, say: Say) -
                 clients[name] = _client(name, spec)
         answers = await all_of(*(_info(name, specs[name], client) for name, client in clients.items()))
         infos = dict(zip(clients, answers, strict=True))
-        _check_together(scenario, infos)
-        node_ids = {name: info.node_id for name, info in infos.items()} | await _payees(specs, clients)
+        driven = _driven_names(specs, infos)
+        _check_together(scenario, infos, driven)
+        others = await _others({name: specs[name].id for name in specs if name not in driven}, clients)
     except BaseException:
         await asyncio.gather(*(client.close() for client in clients.values()))
         raise
-    nodes = {name: RunningNode(name, node_ids[name], clients.get(name)) for name in specs}
+    own = {name: RunningNode(name, infos[name].node_id, client) for name, client in clients.items()}
+    nodes = {name: own[driven[name]] if name in driven else RunningNode(name, others[name]) for name in specs}
     stage = NodesStage(scenario, seed, recorder, nodes)
     stage.versions = {name: printable(info.version) for name, info in infos.items()}
     for name, info in infos.items():
@@ -190,7 +187,24 @@ async def _info(name: str, spec: NodeSpec, client: Client) -> Info:
     return info
 
 
-def _check_together(scenario: Scenario, infos: Mapping[str, Info]) -> None:
+def _driven_names(specs: Mapping[str, NodeSpec], infos: Mapping[str, Info]) -> dict[str, str]:
+    """For each name of a node that has an API, the name that it has the API under: an `id` may repeat one of them."""
+    found = {name: name for name in infos}
+    for name in specs.keys() - infos.keys():
+        label = specs[name].id
+        same = [each for each, info in infos.items() if label.lower() == info.node_id or label == info.alias]
+        found |= {name: same[0]} if len(same) == 1 else {}
+    return found
+
+
+def _check_together(scenario: Scenario, infos: Mapping[str, Info], driven: Mapping[str, str]) -> None:
+    for number, workload in enumerate(scenario.workloads):
+        assert isinstance(workload, wl.Payments | wl.Script), "the file's check lets no other through"
+        for name in (each for each in workload.payers if each not in driven):
+            label = quoted(scenario.topology.nodes[name].id)
+            raise Refused(
+                f"workloads[{number}].payers: {label} is none of the nodes with an address, so it can only be paid"
+            )
     if len({info.network.replace("testnet3", "testnet") for info in infos.values()}) > 1:
         networks = ", ".join(f"{name} on {info.network}" for name, info in infos.items())
         raise Refused(f"topology.nodes: are on different networks ({networks}); use nodes of one network")
@@ -199,7 +213,7 @@ def _check_together(scenario: Scenario, infos: Mapping[str, Info]) -> None:
         if first.setdefault(info.node_id, name) != name:
             raise Refused(f"topology.nodes.{name}: is the same node as {first[info.node_id]}; leave one out")
     keysends = (each for each in scenario.workloads if isinstance(each, wl.Payments) and each.keysend)
-    for name in (name for each in keysends for name in each.payees if name in infos):
+    for name in (driven[name] for each in keysends for name in each.payees if name in driven):
         if not infos[name].accepts_keysend:
             setting = KEYSEND_SETTINGS[scenario.topology.nodes[name].implementation]
             raise Refused(
@@ -207,9 +221,8 @@ def _check_together(scenario: Scenario, infos: Mapping[str, Info]) -> None:
             )
 
 
-async def _payees(specs: Mapping[str, NodeSpec], clients: Mapping[str, Client]) -> dict[str, str]:
-    """The ids of the nodes that can only be paid. An alias is looked up in the first node's graph."""
-    named = {name: spec.id for name, spec in specs.items() if not is_driven(spec)}
+async def _others(named: Mapping[str, str], clients: Mapping[str, Client]) -> dict[str, str]:
+    """The public keys of the nodes that can only be paid, from their `id`s. An alias is looked up in the first node's graph."""
     found = {name: text.lower() for name, text in named.items() if NODE_ID.fullmatch(text)}
     if found.keys() == named.keys():
         return found

@@ -215,13 +215,31 @@ async def test_two_lnds_and_a_core_lightning_pay_each_other_from_a_sim_ln_file(
         await assert_lists_equal(line, *await run(installed_lnsim, empty, "mine.polar.zip", *options), seen)
 
 
-@pytest.mark.parametrize("friend", [pytest.param("eclair", marks=needs("eclair"))], indirect=True)
-async def test_an_eclair_and_a_node_of_ours_pay_each_other(chain, friend, cluster, tmp_path):
+def spec_of(friend) -> dict:
+    if friend.name == "eclair":
+        address = f"http://127.0.0.1:{friend._commanded.number}"
+        return {"implementation": "eclair", "address": address, "password": PASSWORD}
+    if friend.name == "core-lightning":
+        return {"implementation": "cln", "address": f"unix:{friend.directory}/regtest/lightning-rpc"}
+    cert = str(friend.directory / "tls.cert")  # it checks no macaroon, so any file will do
+    return {
+        "implementation": "lnd",
+        "address": f"127.0.0.1:{friend._grpc.number}",
+        "cert": cert,
+        "macaroon": cert,
+    }
+
+
+async def test_a_neighbour_and_a_node_of_ours_pay_each_other(chain, friend, cluster, tmp_path):
     node = await cluster(frontends=1)
     await open_channel(chain, node, friend, by_us=True)
+
+    async def known() -> bool:
+        return await friend.graph_size() == 2
+
+    await until(known, GRAPH_S, "the channel is in its graph")
     nodes = {
-        "eclair": {"implementation": "eclair", "address": f"http://127.0.0.1:{friend._commanded.number}"}
-        | {"password": PASSWORD},
+        "other": spec_of(friend),
         "mine": {"implementation": "lnsim", "address": f"unix:{node.directory}/api.sock"},
     }
     both = {
@@ -238,7 +256,8 @@ async def test_an_eclair_and_a_node_of_ours_pay_each_other(chain, friend, cluste
     result, log = await run(ours("lnsim"), tmp_path, "mine.yaml", "--seed", "1")
     settled = Counter(line["payer"] for line in log if line["outcome"] == "settled")
     listed = [each for each in await node.payments() if each["status"] == "settled"]
-    assert settled == {"eclair": len(await friend.sent()), "mine": len(listed)}
+    theirs = [each for each in await friend.sent() if each.status == "settled"]
+    assert settled == {"other": len(theirs), "mine": len(listed)}
     assert (settled.total(), result["metrics"]["payments.failed"]) == (28, 8)
     assert "failures.no reason given" not in result["metrics"]
     print({name: count for name, count in result["metrics"].items() if name.startswith("failures.")})

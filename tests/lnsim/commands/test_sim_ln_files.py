@@ -148,7 +148,6 @@ def test_no_key_is_ignored_without_a_word(read):
         ({"sim_network": 2 * line("ann", "me")["sim_network"]}, "scid: 1 is used twice"),
         (line("ann", "me") | {"activity": [flow("ann", "me", amount_msat=0)]}, r"activity\[0\].amount_msat"),
         (line("ann", "me") | {"activity": [flow("ann", "me", interval_secs=[5, 2])]}, "smaller number first"),
-        ({"nodes": [LND, CLN], "activity": [flow("Dave", "Alice")]}, r"activity\[0\].source"),
         ({"nodes": [LND, LND]}, "the id of two nodes"),
         ({"nodes": [{"id": "x", "address": "a:1"}]}, r"nodes\[0\]: lacks a key"),
         ({"nodes": [{"address": "a:1", "api_key": "k", "cert": "c"}]}, "ldk-server"),

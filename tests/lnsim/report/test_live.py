@@ -69,6 +69,7 @@ def test_a_scrape_follows_the_run(served):
     assert values(get("/metrics"))["lnsim_payments_total", "failed", "measured"] == 1
 
 
+@pytest.mark.e2e
 def test_the_dashboard_asks_valid_queries_of_what_is_served(served, tmp_path):
     _, get = served
     queries = [

@@ -15,6 +15,7 @@ from lnsim.commands.run.execute import Where, execute
 from lnsim.commands.run.invocation import reproduce, shown
 from lnsim.commands.run.show import Quiet
 from lnsim.scenario.load import load
+from lnsim.scenario.running import check_simulated
 from node.errors import Refused
 
 
@@ -53,7 +54,7 @@ def scenario_of(nodes, **changes):
     return load(Path("mine.yaml"), text=text)
 
 
-async def run(ann, ben, **fields):
+async def run(ann, ben, payer=None, **fields):
     async with AsyncExitStack() as servers:
         nodes = {}
         for name, api in (("ann", ann), ("ben", ben)):
@@ -66,7 +67,10 @@ async def run(ann, ben, **fields):
                 "password": "sesame",
             }
         nodes["ben"] |= fields
-        return await asyncio.to_thread(execute, scenario_of(nodes), 1, Where(), "", Quiet())
+        scenario = (
+            scenario_of(nodes | {"again": {"id": payer}}, payers="again") if payer else scenario_of(nodes)
+        )
+        return await asyncio.to_thread(execute, scenario, 1, Where(), "", Quiet())
 
 
 async def test_our_counts_are_held_against_the_payers_list():
@@ -83,6 +87,13 @@ async def test_a_list_that_disagrees_fails_the_run(monkeypatch, ann, words):
     result = await run(EclairApi(**ann), EclairApi())
     assert not result.holds
     assert words in result.invariants[0].value
+
+
+async def test_a_payer_may_be_named_by_its_public_key_if_it_has_an_api():
+    ann = EclairApi()
+    assert (await run(ann, EclairApi(), ann.info["nodeId"])).invariants[0].value == "ann 3"
+    with pytest.raises(Refused, match="can only be paid"):
+        await run(ann, EclairApi(), "03" + "cd" * 32)
 
 
 async def test_a_payment_without_an_answer_is_unknown_and_not_failed():
@@ -150,7 +161,6 @@ ANN = {"implementation": "lnsim", "address": "127.0.0.1:1", "password": "sesame"
         ({"address": "a:1"}, {}, "ben.implementation: is missing"),
         ({"adress": "a:1"}, {}, "nodes.ben: .*is it address"),
         ({"id": "Ben"}, {"keysend": 0.5}, "cannot make invoices"),
-        ({"id": "Ben"}, {"payers": "ben", "payees": "ann"}, "can only be paid"),
         (ANN, {"payees": "hub"}, '"hub" is not in topology.nodes'),
         (ANN, {"prepared": True}, "needs nodes that lnsim starts"),
     ],
@@ -163,6 +173,8 @@ def test_what_running_nodes_cannot_do_is_refused_in_the_file(ben, changes, words
 def test_a_simulation_is_refused_for_running_nodes():
     with pytest.raises(Refused, match="--world: mine drives nodes"):
         execute(scenario_of({"ann": ANN, "ben": ANN}), 1, Where(world=True), "", Quiet())
+    with pytest.raises(Refused, match="explore starts its own nodes"):
+        check_simulated(scenario_of({"ann": ANN, "ben": ANN}), "explore")
 
 
 def test_no_password_reaches_a_report():
