@@ -22,6 +22,7 @@ from lnsim.run.checks.burial import BURIED_BLOCKS, RELAYED_PER_KW, Funded, bury,
 from lnsim.run.checks.claim_reorgs import ClaimReorgs
 from lnsim.run.checks.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
 from lnsim.run.checks.ledger import Ledger
+from lnsim.run.checks.liveness import LIVENESS, PATIENCE_S, unfinished
 from lnsim.run.checks.offers import OFFERS, reconcile_offers
 from lnsim.run.checks.reports import attribute_fees, false_reports, false_totals, read_totals
 from lnsim.run.context import Context, Tasks
@@ -40,6 +41,7 @@ from lnsim.run.workloads.host_faults import BitcoindFault, Recovering
 from lnsim.run.workloads.invalid_htlcs import InvalidOffers
 from lnsim.run.workloads.light import Crowd
 from lnsim.run.workloads.payments import Workload as Paying
+from lnsim.run.workloads.peer_habits import Habit
 from lnsim.run.workloads.wallet_users import Depositing, Migrating, Opening
 from lnsim.run.workloads.wallets import Coming
 from lnsim.run.workloads.withdrawals import Withdrawing
@@ -161,6 +163,11 @@ class Run:
         await self._confirm_all(ledger)
         after = await books.read(nodes, stage.chain, ledger)
         after, probed = await self._afterwards(ledger, opened, before, after)
+        if stage.hub is not None and not ledger.violations.get(LIVENESS):
+            # where the books are not at rest, they have been waited for already
+            ledger.violations[LIVENESS] = await unfinished(
+                stage, ledger, 0.0 if after.complaints else PATIENCE_S
+            )
         if learnt := await ledger.learn_unknown():
             stage.recorder.count("payments.settled_unseen", learnt)
         await ledger.learn_withdrawals()
@@ -401,6 +408,8 @@ def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[A
             return BitcoindFault(context, workload, number).run()
         case wl.DataLoss():
             return Recovering(context, workload, number).run()
+        case wl.PeerHabit():
+            return Habit(context, workload, number).run()
         case wl.PeerOffline():
             return Offline(context, workload, number).run()
         case wl.Withdraw():

@@ -303,6 +303,8 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
             yield from _flood(workload, scenario)
         case wl.ChannelChurn():
             yield from _group(workload.group, scenario, light=False)
+        case wl.PeerHabit():
+            yield from _habit(workload, scenario)
         case wl.Rude():
             yield from _ways(workload.ways, wl.Rude().ways)
         case wl.Kill() | wl.Restart() | wl.Pause():
@@ -404,6 +406,14 @@ def _fee_market(workload: wl.FeeMarket, scenario: Scenario) -> Complaints:
         yield "trace", f"has the blocks {blocks}; begin with 0, and let them rise to at most {MAX_BLOCKS:,}"
     if needs(scenario, wl.FeeSpike):
         yield "run", "fee_market and fee_spike both set the fees; put the spike into the trace"
+
+
+def _habit(workload: wl.PeerHabit, scenario: Scenario) -> Complaints:
+    yield from _world_only("run", "peer_habit", scenario)
+    yield from _group(workload.group, scenario, light=False)
+    yield from _simulated("group", (workload.group,), scenario)
+    yield from _one_of("habit", workload.habit, wl.HABITS)
+    yield from _one_of("message", workload.message, wl.STALLS)
 
 
 def _wallets(workload: wl.Wallets, scenario: Scenario) -> Complaints:

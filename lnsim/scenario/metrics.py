@@ -49,6 +49,7 @@ COUNTS = {
         "claim_reorgs",
         "stuck_htlcs",
     ),
+    "habits": ("shown", "not_shown"),
     "invalid_htlcs": ("rejected", "inconclusive"),
     "withdrawals": ("sent", "refused", "bumped"),
     "deposits": ("confirmed", "replaced"),

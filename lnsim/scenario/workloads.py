@@ -324,6 +324,27 @@ class PeerOffline(Fault, frozen=True, kw_only=True, tag="peer_offline"):
     for_s: Rate = 5.0
 
 
+HABITS = ("silent_while_unconfirmed", "first_path", "slow_signer", "stall", "leaves", "vanishes")
+IN_USE = ("channel_reestablish", "revoke_and_ack", "commitment_signed")  # a stall at these holds up HTLCs
+STALLS = (*IN_USE, "channel_ready", "announcement_signatures", "shutdown", "closing_complete")
+
+
+class PeerHabit(Timed, frozen=True, kw_only=True, tag="peer_habit"):
+    """A peer of the group behaves like another implementation, or like a slow or broken node.
+
+    silent_while_unconfirmed: as LND, after a reconnection; first_path: all of the group request invoices as Core Lightning
+    does; slow_signer: signs a funding in `for_s`; stall: falls silent about a channel at `message`; leaves, vanishes: the
+    introduction nodes of a new offer of the hub close their channels, or go offline.
+    """
+
+    group: str
+    habit: str
+    message: str = "channel_reestablish"  # of a stall: the first that it leaves out
+    connections: Positive = 1  # on which it stalls
+    for_s: Annotated[float, Meta(gt=0, le=600)] = 300.0  # that a slow signer takes
+    paths: Positive = 1  # of the offer, from the first: their introduction nodes leave or vanish
+
+
 class Withdraw(Fault, frozen=True, kw_only=True, tag="withdraw"):
     """The hub sends on-chain funds to a peer of the group, by default all that it reports as free. It must keep its
     anchor reserve, and a withdrawal that it reports as replaced must not pay.
@@ -517,6 +538,7 @@ Workload = (
     | WalletFault
     | DataLoss
     | PeerOffline
+    | PeerHabit
     | Withdraw
     | Deposit
     | Open

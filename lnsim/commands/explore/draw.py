@@ -16,6 +16,7 @@ from lnsim.commands.explore.emergencies import (
     is_emergency,
     rpc_errors,
 )
+from lnsim.commands.explore.habits import habits
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import MIN_FULL_PER_KW, frontends, needs
 from lnsim.scenario.clusters import other_processes
@@ -288,6 +289,7 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
         faults = [each for each in _bounded(scenario, seed, end_s) if each.start_s < scenario.duration_s]
     else:
         faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))
+        faults += [] if any(_expiries(scenario, seed)) else list(habits(scenario, faults, seed))
     chain = scenario.topology.chain
     if any(isinstance(fault, wl.Contest) for fault in faults):  # which may leave things for no block to take
         chain = msgspec.structs.replace(chain, min_feerate_per_kw=MIN_FULL_PER_KW)

@@ -19,6 +19,7 @@ from lnsim.peers.swarm.swarm import Swarm, SwarmConfig
 from lnsim.peers.worker.cheater import Cheater
 from lnsim.peers.worker.courier import Courier
 from lnsim.peers.worker.express import Express
+from lnsim.peers.worker.habits import Habits
 from lnsim.peers.worker.latency import with_latency
 from lnsim.peers.worker.rival import Contest, Rival
 from lnsim.process.api_client import CallFailed
@@ -42,6 +43,7 @@ PAYING = frozenset({"pay", "payoffer", "keysend", "send"})
 BY_COURIER = frozenset({"prepare", "send", "offer"})
 CHEATING = frozenset({"remember", "cheat"})
 SILENCE = frozenset({"fall_silent", "speak_again"})
+HABITS = frozenset(name for name in vars(Habits) if not name.startswith("_"))
 EXPRESS = frozenset({"begin_express", "end_express"})
 
 Arguments = Mapping[str, Any]
@@ -69,7 +71,8 @@ class Worker:
     `stop_node {name}`; `restart_node {name}`; `serve_api {name}` -> its address;
     `watch {hub_id}`; `stats` -> {nodes, swarms: {group: its stats}, snapshot: what was measured so far}.
     A node takes the commands of its API, `prepare`/`send`/`offer` (`lnsim.peers.worker.courier`),
-    `remember`/`cheat` (`lnsim.peers.worker.cheater`), `contest` (`lnsim.peers.worker.rival`), `fall_silent`/`speak_again` and
+    `remember`/`cheat` (`lnsim.peers.worker.cheater`), `contest` (`lnsim.peers.worker.rival`), `fall_silent`/`speak_again`,
+    those of `lnsim.peers.worker.habits`, and
     `begin_express {node_id, address}`/`end_express` (`lnsim.peers.worker.express`); payments come back with `latency_ms`. A group
     takes the commands of `lnsim.peers.swarm.swarm.Swarm`.
     """
@@ -91,6 +94,7 @@ class Worker:
         self._couriers: dict[str, Courier] = {}
         self._expresses: dict[str, Express] = {}
         self._cheaters: dict[str, Cheater] = {}
+        self._habits: dict[str, Habits] = {}
         self._silences = Counter[str]()
         self._swarms: dict[str, Swarm] = {}
         self._apis: dict[str, HttpServer] = {}
@@ -175,6 +179,7 @@ class Worker:
     async def revive(self, name: str) -> None:
         """A node whose process was killed, where it was: for whoever has given it another."""
         self._cheaters.pop(name, None)
+        self._habits.pop(name, None)
         self._silences.pop(name, None)
         await self._begin(self._started[name])
 
@@ -204,6 +209,10 @@ class Worker:
             return cheater.remember() if name == "remember" else await cheater.cheat()
         if name == "contest":
             return await Rival(self._nodes[target].backend, msgspec.convert(arguments, Contest)).run()
+        if name in HABITS:
+            if target not in self._habits:
+                self._habits[target] = Habits(self._nodes[target].backend)
+            return await getattr(self._habits[target], name)(**arguments)
         if name in SILENCE:
             return await self._silence(target, begins=name == "fall_silent")
         if name in EXPRESS:

@@ -40,6 +40,7 @@ class Ledger:
         self.contested: dict[str, str] = {}  # who fights for a payment on the chain, by its hash
         self.promised: list[str] = []  # payment hashes of invoices that the node under test has made
         self.offers: dict[str, str] = {}  # whose each offer of the run is, by its id
+        self.first_path_payers: set[str] = set()  # they request an invoice once, as Core Lightning does
         self.offer_payments: dict[str, tuple[str, int]] = {}  # offer id and msat of the settled, by hash
         self.unclaimed: list[tuple[str, int]] = []  # payer and msat of what was paid downstream alone
         self.withdrawals: dict[str, str] = {}  # the peer that the hub paid on-chain, by address

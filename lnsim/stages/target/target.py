@@ -43,6 +43,7 @@ FAULTS = (
     | wl.TorFault
     | wl.BitcoindFault
     | wl.DataLoss
+    | wl.PeerHabit
 )
 ON_CHAIN = wl.ChannelChurn | wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 

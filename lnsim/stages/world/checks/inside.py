@@ -180,6 +180,7 @@ BEHIND = (
     wl.StuckHtlcs,
     wl.InvalidHtlcs,
     wl.PeerOffline,
+    wl.PeerHabit,
     wl.Withdraw,
     wl.Deposit,
     wl.Open,

@@ -1,0 +1,155 @@
+"""Once the faults have stopped, everything at the node under test finishes in time, or an alarm names it."""
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from lnsim.process.api_client import CallFailed
+from lnsim.run.checks.afterwards import AMOUNT_MSAT, can_pay
+from lnsim.run.checks.ledger import MAX_ASKED, Ledger
+from lnsim.scenario.model import OURS
+from lnsim.scenario.stage import Stage, chain_of
+from lnsim.scenario.workloads import HUB
+
+LIVENESS = "everything has finished or has an alarm"
+PATIENCE_S = 90.0  # among sound peers nothing has a reason to wait
+HABIT_PATIENCE_S = 35 * 60.0  # the latest alarm that a peer's habit can cause, and some reconnections
+FIRST_PAUSE_S, MAX_PAUSE_S = 1.0, 30.0
+FETCH_TIMEOUT_S = 12.0  # three tries
+MAX_OBSERVERS, MAX_PUBLIC = 3, 10  # peers whose graphs are asked, and channels that they are asked for
+ANNOUNCE_DEPTH = 6
+NAMED_BY = 16  # hex digits of an id
+CLOSED_PHASES = ("closing", "force_closed", "closed")  # what is left needs only blocks
+
+View = Mapping[str, Any]
+
+
+class Unfinished(NamedTuple):
+    id: str
+    text: str
+
+
+async def unfinished(stage: Stage, ledger: Ledger, patience_s: float, *, mines: bool = False) -> list[str]:
+    """What is neither finished nor named by an alarm after so long. `mines`: blocks, while a funding needs them."""
+    if stage.hub is None:
+        return []
+    loop, pause_s = asyncio.get_running_loop(), FIRST_PAUSE_S
+    deadline_s = loop.time() + patience_s
+    while True:
+        try:
+            found = await _without_alarm(stage, ledger, mines=mines)
+        except CallFailed as failure:
+            found = [f"it cannot be asked: {failure}"]
+        if not found or loop.time() >= deadline_s:
+            return [f"{HUB}: no alarm after {patience_s:g} s, and {each}" for each in found]
+        await asyncio.sleep(pause_s)
+        pause_s = min(MAX_PAUSE_S, 1.5 * pause_s)
+
+
+async def _without_alarm(stage: Stage, ledger: Ledger, *, mines: bool) -> list[str]:
+    hub = ledger.nodes[HUB]
+    known = (each for each in await hub.call("channels") if each["node_id"] in ledger.names)
+    # a funding that was double-spent is waited for in blocks, of which a run has too few
+    channels = [each for each in known if each["channel_id"] not in ledger.unfunded]
+    if mines and any(map(_needs_blocks, channels)):
+        await chain_of(stage).mine(1)
+        return ["a funding is not deep enough"]
+    found = [_channel(each) for each in channels if not each["usable"] and each["phase"] not in CLOSED_PHASES]
+    for more in (
+        _payments(ledger),
+        _orders(ledger),
+        _public(stage, ledger, channels),
+        _offers(stage, ledger),
+    ):
+        found += [each async for each in more]
+    if not found:
+        return []
+    said = " ".join(each["text"] for each in await hub.call("alarms"))
+    if len(found) > 1:  # beyond a few of one kind, an alarm refers to this list
+        said += " ".join(each["id"] for each in await hub.call("waits", overdue=True))
+    return [each.text for each in found if each.id[:NAMED_BY] not in said]
+
+
+def _needs_blocks(channel: View) -> bool:
+    is_open = channel["phase"] in ("funding_confirmed", "normal")
+    return is_open and (
+        channel["state"].startswith("opening") or (channel["announce"] and channel["depth"] < ANNOUNCE_DEPTH)
+    )
+
+
+def _channel(channel: View) -> Unfinished:
+    state = f"{channel['phase']}, link {channel['link']}, depth {channel['depth']}"
+    return Unfinished(
+        channel["channel_id"], f"channel {channel['channel_id'][:8]} is neither usable nor closed: {state}"
+    )
+
+
+async def _payments(ledger: Ledger) -> AsyncIterator[Unfinished]:
+    hub = ledger.nodes[HUB]
+    # one that a restored database has in flight may stay so for good, and its alarm takes longer than a run
+    if ledger.recoverable_msat is None and (await hub.call("getinfo"))["sent"]["pending"]:
+        for payment in await hub.call("payments", count=MAX_ASKED):
+            if payment["status"] not in ("settled", "failed"):
+                yield Unfinished(
+                    payment["payment_hash"], f"payment {payment['payment_hash'][:8]} is not final"
+                )
+
+
+async def _orders(ledger: Ledger) -> AsyncIterator[Unfinished]:
+    """An order that waits for its payment is like an open invoice. So is an unpaid JIT channel, while it is usable."""
+    hub = ledger.nodes[HUB]
+    if orders := await hub.call("lsp_orders", state="opened"):
+        usable = {each["channel_id"] for each in await hub.call("channels") if each["usable"]}
+        for order in orders:
+            if order["protocol"] == "lsps1" or order["channel_id"] not in usable:
+                yield Unfinished(order["order_id"], f"order {order['order_id']} is not final")
+
+
+async def _public(stage: Stage, ledger: Ledger, channels: list[View]) -> AsyncIterator[Unfinished]:
+    """Payers can route over the node's public channels only if they have both directions in their graphs."""
+    ours = _simulated(stage)
+    usable = [each for each in channels if each["usable"] and ledger.names[each["node_id"]] in ours]
+    public = [each for each in usable if each["announce"] and each["depth"] >= ANNOUNCE_DEPTH]
+    # of a background graph a peer is not told everything
+    peers = (
+        [] if stage.scenario.topology.graph else sorted({ledger.names[each["node_id"]] for each in usable})
+    )
+    for channel in sorted(public, key=lambda each: int(each["depth"]))[:MAX_PUBLIC]:
+        for name in (HUB, *peers[:MAX_OBSERVERS]):
+            known: View = {"terms": [None]}
+            with suppress(CallFailed):
+                known = await ledger.nodes[name].call(
+                    "graphchannel", short_channel_id=channel["short_channel_id"]
+                )
+            if None in known["terms"]:
+                yield Unfinished(
+                    channel["channel_id"],
+                    f"{name} cannot route over public channel {channel['channel_id'][:8]}",
+                )
+                break
+
+
+async def _offers(stage: Stage, ledger: Ledger) -> AsyncIterator[Unfinished]:
+    """By the peer that tries least, of those that have the balance."""
+    if HUB not in ledger.offers.values():
+        return
+    channels = {name: await node.call("channels") for name, node in ledger.nodes.items()}
+    payers = [name for name in _simulated(stage) if can_pay(name, HUB, channels)]
+    for payer in sorted(payers, key=lambda name: name not in ledger.first_path_payers)[:1]:
+        for offer in await ledger.nodes[HUB].call("offers"):
+            if offer["state"] != "active" or offer["offer_id"] not in ledger.offers:
+                continue
+            try:
+                await ledger.nodes[payer].call(
+                    "fetchinvoice", offer=offer["bolt12"], amount_msat=AMOUNT_MSAT, timeout_s=FETCH_TIMEOUT_S
+                )
+            except CallFailed as failure:
+                yield Unfinished(
+                    offer["offer_id"], f"offer {offer['offer_id'][:8]} cannot be paid: {failure}"
+                )
+
+
+def _simulated(stage: Stage) -> list[str]:
+    groups = (each for each in stage.groups.values() if each.spec.implementation == OURS)
+    return [node.name for group in groups for node in group.nodes]
