@@ -96,8 +96,8 @@ async def _serve(settings: Config) -> None:
         node.news.stop()
         if calls is not None:
             await calls.stop()
-        await server.stop()
         await sockets.stop()
+        await server.stop()
 
 
 def _rpc_server() -> "type[RpcServer]":

@@ -92,18 +92,21 @@ class WebSockets:
     async def _call(
         self, request: web.BaseRequest, macaroon: str, socket: web.WebSocketResponse, inbox: Inbox
     ) -> None:
+        method, match = request.query.get(METHOD) or "GET", None
         with suppress(ConnectionError):
             try:
-                async with aclosing(self._answers(request, macaroon, inbox)) as answers:
+                match = ROUTES.find(method, request.path)
+                async with aclosing(self._answers(request, match, method, macaroon, inbox)) as answers:
                     async for answer in answers:
                         await socket.send_frame(answer, WSMsgType.TEXT)
             except Failed as error:
-                await socket.send_frame(encode(status_of(error)), WSMsgType.TEXT)
+                shown = {"error": status_of(error)} if match and match.call.streams else status_of(error)
+                await socket.send_frame(encode(shown), WSMsgType.TEXT)
 
-    async def _answers(self, request: web.BaseRequest, macaroon: str, inbox: Inbox) -> AsyncGenerator[bytes]:
+    async def _answers(
+        self, request: web.BaseRequest, match: Match, method: str, macaroon: str, inbox: Inbox
+    ) -> AsyncGenerator[bytes]:
         """Raises Failed for what an HTTP call would get as its status."""
-        method = request.query.get(METHOD) or "GET"
-        match = ROUTES.find(method, request.path)
         call, query = match.call, [each for each in request.query.items() if each[0] != METHOD]
         node = await self._gate.admit(self._node, call, macaroon, request.remote or "")
         if call.hears:

@@ -42,6 +42,10 @@ class Caller(H11Protocol):
             unread -= worst.unread_bytes
             worst.transport.abort()
 
+    def handle_websocket_upgrade(self, event: h11.Request) -> None:
+        self._has_asked = True  # the protocol that takes over has deadlines of its own
+        super().handle_websocket_upgrade(event)
+
     def on_response_complete(self) -> None:
         self._has_asked |= self.conn.their_state is h11.DONE
         super().on_response_complete()

@@ -102,6 +102,7 @@ async def gateway(story):
         "a stream": ("/v1/state/subscribe?method=GET", None, "admin"),
         "no permission": ("/v1/invoices?method=POST", {}, "readonly"),
         "no permission for a stream": ("/v2/router/htlcinterceptor?method=POST", None, "readonly"),
+        "no permission to pay": ("/v2/router/send?method=POST", {}, "readonly"),
         "no such call": ("/v1/nothing", None, "admin"),
     }
     for label, asked in sockets.items():
