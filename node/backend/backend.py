@@ -383,7 +383,7 @@ class Backend:
 
     def reconfigure(self, config: BackendConfig) -> None:
         """Put the keys of `settings.LIVE` into force."""
-        self.config = config
+        self.config = self._endpoint.config = config
         self.allowance.configure(config.allowance.per_payment_sat, config.allowance.per_day_sat)
         self.openings.configure(config.channels)
         self.lsp.configure(config)

@@ -12,7 +12,7 @@ from node.backend.wait_table import Wait
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
-from node.runtime.config.on_host import api_place
+from node.runtime.config.on_host import own_api
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import Runtime
 from node.runtime.socket_files import is_listened_on
@@ -43,8 +43,10 @@ class Servers:
     async def stand_by(self, leader: Leader) -> None:
         """Whenever another backend is seen to lead. An address that the two share is the leader's."""
         config = self._config
-        self._standby.leader = leader.holder
-        if self.has_api or not (config.cluster.is_managed or leader.api not in ("", api_place(config))):
+        self._standby.follow(leader)
+        theirs, ours = leader.api, own_api(config)
+        is_apart = theirs is not None and (theirs.host, theirs.address) != (ours.host, ours.address)
+        if self.has_api or not (config.cluster.is_managed or is_apart):
             return
         try:
             if is_listened_on(config.api_address):
@@ -61,7 +63,7 @@ class Servers:
     def take_over(self, node: Backend) -> None:
         """Take the addresses before the node starts. Raises Refused."""
         config, self._node = self._config, node
-        self._standby.take_over()
+        self._standby.follow(None)
         limited = Limited(config.allowance.password, SPENDS, LimitedCommands(node, node.allowance))
         passwords = (config.api_password, config.api_read_password, config.api_onion_password)
         self._api = Api(node.commands, *passwords, limited=limited)

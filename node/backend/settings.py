@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from node.backend.store import identity
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store, StoreAway
-from node.backend.store.tables import META, META_WITH_PREFIX
+from node.backend.store.tables import META
 from node.errors import ErrorCode, Invalid, Misconfigured, Refused
 from node.runtime import logs
 from node.runtime.config import scope
 from node.runtime.config.model import BackendConfig
-from node.runtime.config.on_host import SOLE, api_place, backend_name, check_proposal
+from node.runtime.config.on_host import SOLE, backend_name, check_proposal, own_api
 from node.runtime.config.scope import ALIKE_ON_HOSTS, DEFAULTS, Values
 from node.runtime.config.stored import (
     BY_COMMAND,
@@ -101,14 +101,15 @@ class Settings:
         return record
 
     def _with_own_file(self, record: Record) -> Record:
-        if self.name not in record.files and SOLE in record.files:  # it has moved to PostgreSQL
-            files = {self.name if name == SOLE else name: each for name, each in record.files.items()}
+        if SOLE in record.files:  # on PostgreSQL too, if it has just moved there
+            files = dict(record.files)
+            files[self.name] = files.pop(SOLE)
             record = replace(record, files=files)
         # Only a member's name is sure to last: another name may be new for a file that was edited.
         is_member = self._file.cluster.is_managed and self.name != SOLE
         file, now_s = scope.named_in(self._file), self._runtime.now()
         record = record.with_file(self.name, file, now_s, overrides=not is_member)
-        return replace(record, api=api_place(self._file))
+        return replace(record, leaders_api=own_api(self._file))
 
     def statements(self) -> Statements:
         """For the first transaction of a term."""
@@ -223,10 +224,10 @@ class Settings:
         if not self._file.database:
             return
         async with self._reading:
-            read = partial(META_WITH_PREFIX.read, self._store, f"{REPORT_PREFIX}%")
+            read = partial(self._store.meta_values, REPORT_PREFIX)
             rows = await self._runtime.run_blocking("store", read)
         now_s = self._runtime.monotonic()
-        reports = filter(None, (self._codec.decode(row.value, Report) for row in rows))
+        reports = filter(None, (self._codec.decode(each, Report) for each in rows))
         known, self.standbys = self.standbys, {}
         for report in reports:
             is_old = report.name in known and known[report.name].report == report

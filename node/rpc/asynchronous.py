@@ -62,7 +62,7 @@ class Connection:
             total=min(answer_s, MAX_ANSWER_S), sock_connect=self.endpoint.connect_s
         )
         try:
-            async with self._sent(self._pool, path, body, limits) as response:
+            async with self.sent(self._pool, path, body, limits) as response:
                 check_not_streamed(path, response.headers.get("Content-Type", ""))
                 return response.status, await self._body(response)
         except NOT_SENT as error:
@@ -75,7 +75,7 @@ class Connection:
         connect_s = self.endpoint.connect_s or ANSWER_S
         limits = aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=SILENCE_S)
         try:
-            async with self._sent(None, *request(name, arguments), limits) as response:
+            async with self.sent(None, *request(name, arguments), limits) as response:
                 if response.status != OK:
                     self.endpoint.decoded(response.status, await self._body(response))
                 async for line in response.content:
@@ -93,9 +93,10 @@ class Connection:
         )
 
     @asynccontextmanager
-    async def _sent(
+    async def sent(
         self, pool: aiohttp.ClientSession | None, path: str, body: bytes, limits: aiohttp.ClientTimeout
     ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """The response, unread. Raises one of FAILURES."""
         endpoint, tls = self.endpoint, self.endpoint.tls
         host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
         url = URL(f"{'https' if tls else 'http'}://{host}:{endpoint.port or 80}{path}", encoded=True)

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from node.errors import ErrorCode, Refused
 from node.runtime.config.model import BackendConfig
+from node.runtime.config.stored import LeadersApi
 from node.runtime.membership import join_protocol
 from node.runtime.membership.files import ports_of, read_roster
 from node.runtime.membership.sync import MemberSync
@@ -19,10 +20,10 @@ T = TypeVar("T")
 
 
 class Leader(NamedTuple):
-    """`holder`: HOSTNAME:PID in the lease. `api`: its `api_place`, if its release stores that."""
+    """`holder`: HOSTNAME:PID in the lease. `api`: none for a leader of 0.3.0."""
 
     holder: str
-    api: str
+    api: LeadersApi | None
 
 
 OnWaiting = Callable[[Leader], Awaitable[None]]

@@ -1,6 +1,7 @@
 """Two backends on one PostgreSQL, as real processes: one leads, the other takes over, and nothing is lost."""
 
 import asyncio
+import contextlib
 import json
 import os
 import shutil
@@ -18,6 +19,8 @@ from lnsim.process.api_client import NodeApi
 from lnsim.process.process import Child, command
 from lnsim.process.waiting import wait_until
 from lnsim.stages.cluster.cluster import Cluster
+from node.client import AsyncClient
+from node.rpc.errors import Unreachable
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -146,6 +149,21 @@ async def test_the_leader_is_stopped_and_the_standby_leads(pair: Pair):
         print(f"switch {await waiting:.2f} s")
         await traffic.settle(60)
     await pair.rejoin(stopped)
+
+
+async def test_a_standby_that_was_set_up_by_hand_passes_calls_and_streams_on(pair: Pair):
+    client = AsyncClient(f"unix:{pair.directory / pair.standby / 'api.sock'}")
+
+    async def stands_by() -> bool:
+        with contextlib.suppress(Unreachable):
+            return (await client.call("role"))["role"] == "standby"
+        return False
+
+    await wait_until(stands_by, ENDS_S, "the standby serves its API")
+    async with client.events("note", timeout_s=ENDS_S) as events:
+        await client.call("note", text="hello")
+        assert "hello" in repr(await anext(events))
+    assert [each["differs"] for each in await client.call("backends")] == [[], []]
 
 
 @pytest.mark.parametrize("how", ["killed", "stopped"])

@@ -68,7 +68,7 @@ class JoinEndpoint:
     ) -> None:
         self._runtime = runtime
         self._journal = journal
-        self._config = config
+        self.config = config  # in force; a standby that joins gets it
         self._membership = membership
         self._registry = membership.registry
         self._seed = seed
@@ -170,9 +170,9 @@ class JoinEndpoint:
         return Joined(
             certificate.decode(),
             membership.roster(row),
-            standby_settings(self._config, host),
+            standby_settings(self.config, host),
             self._seed.hex(),
-            standby_warnings(self._config),
+            standby_warnings(self.config),
         )
 
     def _is_repeated(self, token: TokenRow, name: str, key_hash: bytes) -> bool:

@@ -154,7 +154,9 @@ async def _stand_by(lease: Lease, reporter: Reporter | None, waiting: Standby) -
     if reporter is None:
         return
     await reporter.report(lease, LANE)
-    await waiting.saw(Leader(lease.holder, reporter.record.api if reporter.record else ""), reporter.trouble)
+    await waiting.saw(
+        Leader(lease.holder, reporter.record.leaders_api if reporter.record else None), reporter.trouble
+    )
 
 
 async def _opened(config: BackendConfig, runtime: Runtime, lease: Lease) -> PostgresStore:

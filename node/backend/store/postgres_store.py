@@ -159,6 +159,17 @@ class PostgresStore(Store):
         except psycopg.Error as error:
             raise self._failure(error) from error
 
+    def meta_values(self, prefix: str) -> list[bytes]:
+        """With a write's deadline: it is polled, and must not hold up a commit on a connection that has died."""
+        try:
+            with self._session.use(self._lease.write_timeout_s) as db:
+                return [
+                    value
+                    for (value,) in db.execute("SELECT value FROM meta WHERE key LIKE %s", (f"{prefix}%",))
+                ]
+        except psycopg.Error as error:
+            raise self._failure(error) from error
+
     @property
     def position(self) -> Position:
         """By the database's count, which includes transactions that were repeated."""

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from node.backend.store.tables import META_OF_KEY, Parameters, only
+from node.backend.store.tables import META_OF_KEY, META_WITH_PREFIX, Parameters, only
 from node.errors import ErrorCode, Refused
 
 SCHEMA_VERSION = 6
@@ -183,3 +183,7 @@ class Store(ABC):
     def meta(self, key: str) -> bytes | None:
         row = only(META_OF_KEY.read(self, key))
         return None if row is None else row.value
+
+    def meta_values(self, prefix: str) -> list[bytes]:
+        """Of the keys that begin so."""
+        return [row.value for row in META_WITH_PREFIX.read(self, f"{prefix}%")]

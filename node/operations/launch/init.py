@@ -277,7 +277,9 @@ def _start(
         f"Back up the static channel backup{besides} before you send funds (docs/operate/backup-recovery.md)."
     )
     if not config.announce_addresses:
-        say(f"It announces no address; for inbound peers, set announce_addresses in {service.config}.")
+        say(
+            "It announces no address; for inbound peers, run `lnnode config set announce_addresses HOST:PORT`."
+        )
     tell_how_to_start([service, *frontends])
     say(f"\nTo add a frontend, run this on its host within an hour:\n  {line}")
 

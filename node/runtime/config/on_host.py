@@ -10,7 +10,7 @@ from node.errors import Invalid, MalformedMessage, Refused
 from node.inputs.addresses import expand_home
 from node.runtime.config.model import BackendConfig
 from node.runtime.config.scope import DEFAULTS, with_values
-from node.runtime.config.stored import Proposal
+from node.runtime.config.stored import LeadersApi, Proposal
 from node.runtime.membership.files import read_member
 
 SOLE = "this backend"  # on SQLite
@@ -28,9 +28,8 @@ def backend_name(config: BackendConfig) -> str:
     return member.name if member else config.cluster.name or "backend"
 
 
-def api_place(config: BackendConfig) -> str:
-    """The same for two backends that cannot serve their APIs at once."""
-    return f"{socket.gethostname()} {config.api_address}"
+def own_api(config: BackendConfig) -> LeadersApi:
+    return LeadersApi(socket.gethostname(), config.api_address, bool(config.api_password), config.api_tls)
 
 
 def check_proposal(config: BackendConfig, proposal: Proposal, backend: str, backup_secret: bytes) -> None:

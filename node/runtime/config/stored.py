@@ -30,10 +30,19 @@ class Change(Struct, frozen=True):
     values: Values
 
 
+class LeadersApi(Struct, frozen=True):
+    """For standbys: where they may pass calls on to, and which address they must leave alone."""
+
+    host: str
+    address: str
+    has_password: bool = False
+    has_tls: bool = False
+
+
 class Record(Struct, frozen=True):
     """`values`: those that are not defaults. `commanded`: keys that `config set` changed last, so files have no say.
 
-    `files`: by backend, what its file named when it was last seen. `api`: the host and API address of the leader.
+    `files`: by backend, what its file named when it was last seen.
     """
 
     version: int = 0
@@ -41,7 +50,7 @@ class Record(Struct, frozen=True):
     commanded: tuple[str, ...] = ()
     files: dict[str, Values] = {}
     history: tuple[Change, ...] = ()
-    api: str = ""
+    leaders_api: LeadersApi | None = None
 
     def changed(self, values: Values, source: str, now_s: float) -> "Record":
         """With these keys changed; None for a key of a later release stands for its default."""
