@@ -44,6 +44,7 @@ def encrypt(
         raise Refused(
             "--systemd: is for the backend that lnnode-backend.service runs, and needs root; use sudo, or --passphrase"
         )
+    place.check_credentials_arrive()
     seed = seed_file.read(place.path)
     ask_first("If the key is lost, only the recovery words (`lnnode words`) help. Do you have them?", yes=yes)
     method: Method = "systemd" if systemd else "passphrase"

@@ -128,7 +128,7 @@ def _passphrase(path: Path, method: Method) -> tuple[str, str]:
     if named := os.environ.get(PASSPHRASE_VARIABLE):
         return f"the passphrase in {named}", read_text(Path(named), f"correct {PASSPHRASE_VARIABLE}")
     directory = os.environ.get("CREDENTIALS_DIRECTORY")
-    if directory and (given := Path(directory, CREDENTIAL)).exists():
+    if directory and os.access(given := Path(directory, CREDENTIAL), os.R_OK):
         return f"the credential {CREDENTIAL}", read_text(given)
     if method == "systemd":
         if os.geteuid():

@@ -11,6 +11,16 @@ from services import RPC_PORT
 pytestmark = [pytest.mark.systemd, pytest.mark.usefixtures("can_boot")]
 
 HOST = "be1"
+# As a machine's boot does, and a container's does not.
+SHARED_MOUNTS = """[Unit]
+DefaultDependencies=no
+Before=sysinit.target
+[Service]
+Type=oneshot
+ExecStart=mount --make-rshared /
+[Install]
+WantedBy=sysinit.target
+"""
 
 
 @pytest.fixture(scope="module")
@@ -27,6 +37,14 @@ def test_a_node_starts_with_a_plain_seed(site):
     login = f"--bitcoind-user lnnode --bitcoind-password {site.facts['words']['RPC_PASSWORD']}"
     site.run(HOST, f"lnnode init --bitcoind-url http://{BITCOIND}:{RPC_PORT} {login} --wait 300")
     site.note(node_id=node_id(site), seed=site.run(HOST, "cat /var/lib/lnnode/seed").strip())
+
+
+def test_a_host_whose_units_get_no_credentials_keeps_its_plain_seed(site):
+    said = site.run(HOST, "mount --make-rprivate /; lnnode seed encrypt --systemd --yes", check=False)
+    assert "cannot pass a credential" in said
+    assert site.run(HOST, "cat /var/lib/lnnode/seed").strip() == site.facts["seed"]
+    site.hosts[HOST].put("/etc/systemd/system/shared-mounts.service", SHARED_MOUNTS)
+    site.run(HOST, "systemctl enable --now shared-mounts")
 
 
 def test_with_a_credential_it_starts_by_itself_after_a_reboot(site):

@@ -30,6 +30,20 @@ class SeedPlace:
         is_systems = config is not None and config.absolute() == units.CONFIG_DIR / "backend.yaml"
         self.has_unit = is_systems and self._host.is_system and (service.UNIT_DIRECTORY / UNIT).exists()
 
+    def check_credentials_arrive(self) -> None:
+        """In many containers they do not, and the backend would find that out after a reboot. Raises Refused."""
+        if not (self.has_unit and service.SYSTEMD_RUNS.is_dir()):
+            return
+        options = (f"--property=User={units.BACKEND_USER}", f"--property=SetCredential={CREDENTIAL}:trial")
+        script = f'cat "$$CREDENTIALS_DIRECTORY/{CREDENTIAL}"'
+        try:
+            run("systemd-run", "--quiet", "--pipe", "--wait", "--collect", *options, "/bin/sh", "-c", script)
+        except Refused as error:
+            raise Refused(
+                f"systemd cannot pass a credential to a unit on this host ({error}), so the seed was left as it "
+                "is; in a container, have `mount --make-rshared /` run at every boot"
+            ) from error
+
     def credential(self) -> str:
         """The key that systemd holds. It is made anew only if the seed does not depend on it."""
         file, found = seed_file.CREDENTIAL_FILE, seed_file.parse(self.path)
