@@ -147,7 +147,7 @@ MESSAGES = {
     "tls_files_unusable": "The changed TLS files are unusable; the previous ones stay in use.",
     "token_created": "A join token was created.",
     "token_revoked": "A join token was revoked.",
-    "utxo_released": "A payment to the wallet itself replaced other transactions, to free a UTXO for a CPFP child.",
+    "utxo_released": "A payment to the wallet itself makes a UTXO available to a CPFP child, by RBF or by CPFP of its parent.",
     "wait_overdue": "Something has waited so long that it has an alarm.",
     "waiting": "Startup is waiting for bitcoind, or for the leader's lease to expire.",
     "waiting_for_the_node": "lnd-api is waiting for the backend.",

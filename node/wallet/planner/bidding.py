@@ -47,6 +47,7 @@ from node.wallet.planner.pool import (
 )
 
 MIN_STEP_PERCENT = 105  # of the last bid, while the goal is out of reach
+SLOW_CAP_PERCENT = 75  # of the cap, for the rise of a bid with heavy unconfirmed ancestors
 MAX_VICTIMS = 10  # transactions of others that one bump replaces
 
 Found = tuple[Selection, tuple[Pending, ...]]  # with what it replaces
@@ -178,9 +179,11 @@ class Bidding:
             chosen = self._select(job, wanted, budget_sat, own)
         if (chosen and job.reaches(chosen.feerate_per_kw)) or job.reaches(known):
             return None if chosen is None else (chosen, own)
-        if most_sat > budget_sat:
+        if most_sat > budget_sat or wanted > job.goal_per_kw:
             chosen = self._select(job, job.goal_per_kw, most_sat, own) or chosen
         if job.deadline_height is not None and not (chosen and job.reaches(chosen.feerate_per_kw)):
+            if job.parent_weight and not own and self._confirm_utxo(job, most_sat):
+                return None
             for victims, freed_sat in self._victims(job, most_sat):
                 if job.parent_weight and not own and any(each.weight for each in victims):
                     if found := self._after_release(job, min(most_sat + freed_sat, job.most_sat), victims):
@@ -189,22 +192,43 @@ class Bidding:
                 found = self._select(job, job.goal_per_kw, most_sat + freed_sat, (*own, *victims))
                 if found is not None and job.reaches(found.feerate_per_kw):
                     return found, (*own, *victims)
+            low_sat = 2 * fee_sat(job.goal_per_kw, job.weight)
             if (
                 chosen
                 and chosen.ancestor_weight
+                and chosen.fee_sat > low_sat
                 and not job.is_last(self._height)
-                and chosen.fee_sat > 2 * job.need_sat
             ):
                 # it misses the estimate anyway, and a replacement on a better UTXO would have to pay as much
-                chosen = self._select(job, job.goal_per_kw, 2 * job.need_sat, own)
+                chosen = self._select(job, job.goal_per_kw, low_sat, own)
         return None if chosen is None else (chosen, own)
+
+    def _confirm_utxo(self, job: Job, most_sat: int) -> bool:
+        """Before Bitcoin Core 30, a commitment below the mempool's minimum fee needs a child with confirmed UTXOs.
+
+        Once its child was rejected, a payment to ourselves lifts their parents by CPFP. Returns whether it planned one.
+        """
+        avoided = job.request.avoided if job.request else frozenset()
+        utxos = self.pool.unconfirmed(self._max_chain(job), ()) if avoided else []
+        utxos = [each for each in utxos if each.outpoint[0] in avoided]
+        fast = [each for each in utxos if job.reaches(each.ancestor_fee_sat * 1_000 // each.ancestor_weight)]
+        if not utxos or fast:  # those confirm soon, with their parents
+            return False
+        release, budget_sat = _release_for(job), min(job.most_sat, most_sat - job.need_sat + job.later_sat)
+        chosen = select(
+            replace(self._need(release, job.goal_per_kw, budget_sat, ()), change_outputs=1), (), utxos
+        )
+        if chosen is None or not job.reaches(chosen.feerate_per_kw):
+            return False
+        self._add(release, chosen, ())
+        return True
 
     def _after_release(self, job: Job, budget_sat: int, victims: Sequence[Pending]) -> Selection | None:
         """A first child can replace nothing: its anchor is a new unconfirmed input (BIP 125).
 
         So a payment to ourselves replaces the victims, and the child spends that. It is planned only if both are paid.
         """
-        release = replace(job, weight=BARE_WEIGHT + WALLET_WEIGHT, paid_sat=0, parent_weight=0)
+        release = _release_for(job)
         first = self._select(release, job.goal_per_kw, budget_sat, victims)
         if first is None or first.feerate_per_kw < job.goal_per_kw:
             return None
@@ -322,7 +346,9 @@ class Bidding:
             flatter = min(wanted, wanted_per_kw(job, self._situation, chosen.ancestor_weight))
             if not self._is_due(job, self._known_per_kw(job), flatter):
                 return None
-            need = replace(need, feerate_per_kw=flatter)
+            if chosen.ancestor_weight > job.weight:  # leave room to replace it by one without those ancestors
+                budget_sat = min(budget_sat, job.cap_sat * SLOW_CAP_PERCENT // 100)
+            need = replace(need, feerate_per_kw=flatter, max_fee_sat=budget_sat)
             chosen = select(need, chosen.inputs, ())
         if chosen is None or not replaced:
             return chosen
@@ -401,3 +427,7 @@ class Bidding:
             self._timed_txids.add(bump.name)
         pool.add(bump, coins, names)
         self._plan.bumps.append(bump)
+
+
+def _release_for(job: Job) -> Job:
+    return replace(job, weight=BARE_WEIGHT + WALLET_WEIGHT, paid_sat=0, parent_weight=0)

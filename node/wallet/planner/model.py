@@ -111,7 +111,7 @@ class Bump(Struct, frozen=True, kw_only=True, gc=False):
     name: bytes  # stands for its txid where a later bump spends its change: (name, index in `change_sat`)
     commitment: Commitment | None = None
     htlcs: tuple[Htlc, ...] = ()
-    is_release: bool = False  # not the child yet: a payment to ourselves that frees a UTXO for it
+    is_release: bool = False  # not the child yet: a payment to ourselves that frees or confirms a UTXO for it
     selection: Selection
     replaces: tuple[Pending, ...] = ()
 

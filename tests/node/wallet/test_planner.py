@@ -209,6 +209,19 @@ def test_a_bid_that_its_ancestors_keep_below_the_estimate_stays_cheap_to_replace
     assert (bump.selection.feerate_per_kw >= 20_000, bump.selection.fee_sat < 60_000) == (True, True)
 
 
+def test_the_rise_on_slow_ancestors_leaves_room_to_replace_the_withdrawal():
+    sent = Pending(
+        txid=txid(), inputs=(coin(300_000),), fee_sat=2_100, weight=8_400, descendant_fee_sat=2_100
+    )
+    change = Coin(Utxo((sent.txid, 0), 8_900_000, SCRIPT, 8_400, 2_100), 1, frozenset([sent.txid]))
+    before = at(20, change, commitments=[commitment(287_000, left=1, last_per_kw=10**6)], withdrawals=[sent])
+    after = broadcast(before, plan(before))
+    after = replace(after, estimates=dict.fromkeys(TARGETS, 20_000))
+    assert not plan(replace(after, height=HEIGHT - 12)).bumps
+    (bump,) = plan(after).bumps
+    assert sent.txid in [each.txid for each in bump.replaces]
+
+
 def test_a_transaction_that_cannot_be_broadcast_takes_no_utxo():
     blocked, other = commitment(900_000, is_blocked=True), commitment(50_000)
     assert [each.commitment for each in plan(at(20, coin(20_000), commitments=[blocked, other])).bumps] == [

@@ -301,7 +301,6 @@ class WalletBumps:
         child = signed(record.channel, record.keys, anchor, complete, len(inputs) - 1)
         if not await self._may_broadcast(stuck):
             return None
-        self._bids.offered(anchor.outpoint, chosen.feerate_per_kw)
         try:  # one by one, bitcoind returns only once its wallet knows the child
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(stuck.tx)
@@ -310,6 +309,7 @@ class WalletBumps:
             with disputes_as_rejections():
                 await self._client.submit_package([stuck.tx, child])
         self._children[anchor.outpoint] = frozenset(each.outpoint for each in inputs)
+        self._bids.offered(anchor.outpoint, chosen.feerate_per_kw)  # no block can pass a rejected one over
         self._bids.adopt(anchor.outpoint, Bid(txid(child), chosen.feerate_per_kw))
         log.info(
             "pushed",

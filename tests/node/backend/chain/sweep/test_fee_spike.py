@@ -231,3 +231,20 @@ async def test_a_bug_in_the_planner_raises_an_alarm_and_stops_no_other_sweep(rig
     await rig.seen()
     assert "an internal error keeps force closes" in await texts_of_alarms(rig)
     assert [each["state"] for each in await rig.claims("to_remote")] == ["waits for a block"]
+
+
+@EMBEDDED
+async def test_the_change_of_a_slow_funding_is_confirmed_for_a_commitment_below_the_mempools_minimum(rig):
+    """As before Bitcoin Core 30, a package takes no child with other unconfirmed parents."""
+    await two_channels(rig, 3_000_000)
+    await rig.owed_by_alice(1, HTLC_SAT)
+    carol = await rig.peer("carol")
+    await rig.ask("open", node_id=carol.node_id.hex(), funding_sat=2_800_000, feerate_per_kw=253)
+    await rig.seen()
+    rig.ledger.fill_mempool(15)
+    rig.ledger.sat_per_vbyte = 30
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.seen()
+    await full_blocks(rig, 3)
+    assert await rig.claims("htlc_delayed")
+    rig.ledger.fill_mempool(0)
