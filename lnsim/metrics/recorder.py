@@ -180,7 +180,8 @@ class Recorder:
 
     def latest(self) -> dict[str, float]:
         """The last sample of each gauge. Another thread may call this, and `snapshot`."""
-        return {name: samples.last for name, samples in self._samples.copy().items() if samples.count}
+        gauges = self._samples.copy().items()
+        return {name: it.tail[0][1] if it.tail else it.last for name, it in gauges if it.count}
 
     def _open(self, at_s: float | None = None) -> "Iterator[Recorder]":
         """Of the windows that somebody asked for, those that a moment is in."""

@@ -1,6 +1,6 @@
 """Two runs in the terminal: what was different about them, and what became of it."""
 
-from rich.console import Group, RenderableType
+from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
@@ -30,7 +30,6 @@ LEGEND = (
     "~ no significant change, ? too few runs to tell. Intervals are 95 % for each metric alone. p is adjusted for the "
     f"number of metrics, and significant up to {KEY_ALPHA} for key metrics and {OTHER_ALPHA} for the others."
 )
-MAX_NAME = 26
 COLUMNS = ("first", "second", "change", "interval", "p", "")
 
 
@@ -41,7 +40,7 @@ def render(comparison: Comparison) -> RenderableType:
         rows += [_conditions(comparison), Text()]
     told_first = notable(comparison)
     rows += [
-        _figures(told_first) if told_first else Text("No metric got better or worse."),
+        _Figures(told_first) if told_first else Text("No metric got better or worse."),
         Text(),
         Text(legend(comparison), DIM),
     ]
@@ -72,7 +71,7 @@ def evidence(each: Difference) -> tuple[str, str, str]:
     """The interval of the change, the p-value and the verdict."""
     interval = p_value = ""
     if each.interval is not None and (each.change or 0) >= 2:  # in the unit of its change
-        interval = "..".join(number(end + 1) if end < 1_000 else "∞" for end in each.interval) + " times"
+        interval = "..".join(number(end + 1) if end < 1_000 else "∞" for end in each.interval)
     elif each.interval is not None:
         digits = 1 if max(map(abs, each.interval)) < 0.1 else 0
         interval = (
@@ -107,18 +106,22 @@ def _conditions(comparison: Comparison) -> Table:
     return table
 
 
-def _figures(differences: list[Difference]) -> Table:
-    table = Table(box=None, pad_edge=False, header_style=DIM, collapse_padding=True)
-    # A name stays whole, so that it can be searched for; on a narrow terminal the figures fold instead.
-    longest = max(len(each.metric.split()[0]) for each in differences)
-    table.add_column("metric", overflow="fold", min_width=min(longest, MAX_NAME))
-    for name in COLUMNS:
-        table.add_column(name, justify="right", overflow="fold")
-    for each in differences:
-        style = STYLES[each.judgement]
-        table.add_row(
-            Text(each.metric),
-            *sides(each),
-            *(Text(cell, style) for cell in (sign(each), *evidence(each))),
-        )
-    return table
+class _Figures:
+    """A line for each metric. In a narrow terminal its name has a line of its own, so that nothing is cut off."""
+
+    def __init__(self, differences: list[Difference]) -> None:
+        self._rows = [("metric", COLUMNS, DIM)] + [
+            (each.metric, (*sides(each), sign(each), *evidence(each)), STYLES[each.judgement])
+            for each in differences
+        ]
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        widths = [max(len(cells[at]) for _, cells, _ in self._rows) + 1 for at in range(len(COLUMNS))]
+        room = min(max(len(name) for name, _, _ in self._rows), options.max_width - sum(widths))
+        for row, (name, cells, style) in enumerate(self._rows):
+            plain = "" if row else DIM
+            if len(name) > room:
+                yield Text(name, plain)
+            padded = [cell.rjust(width) for cell, width in zip(cells, widths, strict=True)]
+            start = (name if len(name) <= room else "").ljust(room) + "".join(padded[:2])
+            yield Text.assemble((start, plain), ("".join(padded[2:]).rstrip(), style))

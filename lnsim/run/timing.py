@@ -86,10 +86,17 @@ async def sloping(
 
 
 async def at_intervals(
-    clock: Clock, start_s: float, end_s: float, interval_s: float, jitter: float, draw: random.Random
+    clock: Clock,
+    start_s: float,
+    end_s: float,
+    interval_s: float,
+    draw: random.Random,
+    *,
+    jitter: float,
+    wait_first: bool,
 ) -> AsyncIterator[float]:
-    """As `sloping`. The first arrival is at `start_s`, and each interval is off by up to the share `jitter`."""
-    intervals = 0.0
+    """As `sloping`. The first is at `start_s` or an interval later, and each interval is off by up to `jitter`."""
+    intervals = 1 + draw.uniform(-jitter, jitter) if wait_first else 0.0
     while (due_s := start_s + intervals * interval_s) < end_s:
         await clock.until(due_s)
         yield due_s

@@ -563,8 +563,9 @@ def _distributions(workload: wl.Payments) -> Complaints:
     yield from _one_of("pairs", workload.pairs, PAIRS)
     if workload.arrivals == "interval" and (workload.stages or workload.ramp_s):
         yield "arrivals", "interval is for one constant rate; use fixed with stages or ramp_s"
-    if workload.jitter and workload.arrivals != "interval":
-        yield "jitter", "needs arrivals: interval"
+    for field in ("jitter", "wait_first"):
+        if getattr(workload, field) and workload.arrivals != "interval":
+            yield field, "needs arrivals: interval"
     if workload.amounts == "lognormal" and workload.pairs != "capacity":
         yield "amounts", "lognormal takes its spread from the nodes' capacities; add pairs: capacity"
     if workload.amounts == "lognormal" and len(set(workload.amount_msat)) > 1:

@@ -65,6 +65,7 @@ class Payments(Lasting, frozen=True, kw_only=True, tag="payments"):
         0.5  # of those: the offer hides the node id, as it always does without announced channels
     )
     jitter: Share = 0.0  # with `arrivals: interval`, each is longer or shorter by up to this share
+    wait_first: bool = False  # with `arrivals: interval`, the first comes one interval after start_s
     pairs: str = "uniform"  # or capacity: payers and payees are weighted by their channels' capacity
 
 

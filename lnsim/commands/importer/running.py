@@ -113,7 +113,7 @@ def scenario_of(running: Running) -> tuple[Scenario, list[str]]:
     return scenario, [
         *running.notes,
         *notes,
-        f"Duration: {scenario.duration_s:g} s; set duration_s to change it.",
+        f"Duration: {scenario.duration_s:g} s, unless duration_s is set.",
     ]
 
 

@@ -141,13 +141,14 @@ def paying(activity: Activity, payer: str, payee: str) -> wl.Payments:
     pace: dict[str, Any] = {"users": 1}
     if mean_s:
         pace = {"rate_per_s": 1 / mean_s, "arrivals": "interval", "jitter": (most_s - mean_s) / mean_s}
+        pace["wait_first"] = activity.start_secs is None
     return wl.Payments(
         payers=(payer,),
         payees=(payee,),
         amount_msat=(max(1, least_msat), most_msat),
         amounts="uniform",
         keysend=1.0,
-        start_s=mean_s if activity.start_secs is None else activity.start_secs,
+        start_s=activity.start_secs or 0.0,
         count=activity.count,
         **pace,
     )
@@ -193,8 +194,10 @@ def duration_of(workloads: Sequence[wl.Payments], open_ended_s: float) -> float:
     """Until every `count` is reached. sim-ln runs the others until it is stopped; we do for `open_ended_s`."""
 
     def end_s(each: wl.Payments) -> float:
-        if each.count is None or each.rate_per_s is None:
-            return max(open_ended_s, each.start_s + open_ended_s / 2)
-        return math.floor(each.start_s + (each.count - 1) * (1 + each.jitter) / each.rate_per_s + 1.001)
+        longest_s = (1 + each.jitter) / each.rate_per_s if each.rate_per_s else 0.0
+        first_s = each.start_s + each.wait_first * longest_s
+        if each.count is None or not longest_s:
+            return max(open_ended_s, math.ceil(first_s + open_ended_s / 2))
+        return math.floor(first_s + (each.count - 1) * longest_s + 1.001)
 
     return float(min(MAX_DURATION_S, max(map(end_s, workloads))))

@@ -1,6 +1,7 @@
 """What `lnsim.run(scenario)` does."""
 
 import asyncio
+import shlex
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from os import PathLike
@@ -12,7 +13,7 @@ from lnsim.commands.options import (
     chosen_seed,
 )
 from lnsim.commands.run.execute import Where, execute
-from lnsim.commands.run.invocation import Source, reproduce, shown
+from lnsim.commands.run.invocation import Source, redacted, shown
 from lnsim.commands.run.show import Quiet
 from lnsim.report import directory as reports
 from lnsim.report.outputs import writable
@@ -43,7 +44,8 @@ def run(
     if isinstance(given, Mapping):  # there is no file to name
         again = f"lnsim.run({parse_yaml(shown(scenario), 'scenario')!r}, seed={seed}, world={world})"
     else:
-        again = reproduce("run", Path(given), world=world, set=settings, seed=seed)
+        options = [*(["--world"] if world else []), *(f"--set={redacted(each)}" for each in settings)]
+        again = shlex.join(["lnsim", "run", str(Path(given)), *options, "--seed", str(seed)])
     arguments = scenario, seed, Where(world=world), again, Quiet()
     if _is_in_event_loop():  # as in a notebook, and the run needs a loop of its own
         with ThreadPoolExecutor(1) as thread:

@@ -59,9 +59,13 @@ def reproduce(command: str, file: Path, **options: object) -> str:
             if value is True:
                 words.append(option)
             elif value is not None and value is not False and value != "":
-                text = URL_PASSWORD.sub(rf"\1:{HIDDEN}@", str(value))
-                words += [option, SET_PASSWORD.sub(rf"\1\2{HIDDEN}", text)]
+                words += [option, redacted(str(value))]
     return shlex.join(words)
+
+
+def redacted(value: str) -> str:
+    """An option's value without the password in it."""
+    return SET_PASSWORD.sub(rf"\1\2{HIDDEN}", URL_PASSWORD.sub(rf"\1:{HIDDEN}@", value))
 
 
 @contextmanager

@@ -79,8 +79,10 @@ def _changes(results: Mapping[str, Sequence[RunResult]], metrics: Sequence[str])
             for each in found
             if each.judgement in SIGNIFICANT
         ]
-        words = f"significant: {', '.join(changed)}" if changed else "no significant change"
-        yield f"{value} against {first}, paired by seed: {words}"
+        unsure = [f"{each.metric} {sign(each)}" for each in found if each.judgement == "unsure"]
+        parts = (("significant", changed), ("too few runs to tell", unsure))
+        words = "; ".join(f"{verdict}: {', '.join(names)}" for verdict, names in parts if names)
+        yield f"{value} against {first}, paired by seed: {words or 'no significant change'}"
 
 
 def chosen_metrics(runs: Sequence[RunResult], asked: Sequence[str]) -> list[str]:

@@ -124,7 +124,15 @@ class Workload(Entry[Payments]):
     def _arrivals(self, end_s: float) -> AsyncIterator[float]:
         clock, spec, rate_per_s = self._context.clock, self._spec, self._spec.rate_per_s or 0.0
         if spec.arrivals == "interval":
-            return at_intervals(clock, spec.start_s, end_s, 1 / rate_per_s, spec.jitter, self._when)
+            return at_intervals(
+                clock,
+                spec.start_s,
+                end_s,
+                1 / rate_per_s,
+                self._when,
+                jitter=spec.jitter,
+                wait_first=spec.wait_first,
+            )
         slopes = self._slopes() if spec.stages else ramped(rate_per_s, spec.ramp_s, end_s - spec.start_s)
         return sloping(clock, slopes, self._when if spec.arrivals == "poisson" else None, spec.start_s)
 

@@ -23,6 +23,8 @@ from scenes import GRAPH_S, OPEN_S, open_channel
 from lnsim.peers.foreign.core_lightning import CoreLightning
 from lnsim.peers.foreign.eclair import PASSWORD
 from lnsim.peers.foreign.lnd import Lnd
+from lnsim.peers.foreign.running.core_lightning import CoreLightningClient
+from lnsim.scenario.model import NodeSpec
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(1_800)]
 
@@ -129,6 +131,22 @@ async def assert_lists_equal(nodes, result, log, seen) -> None:
     )
 
 
+async def assert_older_calls_work(spec, payee, seen) -> None:
+    """Releases of Core Lightning before 26.06 have no xkeysend, and those before 24.11 no xpay."""
+    client = CoreLightningClient(spec)
+    client._missing |= {"xkeysend", "xpay"}
+    try:
+        paid = [
+            await client.keysend(payee.node_id, 11_000, 30),
+            await client.pay(await payee.invoice(12_000), 30),
+        ]
+        assert [(each.reason, each.fee_msat, each.parts) for each in paid] == [("", 0, 1)] * 2
+        seen |= {each.payment_hash for each in paid}
+        assert {each.payment_hash for each in paid} <= await client.settled()
+    finally:
+        await client.close()
+
+
 def polar_export(path, alice, carol, port) -> None:
     """As Polar writes it on another machine."""
     files = {
@@ -162,7 +180,14 @@ async def test_two_lnds_and_a_core_lightning_pay_each_other_from_a_sim_ln_file(
             await stack.enter_async_context(each)
             for each in (
                 Neighbour(LndWithMacaroons, chain, "alice"),
-                Neighbour(CoreLightning, chain, "carol", *grpc_plugin(), f"grpc-port={port}"),
+                Neighbour(
+                    CoreLightning,
+                    chain,
+                    "carol",
+                    *grpc_plugin(),
+                    f"grpc-port={port}",
+                    "allow-deprecated-apis=true",
+                ),
                 Neighbour(LndWithMacaroons, chain, "bob"),
             )
         ]
@@ -209,6 +234,8 @@ async def test_two_lnds_and_a_core_lightning_pay_each_other_from_a_sim_ln_file(
                 json.dumps({"nodes": [node], "activity": [activity(node["id"], "bob", 9_000, 2)]})
             )
             await assert_lists_equal(line, *await run(installed_lnsim, empty, "one.json"), seen)
+
+        await assert_older_calls_work(NodeSpec(address=f"127.0.0.1:{port}", **certificates), bob, seen)
 
         polar_export(empty / "mine.polar.zip", alice, carol, port)
         options = "--set", "duration_s=5s", "--set", "workloads[0].rate_per_s=3", "--seed", "1"

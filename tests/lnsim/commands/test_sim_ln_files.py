@@ -169,13 +169,13 @@ def test_nodes_and_activities_become_a_scenario(read, tmp_path):
     assert [each.implementation for each in nodes.values()] == ["lnd", "cln", "eclair", ""]
     assert (nodes["alice"].macaroon, "~" in nodes["alice"].cert) == (str(tmp_path / "admin.macaroon"), False)
     assert (nodes[first.payees[0]].id, nodes["somebody_else"].id) == (IDS["bea"], "Somebody Else")
-    assert (first.start_s, first.rate_per_s, first.jitter, first.amount_msat) == (
-        4,
+    assert (first.wait_first, first.rate_per_s, first.jitter, first.amount_msat) == (
+        True,
         0.25,
         0.5,
         (1_000, 1_999),
     )
-    assert (second.start_s, scenario.duration_s) == (0, 599)
+    assert (second.wait_first, scenario.duration_s) == (False, 601)
     file = tmp_path / "mine.yaml"
     assert CliRunner().invoke(app, ["import", str(tmp_path / "sim.json"), str(file)]).exit_code == 0
     assert (load(file).topology, file.stat().st_mode & 0o077) == (scenario.topology, 0)
@@ -216,6 +216,9 @@ def test_intervals_begin_at_the_start_and_stay_within_their_range():
     measure(Server(100), scenario_of(workload, duration_s=400), log=log.append)
     gaps = [after.at_s - before.at_s for before, after in pairwise(log)]
     assert (log[0].at_s, round(min(gaps)), round(max(gaps))) == (3, 2, 6)
+    waiting = paying(rate_per_s=0.25, arrivals="interval", wait_first=True, count=1)
+    measure(Server(100), scenario_of(waiting, duration_s=5), log=log.append)
+    assert log[-1].at_s == 4
 
 
 def test_random_activity_follows_capacity():

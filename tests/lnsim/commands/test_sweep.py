@@ -50,6 +50,7 @@ def test_an_interrupted_sweep_resumes_and_refuses_any_other(file):
     assert fast[0].metrics["payments.settled"] > slow[0].metrics["payments.settled"]
     assert "workloads[0].rate_per_s=8" in shlex.split(fast[0].command)
     assert resumed.output.count("2/2") == 2
+    assert "8 against 2, paired by seed" in resumed.output
     assert "&quot;interval&quot;:[" in (results / "sweep.html").read_text()
 
     for options, words in (
@@ -64,7 +65,10 @@ def test_an_interrupted_sweep_resumes_and_refuses_any_other(file):
 
 
 def test_a_failed_run_is_shown_and_fails_the_sweep(file):
-    answer = lnsim(*SWEEP[:-1], "1", "--set", "expect=[payments.settled > 1000]")
+    answer = lnsim(
+        *SWEEP[:-1], "1", "--set", "expect=[payments.settled > 1000]", "--metric", "payments.p75_s"
+    )
+    assert " --metric payments.p75_s --repeat 1 --seed " in answer.output
     assert answer.exit_code == 1
     assert "8: failed: payments.settled > 1000" in answer.output
     assert "one run gives no interval" in answer.output

@@ -1,3 +1,5 @@
+import io
+import re
 from random import Random
 
 import pytest
@@ -339,3 +341,10 @@ def test_a_metric_that_is_asked_for_is_tested_whatever_its_direction():
     assert tail.one == tail.two > 0
     with pytest.raises(Refused, match=f"--metric forwards.hub.volume: no run has it; similar: {volume}"):
         compare(before, after, ["forwards.hub.volume"])
+
+
+def test_a_narrow_terminal_cuts_off_no_verdict():
+    comparison = compare(seeded([10**6, 9 * 10**6, 10**8]), seeded([3_500_000, 31_400_000, 350_300_000]))
+    console = Console(file=io.StringIO(), width=80)
+    console.print(compare_table.render(comparison))
+    assert re.search(rf"{EARNED}\s+[\d,]+ msat +[\d,]+ msat +3.5 times .* better", console.file.getvalue())
