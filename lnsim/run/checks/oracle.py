@@ -21,6 +21,7 @@ CAP = 0.5  # of their value: claims that cost more are not asked for
 MARGIN = 1.25  # a node does not know the price in advance, and bids in steps
 NOTICE_BLOCKS = 12  # before a deadline, by which the funds and the preimage have to be there
 WINDOW_BLOCKS = 40  # before a deadline, in which a node may be paying for it
+BUMP_SEQUENCE = 0xFFFFFFB1  # marks a payment of the wallet to itself that frees a UTXO for a CPFP child
 P2WSH = b"\0\x20"
 
 
@@ -136,7 +137,7 @@ def _late(close: _Close, spends: Spends) -> Iterable[Htlc]:
 
 
 def _fees_sat(history: History, spends: Spends) -> int:
-    """Of the hub's confirmed transactions that spend an anchor or an HTLC."""
+    """Of the hub's confirmed transactions that spend an anchor or an HTLC, or prepare for that."""
     outputs = {(tx.txid, n): o for txs in history.blocks for tx in txs for n, o in enumerate(tx.outputs)}
     of_htlcs = {(spends[h.funding][1].txid, h.sat) for h in history.htlcs if h.funding in spends}
     return sum(
@@ -144,7 +145,10 @@ def _fees_sat(history: History, spends: Spends) -> int:
         for _, tx in history.sent
         if (tx.txid, 0) in outputs
         and any(
-            (sat := outputs[i.outpoint].sat) == ANCHOR_SAT or (i.txid, sat) in of_htlcs for i in tx.inputs
+            (sat := outputs[i.outpoint].sat) == ANCHOR_SAT
+            or (i.txid, sat) in of_htlcs
+            or i.sequence == BUMP_SEQUENCE
+            for i in tx.inputs
         )
     )
 
@@ -162,7 +166,11 @@ def _wallets(history: History, heights: range, since_height: int) -> list[Wallet
     for height, txs in enumerate(history.blocks[: heights.stop]):
         for tx in txs:
             in_sat, made = sum(utxos.pop(i.outpoint, 0) for i in tx.inputs), _own(tx, history)
-            if in_sat and _is_claim(tx) and height >= since_height:
+            if (
+                in_sat
+                and (_is_claim(tx) or tx.inputs[0].sequence == BUMP_SEQUENCE)
+                and height >= since_height
+            ):
                 fees_sat += max(0, in_sat - sum(made.values()))
             utxos |= made
             spent.update(i.outpoint for i in tx.inputs)

@@ -10,6 +10,7 @@ from msgspec import Struct
 from lnsim.chain.left_on_chain import HTLC_HASH
 from lnsim.chain.mempool import Entry
 from lnsim.chain.model import Event, Outpoint, TransactionAdded, TransactionRemoved
+from lnsim.run.checks.oracle import BUMP_SEQUENCE
 from lnsim.scenario.workloads import HUB
 from lnsim.stages.world.broadcasts import ANCHOR_SAT, FALLBACK_PER_KW, HTLC_TX_ITEMS, by_parent, deadlines
 from lnsim.stages.world.chain import WorldChain
@@ -71,6 +72,10 @@ class FeeCaps:
 
     def _excesses(self, hub: Backend, entry: Entry) -> Iterator[str]:
         tx, claimed = entry.tx, list(self._claimed(hub, entry))
+        if not claimed and tx.inputs[0].sequence == BUMP_SEQUENCE:  # it has the cap of the child that follows
+            caps_sat = (self._cpfp_cap_sat(hub, record.channel) for record in hub.channels.closing.values())
+            if entry.fee_sat > (cap_sat := max(caps_sat, default=0.0)) + DUST_SAT:
+                yield f"and the cap for a CPFP is {cap_sat:,.0f} sat"
         if not claimed or (len(tx.inputs), len(tx.inputs[0].witness)) == (1, HTLC_TX_ITEMS):
             return  # the fee of an HTLC transaction without anchors was agreed with the peer
         if entry.fee_sat > (cap_sat := sum(self._cap_sat(hub, each) for each in claimed)) + DUST_SAT:
@@ -97,10 +102,13 @@ class FeeCaps:
                 yield _Claimed(each.outpoint, coin.sat, closed[each.txid], is_htlc)
 
     def _cap_sat(self, hub: Backend, claimed: _Claimed) -> float:
-        channel, height = claimed.channel, self._chain.height
-        if claimed.sat != ANCHOR_SAT:
-            is_last = any(each - height <= LAST_BLOCKS for each in deadlines(hub, channel))
-            return claimed.sat * (LAST_SHARE if is_last else SHARE)
+        if claimed.sat == ANCHOR_SAT:
+            return self._cpfp_cap_sat(hub, claimed.channel)
+        is_last = any(each - self._chain.height <= LAST_BLOCKS for each in deadlines(hub, claimed.channel))
+        return claimed.sat * (LAST_SHARE if is_last else SHARE)
+
+    def _cpfp_cap_sat(self, hub: Backend, channel: Channel) -> float:
+        height = self._chain.height
         funding = channel.funded.funding.txid, channel.funded.funding.output_index
         htlcs_sat = sum(htlc.sat for _, htlc in htlcs_with_deadlines(hub, height) if htlc.funding == funding)
         balance_sat = (channel.local_msat + channel.local_view.offered_msat) / 1_000
