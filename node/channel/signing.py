@@ -15,6 +15,9 @@ from node.crypto.shachain import FIRST_INDEX
 from node.errors import PeerFault
 from node.wire import bolt2
 
+# Updates go on while a commitment of the peer is only in the mempool, so what that is to us changes.
+AFTER_REVOCATION = {"remote_next": "remote", "remote": "revoked"}
+
 
 def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Commit to everything pending, if there is anything and the peer owes us no revocation."""
@@ -105,6 +108,7 @@ def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Ch
         remote_point=ch.remote_next_point,
         remote_next_point=message.next_per_commitment_point,
         shachain=ch.shachain.insert(FIRST_INDEX - old.number, secret),
+        spent=ch.spent and replace(ch.spent, kind=AFTER_REVOCATION.get(ch.spent.kind, ch.spent.kind)),
     )
     if gone := revoked.leaving(ch):
         first = min(each.first for each in gone)

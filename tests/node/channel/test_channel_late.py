@@ -5,6 +5,7 @@ from channel_pair import ANCHORS, FEERATES, HEIGHT, ONION, Pair, assert_agree, p
 
 from node.bitcoin.transaction import Input, Output, Transaction
 from node.channel import effects as fx
+from node.channel.balance import expected_claims
 from node.channel.commitments import published
 from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.events import (
@@ -17,6 +18,7 @@ from node.channel.events import (
     OutputUnspent,
     Received,
     Shutdown,
+    Sign,
     Started,
 )
 from node.channel.model import Fulfilled, Phase, decode
@@ -198,3 +200,19 @@ def test_an_htlc_that_the_confirmed_commitment_has_in_our_balance_has_paid_us():
     bob.do(FundingSpent(published(alice.channel, alice.keys), HEIGHT + 9))
     assert bob.channel.spent.kind == "remote_next"
     assert outcomes(bob.channel, bob.keys, HEIGHT + 20) == {htlc_id: True}
+
+
+@pytest.mark.parametrize(("is_the_newer", "kind"), [(True, "remote"), (False, "revoked")])
+def test_a_revocation_changes_what_the_peers_commitment_in_the_mempool_is(is_the_newer, kind):
+    pair = Pair().ready(ANCHORS)
+    alice, bob = pair.ends
+    older = published(bob.channel, bob.keys)
+    pair.auto_sign = False
+    pair.add(alice)
+    alice.do(Sign())
+    pair.deliver(alice)
+    pair.deliver(alice)
+    alice.do(FundingSpent(published(bob.channel, bob.keys) if is_the_newer else older))
+    pair.deliver(bob)
+    assert alice.channel.spent.kind == kind
+    assert ("timeout" in {claim.what for claim in expected_claims(alice.channel, alice.keys)}) == is_the_newer
