@@ -90,6 +90,8 @@ async def test_the_closes_cost_what_was_predicted(rig, closer, record_property):
     fees = await mine_what_pays(rig, expiry + 3 - rig.height)
     rig.ledger.sat_per_vbyte = CALM
     rig.ledger.fill_mempool(0)
+    if closer == "peers_close":  # Core has been restarted with an empty mempool
+        rig.ledger.rpc("sendrawtransaction", rig.commitment_of(carol).hex())
     fees |= await mine_what_pays(rig, 3)
     commitments = {rig.channel(peer).spent.txid[::-1].hex() for peer in peers}  # which the peers pay
     await rig.mine(rig.channel(rig.alice).remote.to_self_delay)
@@ -98,7 +100,6 @@ async def test_the_closes_cost_what_was_predicted(rig, closer, record_property):
     assert not [claim for close in (await rig.ask("closes"))["closes"] for claim in close["claims"]]
     paid_sat = sum(fee_sat for name, fee_sat in fees.items() if name not in commitments)
     record_property("predicted and paid", (predicted["fee_sat"], paid_sat))
-    print("FIGURES", closer, predicted, paid_sat, list(fees.values()))
     assert predicted["fee_sat"] == pytest.approx(paid_sat, rel=0.2)
 
 
