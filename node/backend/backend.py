@@ -387,6 +387,7 @@ class Backend:
         self.allowance.configure(config.allowance.per_payment_sat, config.allowance.per_day_sat)
         self.openings.configure(config.channels)
         self.lsp.configure(config)
+        self.chain.stress.configure(config.stress)
         self.recovery.backups.configure(config.channel_backup)
         self.announcer.configure(config, self.switchboard.session_of)
         if (wanted := dialling(config.tor)) != self.dialling:

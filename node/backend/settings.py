@@ -33,7 +33,7 @@ from node.runtime.runtime import Runtime
 # What `Backend.reconfigure` puts into force at once. Every other key waits for the next start or takeover.
 LIVE = (
     *("tor.socks", "tor.onion", "tor.ipv4", "tor.ipv6", "tor.dns", "tor.isolate"),
-    *("alias", "color", "announce_addresses", "reconnect", "allowance", "keep_expired_invoices_s"),
+    *("alias", "color", "announce_addresses", "reconnect", "allowance", "keep_expired_invoices_s", "stress"),
     *("fees.base_msat", "fees.ppm", "fees.cltv_delta", "channel_backup.file", "channel_backup.command"),
     *("channels.max_accepted_htlcs", "channels.max_htlc_value_in_flight_msat", "channels.htlc_minimum_msat"),
     *(

@@ -3,6 +3,7 @@ half of every channel. All on one loop, without threads or sockets, so that a cr
 """
 
 import asyncio
+import math
 import random
 import time
 from collections import deque
@@ -371,6 +372,7 @@ class Bench:
         client = self.chain.client("")
         self.backend = Backend(self.runtime, config, client, store, "test", self.hints, **options)
         await self.backend.start()
+        self.backend.chain.stress.due_s = math.inf  # its calls and its alarm would come at a random moment
         return self
 
     def frontend(self, name: str = "f1", *, hello: bool = True, protocol: int = 1) -> Frontend:

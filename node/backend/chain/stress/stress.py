@@ -90,18 +90,30 @@ class Stress:
         self._reserve = reserve
         self._fundings = fundings
         self._tied_to = tied_to
-        self.feerate_per_kw = max(MIN_FEERATE_PER_KW, config.sat_per_vbyte * KW_PER_VBYTE)
+        self._config = config
+        self.feerate_per_kw = _per_kw(config)
         self.limit = HtlcLimit(channels, tied_to, self.feerate_per_kw) if config.limit_htlcs else None
-        self.last: Result | None = (
-            None  # of all channels at that feerate; None while the wallet does not answer
-        )
+        # of all channels at that feerate; None while the wallet does not answer
+        self.last: Result | None = None
         self._one = asyncio.Lock()
-        self._due_s = runtime.monotonic() + PAUSE_S
+        self.due_s = runtime.monotonic() + PAUSE_S
         self._limited_for: tuple[int, int | None] | None = None  # height and balance
 
+    def configure(self, config: StressConfig) -> None:
+        """While the node runs."""
+        if config == self._config:
+            return
+        self._config, self.feerate_per_kw, before = config, _per_kw(config), self.limit
+        self.last = self.limit = self._limited_for = None
+        if config.limit_htlcs:
+            self.limit = HtlcLimit(self._channels, self._tied_to, self.feerate_per_kw)
+            self.limit.refused = 0 if before is None else before.refused
+            self.limit.wallet_sat = self._reserve.wallet_sat or 0  # until the next sweep
+            self.limit.resume()
+
     def sweep(self, height: int) -> None:
-        if self._runtime.monotonic() >= self._due_s:
-            self._due_s = float("inf")
+        if self._runtime.monotonic() >= self.due_s:
+            self.due_s = float("inf")
             self._runtime.spawn(self._refresh(height), "stress")
         if self.limit is not None and self._limited_for != (height, self._reserve.wallet_sat):
             self._limited_for = height, self._reserve.wallet_sat
@@ -124,7 +136,7 @@ class Stress:
             self.last = None
             log.exception("internal_error", news="stress")
         now_s = self._runtime.monotonic()
-        self._due_s = now_s + min(MAX_PAUSE_S, max(PAUSE_S, PAUSE_FACTOR * (now_s - began_s)))
+        self.due_s = now_s + min(MAX_PAUSE_S, max(PAUSE_S, PAUSE_FACTOR * (now_s - began_s)))
 
     async def test(
         self, height: int, feerate_per_kw: int | None = None, peer: NodeId | None = None
@@ -179,6 +191,10 @@ class Stress:
             self.limit.wallet_sat = sum(max(0, net_sat(each, self.feerate_per_kw)) for each in utxos.values())
             self.limit.recount()
         return [mempool.coin(each) for each in utxos.values()]
+
+
+def _per_kw(config: StressConfig) -> int:
+    return max(MIN_FEERATE_PER_KW, config.sat_per_vbyte * KW_PER_VBYTE)
 
 
 def _keys(channel: Channel) -> list[HtlcKey]:

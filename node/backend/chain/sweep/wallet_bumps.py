@@ -26,10 +26,12 @@ from node.backend.chain.sweep.situation import Demand, Survey
 from node.backend.chain.wallet.bump_inputs import BumpInput
 from node.backend.chain.wallet.choice import Wallets
 from node.backend.chain.wallet.evicted_fundings import EvictedFundings
-from node.backend.chain.wallet.fee_coins import EVICTED, FeeCoins, added
+from node.backend.chain.wallet.fee_coins import FeeCoins, added
 from node.backend.chain.wallet.fundings import Fundings
 from node.backend.chain.wallet.health import WalletHealth
+from node.backend.chain.wallet.replaced_withdrawals import give_up_replaced
 from node.backend.store.journal import Journal
+from node.bitcoin.block import parse_transaction
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Transaction, parse, txid
 from node.channel.model import Channel
 from node.channel.onchain.claim_fees import fee_sat, push_market_per_kw
@@ -228,7 +230,9 @@ class WalletBumps:
                 return None
             if bump.name in sent:
                 count += 1
-                self._log_withdrawals(bump, situation, txid(sent[bump.name]))
+                is_last_resort = any(each in bump.replaces for each in situation.withdrawals)
+                if is_last_resort and self._wallets.bitcoind in self._wallets.all:
+                    await give_up_replaced(self._wallets.bitcoind, parse_transaction(sent[bump.name]))
             elif (
                 self.coins.excluded == excluded
             ):  # else its UTXOs were at fault, and are out of the next plan
@@ -262,14 +266,6 @@ class WalletBumps:
             return stuck.anchor, send(stuck, stuck.anchor, bump, demand)
         dues = [each for each in found if isinstance(each, Due)]
         return dues[0].claim, self._send_htlcs(dues, bump, demand)
-
-    def _log_withdrawals(self, bump: Bump, situation: Situation, name: bytes) -> None:
-        """Of bitcoind's wallet. The built-in one reports its own."""
-        builtin = self._wallets.builtin
-        for each in situation.withdrawals:
-            is_known = each.txid == EVICTED or (builtin is not None and each.txid in builtin.tracker.known)
-            if each in bump.replaces and not is_known:
-                log.warning("withdrawal_replaced", txid=each.txid[::-1].hex(), fee_bump=name[::-1].hex())
 
     async def _signed(self, bare: bytes, claims: Sequence[Claim], bump: Bump, demand: Demand) -> bytes:
         """By the wallets, and only within the caps. The fee is read from the transaction, not from the plan."""

@@ -182,7 +182,7 @@ async def test_the_configured_feerate_shows_in_alarms_metrics_and_the_command(ri
     await loaded(rig, 30_000, pending=())
     backend = rig.bench.backend
     monkeypatch.setattr(monitor, "MAX_PAUSE_S", 0.0)
-    backend.chain.stress._due_s = 0.0
+    backend.chain.stress.due_s = 0.0
     await rig.bench.until(lambda: backend.chain.stress.last is not None)
     found = msgspec.convert(await rig.ask("stress", cached=True), client.Stress)
     assert (found.feerate_per_kw, found.we_close.lost_sat) == (25_000, 1_900_600)
@@ -266,3 +266,15 @@ async def test_small_htlcs_are_limited_only_where_they_burden_large_ones(limited
         rig.bob.do(rig.bob.half, ev.Fulfill(htlc_id, bytes([htlc_id]) * 32))
     await rig.bench.settle()
     assert all([await is_forwarded(rig, n, 5_000) for n in range(6, 30)])
+
+
+@EMBEDDED
+async def test_the_limit_and_the_feerate_change_while_the_node_runs(rig):
+    await loaded(rig, 400_000, settled=(), pending=(800_000, 800_000))
+    await rig.meet(rig.alice)
+    backend = rig.bench.backend
+    for sat_per_vbyte, is_admitted in ((SPIKE, False), (SPIKE // 2, True)):
+        config = StressConfig(sat_per_vbyte=sat_per_vbyte, limit_htlcs=True)
+        backend.reconfigure(msgspec.structs.replace(backend.config, stress=config))
+        assert (await rig.ask("stress", cached=True))["feerate_per_kw"] == 250 * sat_per_vbyte
+        assert await is_forwarded(rig, sat_per_vbyte) == is_admitted

@@ -1,17 +1,22 @@
 """Transactions that lose an input to another one: fundings, the versions of a withdrawal, and PSBTs."""
 
 import asyncio
+from functools import partial
 
 import pytest
+from fee_bump_steps import mempool, two_channels
 from ledgers import sat
+from msgspec.structs import replace
 from stale_copy import roll_back, snapshot
 from structlog.testing import capture_logs
 from wallets import ON_BOTH_WALLETS, ONLY_BUILTIN, answer
 
-from lndapi.handlers import channel_stages
+from lndapi.handlers.pending import summary
+from lndapi.protos.lightning_pb2 import ChannelCloseSummary
 from node.backend.api.wanted import Wanted
 from node.bitcoin.block import serialize_transaction
 from node.bitcoin.transaction import Input, Output, parse
+from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.errors import Refused
 
@@ -58,6 +63,13 @@ async def funded_by_a_deposit(rig, conflict="deposit"):
     return opened["funding_txid"], bytes.fromhex(paying(ledger, first, ledger.rpc("getnewaddress"), 90_000))
 
 
+async def spend_elsewhere(rig, outpoint, coin_sat):
+    """As another wallet with the node's keys would."""
+    wallet = rig.bench.backend.wallet
+    output = Output(coin_sat - 20_000, await answer(rig.bench, wallet.new_script()))
+    return await answer(rig.bench, wallet.sign(serialize_transaction(2, [Input(*outpoint)], [output], 0), {}))
+
+
 async def withdraw(rig, amount_sat, **options):
     payee = rig.ledger.rpc("getnewaddress")
     return (await rig.ask("withdraw", address=payee, amount_sat=amount_sat, **options))["txid"]
@@ -82,7 +94,7 @@ async def test_a_double_spent_funding_frees_its_other_inputs(rig, conflict, is_d
     await rig.blocks()
     assert (await rig.ask("channels"), await alarms(rig, "double-spent")) == ([], [])
     (past,) = await rig.ask("channeldetails", closed=True)
-    assert (past["state"], channel_stages.stage(past)) == ("abandoned", channel_stages.Stage.CLOSED)
+    assert (past["state"], summary(past).close_type) == ("abandoned", ChannelCloseSummary.FUNDING_CANCELED)
     assert not rig.bench.backend.chain.conflicts._ancestors
 
 
@@ -103,6 +115,37 @@ async def test_a_reorg_of_the_conflict_revives_the_funding(rig):
     assert raw(ledger, funding) == funding_tx
     await rig.blocks()
     assert rig.channel(rig.bob).depth == 1
+
+
+@ON_BOTH_WALLETS
+async def test_a_double_spent_funding_that_no_mempool_ever_had_frees_its_other_inputs(rig):
+    rig.ledger.failing["sendrawtransaction"] = -26
+    _, rival = await funded_by_a_deposit(rig)
+    rig.ledger.failing.clear()
+    rig.ledger.mine_only(rival)
+    await rig.blocks()
+    assert await withdraw(rig, 4_500_000) in rig.ledger.rpc("getrawmempool")
+
+
+@ONLY_BUILTIN
+@EMBEDDED
+async def test_a_zero_conf_channel_with_a_double_spent_funding_takes_no_htlc_and_fails_its_own(rig):
+    ledger, bob, terms = rig.ledger, rig.bob, rig.bob.terms
+    bob.terms = lambda node_id: replace(terms(node_id), allows_zero_conf=True)
+    ledger.give(3_000_000)
+    await rig.seen()
+    order = {"node_id": bob.node_id.hex(), "funding_sat": 1_000_000, "announce": False, "zero_conf": True}
+    (spent,) = parse(raw(ledger, (await rig.ask("open", **order))["funding_txid"])).inputs
+    keysend = partial(rig.ask, "keysend", node_id=bob.node_id.hex(), amount_msat=50_000_000)
+    paying = asyncio.ensure_future(rig.bench.backend.commands.keysend(**keysend.keywords))
+    await rig.bench.until(lambda: bool(bob.receives))
+    ledger.mine_only(await spend_elsewhere(rig, spent.outpoint, 3_000_000))
+    await rig.blocks()
+    assert (await keysend())["status"] == "failed"
+    assert len(bob.channel.received) == 1
+    await rig.mine(IRREVOCABLE_BLOCKS)
+    assert (await answer(rig.bench, paying))["status"] == "failed"
+    assert await rig.ask("channels") == []
 
 
 @ONLY_BUILTIN
@@ -151,7 +194,7 @@ async def test_a_psbt_may_not_conflict_with_another_funding(rig, first_is):
 @ONLY_BUILTIN
 @pytest.mark.parametrize("taken", ["added", "original"])
 async def test_a_withdrawal_is_replaced_in_all_its_versions_or_in_none(rig, taken):
-    ledger, wallet = rig.ledger, rig.bench.backend.wallet
+    ledger = rig.ledger
     ledger.give(1_000_000, 200_000)
     await rig.seen()
     first = await withdraw(rig, 999_700, feerate_per_kw=253)
@@ -159,10 +202,7 @@ async def test_a_withdrawal_is_replaced_in_all_its_versions_or_in_none(rig, take
     second = (await rig.ask("rbf", txid=first, feerate_per_kw=1_000))["txid"]
     (added,) = {each.outpoint for each in parse(raw(ledger, second)).inputs} - {original}
     outpoint, coin_sat = (added, 200_000) if taken == "added" else (original, 1_000_000)
-    output = Output(coin_sat - 20_000, await answer(rig.bench, wallet.new_script()))
-    rival = await answer(
-        rig.bench, wallet.sign(serialize_transaction(2, [Input(*outpoint)], [output], 0), {})
-    )
+    rival = await spend_elsewhere(rig, outpoint, coin_sat)
     with capture_logs() as lines:
         rival_txid = ledger.rpc("sendrawtransaction", rival.hex())
         replaced = {each["txid"]: each["replaced"] for each in await rig.ask("transactions")}
@@ -176,6 +216,38 @@ async def test_a_withdrawal_is_replaced_in_all_its_versions_or_in_none(rig, take
     await rig.blocks(2)
     paid = {each["txid"] for each in await rig.ask("transactions") if each["confirmations"] > 0}
     assert paid & {first, second} == ({first} if taken == "added" else set())
+
+
+@ON_BOTH_WALLETS
+@pytest.mark.parametrize(("original_sat", "added_sat"), [(1_000_000, 200_000), (200_000, 1_000_000)])
+async def test_a_fee_bump_reports_a_withdrawal_as_replaced_only_if_no_version_can_pay(
+    rig, original_sat, added_sat
+):
+    ledger = rig.ledger
+    await two_channels(rig, original_sat, added_sat)
+    expiry = await rig.owed_by_alice(1, 900_000)
+    await rig.mine(expiry - CLOSE_FOR_FULFILLED_BLOCKS - rig.height - 1)
+    await rig.seen()
+    (coin,) = (f"{c['txid']}:{c['output']}" for c in await rig.ask("coins") if c["sat"] == original_sat)
+    first = await withdraw(rig, original_sat - 300, feerate_per_kw=253, coins=[coin])
+    first_tx = raw(ledger, first)
+    original = {each.outpoint for each in parse(first_tx).inputs}
+    second = (await rig.ask("rbf", txid=first, feerate_per_kw=1_000))["txid"]
+    ledger.evict(second)
+    ledger.fill_mempool(15)
+    ledger.sat_per_vbyte = 20
+    with capture_logs() as lines:
+        await rig.blocks(empty=True)
+        await rig.ask("wallet")
+    is_taken = any(each.outpoint in original for tx in mempool(rig) for each in tx.inputs)
+    reported = {(each["event"], each["txid"]) for each in lines if each["event"].startswith("withdrawal_")}
+    lost = {("withdrawal_replaced", first), ("withdrawal_replaced", second)}
+    assert reported == (lost if is_taken else {("withdrawal_reverted", second)})
+    wanted = await answer(rig.bench, rig.bench.backend.wallet.unconfirmed_txids())
+    assert {each[::-1].hex() for each in wanted} & {first, second} == (set() if is_taken else {first})
+    ledger.fill_mempool(0)
+    if not is_taken:
+        assert ledger.rpc("sendrawtransaction", first_tx.hex()) == first
 
 
 @ONLY_BUILTIN
