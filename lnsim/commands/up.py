@@ -60,7 +60,7 @@ def _details(cluster: Cluster) -> dict[str, Any]:
         "lnd": lnd
         and {
             "rest": lnd.rest,
-            "grpc": lnd.grpc,
+            "rpc": lnd.rpc,
             "certificate": str(lnd.certificate),
             "macaroon": str(lnd.macaroon),
         },
@@ -77,7 +77,7 @@ def _text(details: dict[str, Any]) -> str:
         ("node", f"{details['node_id']}@{details['address']}"),
         ("  commands", f"lnnode info --config {details['config']}"),
         ("  Python", f"lnsim.client.Client({details['api']!r}, {details['api_password']!r})"),
-        *((f"  LND {name}", value) for name, value in (details["lnd"] or {}).items() if value),
+        *((f"  LND {name}", value) for name, value in (details["lnd"] or {}).items()),
     ]
     for name, peer in details["peers"].items():
         rows.append((name, f"{peer['node_id']}@{peer['address']}"))

@@ -1,7 +1,6 @@
 """`lnd-api` in front of a test cluster."""
 
 from contextlib import ExitStack, closing
-from importlib.util import find_spec
 from pathlib import Path
 
 from msgspec import Struct
@@ -13,10 +12,10 @@ PROCESS = "lnd-api"
 
 
 class LndEndpoint(Struct, frozen=True):
-    """What an application for LND connects with. `grpc` is None without the `lnd` extra."""
+    """What an application for LND connects with. `rest` is a URL, and `rpc` the HOST:PORT of gRPC."""
 
-    rest: str  # https://HOST:PORT
-    grpc: str | None  # HOST:PORT
+    rest: str
+    rpc: str
     certificate: Path
     macaroon: Path  # admin.macaroon; invoice.macaroon and readonly.macaroon are beside it
 
@@ -29,12 +28,12 @@ class LndEndpoint(Struct, frozen=True):
 async def start_lnd_api(hub: Hub) -> LndEndpoint:
     """It outlives restarts of the backend. Raises ProcessFailed."""
     with ExitStack() as ports:
-        rest, grpc = (ports.enter_context(closing(ReservedPort(LOOPBACK))).number for _ in range(2))
+        rest, rpc = (ports.enter_context(closing(ReservedPort(LOOPBACK))).number for _ in range(2))
         config = {
             "api": hub.api_address,
             "api_password": hub.api_password,
             "listen": f"{LOOPBACK}:{rest}",
-            "rpc_listen": f"{LOOPBACK}:{grpc}" if find_spec("grpc") else "",
+            "rpc_listen": f"{LOOPBACK}:{rpc}",
             "directory": str(hub.directory / PROCESS),
             "log": {"level": "warning"},
         }
