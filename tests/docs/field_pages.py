@@ -12,6 +12,7 @@ import tor.config
 from lnsim.scenario import metrics
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.workloads import Workload
+from node.runtime.config.balancer import BalancerConfig
 from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 
 NAMES = {
@@ -44,6 +45,7 @@ def configuration() -> str:
         "## lnnode standalone",
         "The section `backend` takes the keys of [`lnnode backend`](#lnnode-backend).",
         section(StandaloneConfig, "backend"),
+        *("## lnnode balancer", "Environment variables do not apply to it.", section(BalancerConfig)),
         *("## lnd-api", section(lndapi.config.Config)),
         *("## lntor", section(tor.config.Config)),
     )

@@ -78,6 +78,8 @@ def _guard(service: Service, wishes: Wishes) -> None:
 
 def enrol_frontend(host: Host, token: Token, wishes: Wishes) -> Service:
     present = frontends_of(host)
+    if token.reusable and wishes.name:  # a further frontend of this host
+        present = [each for each in present if each.name == wishes.name]
     if done := next((each for each in present if has_used(each, token, wishes)), None):
         return done
     removed = (each.name for each in present if is_for(each.directory / CLUSTER, token))
