@@ -205,7 +205,7 @@ def test_all_is_destroyed_but_one_frontend_and_the_balancer(site):
 
 def test_the_words_and_that_frontend_bring_the_funds_back(site):
     guide = site.guide("backup-recovery.md")
-    site.hosts["fe1"].put("/root/words", site.facts["phrase"])
+    site.hosts["fe1"].put("root/words", site.facts["phrase"])
     typed = "LNNODE_BITCOIND__PASSWORD=RPC_PASSWORD < words lnnode recover --words --bitcoind-url"
     guide.text = guide.text.replace("lnnode recover --words --bitcoind-url", typed)
     printed = site.follow("Recover from a frontend", guide)

@@ -54,7 +54,7 @@ def test_a_host_is_upgraded(site, wheel, name):
 def test_one_version_runs_and_the_frontends_keep_the_backup(site):
     view = site.ask("cluster")
     assert {each["version"] for each in (view["backend"], *view["frontends"])} == {release()}
-    print(site.run("be1", "lnnode upgrade --check"))
+    print(site.run(site.backend("standby"), "lnnode upgrade --check"))
     until(lambda: "backup is on: fe1-1, fe2-1" in site.run("be1", "lnnode members"), "both keep the backup")
 
 
