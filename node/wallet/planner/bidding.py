@@ -182,7 +182,7 @@ class Bidding:
         if most_sat > budget_sat or wanted > job.goal_per_kw:
             chosen = self._select(job, job.goal_per_kw, most_sat, own) or chosen
         if job.deadline_height is not None and not (chosen and job.reaches(chosen.feerate_per_kw)):
-            if job.parent_weight and not own and self._confirm_utxo(job, most_sat):
+            if job.parent_weight and not own and self._confirm_utxo(job, wanted, most_sat):
                 return None
             for victims, freed_sat in self._victims(job, most_sat):
                 if job.parent_weight and not own and any(each.weight for each in victims):
@@ -203,7 +203,7 @@ class Bidding:
                 chosen = self._select(job, job.goal_per_kw, low_sat, own)
         return None if chosen is None else (chosen, own)
 
-    def _confirm_utxo(self, job: Job, most_sat: int) -> bool:
+    def _confirm_utxo(self, job: Job, wanted: int, most_sat: int) -> bool:
         """Before Bitcoin Core 30, a commitment below the mempool's minimum fee needs a child with confirmed UTXOs.
 
         Once its child was rejected, a payment to ourselves lifts their parents by CPFP. Returns whether it planned one.
@@ -211,14 +211,21 @@ class Bidding:
         avoided = job.request.avoided if job.request else frozenset()
         utxos = self.pool.unconfirmed(self._max_chain(job), ()) if avoided else []
         utxos = [each for each in utxos if each.outpoint[0] in avoided]
-        fast = [each for each in utxos if job.reaches(each.ancestor_fee_sat * 1_000 // each.ancestor_weight)]
-        if not utxos or fast:  # those confirm soon, with their parents
+        if not utxos:
             return False
-        release, budget_sat = _release_for(job), min(job.most_sat, most_sat - job.need_sat + job.later_sat)
-        chosen = select(
-            replace(self._need(release, job.goal_per_kw, budget_sat, ()), change_outputs=1), (), utxos
+        known = max(each.ancestor_fee_sat * 1_000 // each.ancestor_weight for each in utxos)
+        if not is_worth_bumping(known, wanted):  # they confirm soon
+            return False
+        release, budget_sat = (
+            _release_for(job),
+            min(job.most_sat, (most_sat - job.need_sat + job.later_sat) // 2),
         )
-        if chosen is None or not job.reaches(chosen.feerate_per_kw):
+        chosen = select(replace(self._need(release, wanted, budget_sat, ()), change_outputs=1), (), utxos)
+        if (
+            chosen is None
+            or not job.reaches(chosen.feerate_per_kw)
+            or not is_worth_bumping(known, chosen.feerate_per_kw)
+        ):
             return False
         self._add(release, chosen, ())
         return True

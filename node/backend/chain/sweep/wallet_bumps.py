@@ -18,7 +18,7 @@ from node.backend.chain.bitcoind.chain_client import (
     RpcError,
     disputes_as_rejections,
 )
-from node.backend.chain.publisher import MISSING_INPUTS, Publisher
+from node.backend.chain.publisher import FUNDING, MISSING_INPUTS, Publisher
 from node.backend.chain.sweep.bids import Bid, Bids, Due
 from node.backend.chain.sweep.fee_bumper import VERSION, signed_by_us, unsigned
 from node.backend.chain.sweep.requests import Stuck, commitment_of, is_waiting
@@ -33,16 +33,18 @@ from node.backend.chain.wallet.replaced_withdrawals import give_up_replaced
 from node.backend.store.journal import Journal
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Input, Transaction, parse, txid
+from node.channel.deadlines import CLOSE_BLOCKS
 from node.channel.model import Channel
-from node.channel.onchain.claim_fees import fee_sat, push_market_per_kw
+from node.channel.onchain.claim_fees import TARGETS, fee_sat, paced, push_feerate_per_kw, push_market_per_kw
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import Claim
 from node.channel.onchain.fee_inputs import RELEASE_SEQUENCE
+from node.channel.onchain.funding_fees import FUNDING_BUDGET_PERCENT
 from node.errors import Refused
 from node.runtime import logs
 from node.wallet.planner import caps
-from node.wallet.planner.model import CHILD_WEIGHT, Bump, Obstacle, Plan, Request, Situation
-from node.wallet.planner.plan import plan
+from node.wallet.planner.model import CHILD_WEIGHT, Bump, Obstacle, Plan, Request, Situation, Stake
+from node.wallet.planner.plan import CLOSE_WEIGHT, plan
 
 MAX_TRIES = 3  # of one transaction in a round; the last with confirmed UTXOs only
 MAX_SURVEYS = 12  # in a round, each after broadcasts that leave more to do
@@ -107,6 +109,7 @@ class WalletBumps:
         self._evicted = EvictedFundings(client, wallets, fundings, publisher)
         self._children: dict[Outpoint, frozenset[Outpoint]] = {}  # what each spends, by its anchor
         self._generation = health.generation
+        self._short: dict[Outpoint, Stake] = {}  # what the wallet cannot pay for, near its deadline
         self.coins = FeeCoins(client, wallets)
         self.lacking_sat = 0  # the fees of this round's transactions that the wallet could not pay in full
         self.is_incomplete = False  # a later try may do more, even before the next block
@@ -133,7 +136,32 @@ class WalletBumps:
         for stuck in demand.stuck:
             assert stuck.anchor is not None, "the others were left out"
             await self._tried(stuck.anchor, self._readmit(stuck, stuck.anchor, demand))
-        setbacks = _Setbacks()
+        await self._plan_and_send(demand)
+        if self._short and await self._readmit_for_change(demand):
+            dues = await self._bids.refresh([(due.record, due.claim) for due in demand.dues])
+            await self._plan_and_send(replace(demand, dues=dues))
+
+    async def _readmit_for_change(self, demand: Demand) -> bool:
+        """An evicted funding keeps its inputs from a close, but its change can pay. Returns whether one is back."""
+        outpoint, stake = max(self._short.items(), key=lambda each: each[1].sat)
+        curve = push_feerate_per_kw(
+            stake.sat, stake.deadline_height, CLOSE_WEIGHT, demand.height, demand.estimates
+        )
+        rate = paced(curve, demand.estimates[TARGETS[0]], 0, is_next_block=False)
+        script = partial(self._health.script_for, outpoint, can_wait=True)
+        for name in [name for name, why in self._publisher.waiting.items() if why == FUNDING]:
+            if await self._bids.entry(name) is not None:
+                continue
+            try:
+                await self._evicted.readmit(name, script, rate, stake.sat * FUNDING_BUDGET_PERCENT // 100)
+            except Refused as error:
+                log.warning("not_pushed", txid=name[::-1].hex(), error=str(error))
+            if await self._bids.entry(name) is not None:
+                return True
+        return False
+
+    async def _plan_and_send(self, demand: Demand) -> None:
+        setbacks, self._short = _Setbacks(), {}
         async with self._fundings.exclusive() as reserved:
             try:
                 for _ in range(MAX_SURVEYS):
@@ -189,6 +217,17 @@ class WalletBumps:
         """A bid that was too low for the mempool is left out of the later plans, and still lacks its fee."""
         self.lacking_sat = max(planned.lacking_sat, self.lacking_sat if setbacks.blocked else 0)
         self.is_incomplete |= self.lacking_sat > 0 or self.coins.failure is not None
+        stakes = {due.claim.outpoint: (due.claim.sat, due.claim.deadline_height) for due in demand.dues}
+        stakes |= {
+            each.anchor.outpoint: (each.sat, each.deadline_height) for each in demand.stuck if each.anchor
+        }
+        self._short = {
+            outpoint: Stake(sat, deadline)
+            for outpoint, (sat, deadline) in stakes.items()
+            if planned.obstacles.get(outpoint) is Obstacle.NO_FUNDS
+            and deadline
+            and deadline - demand.height <= CLOSE_BLOCKS
+        }
         claims = [*(due.claim for due in demand.dues), *filter(None, (each.anchor for each in demand.stuck))]
         for claim in claims:
             obstacle = planned.obstacles.get(claim.outpoint)

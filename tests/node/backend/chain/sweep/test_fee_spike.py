@@ -248,3 +248,17 @@ async def test_the_change_of_a_slow_funding_is_confirmed_for_a_commitment_below_
     await full_blocks(rig, 3)
     assert await rig.claims("htlc_delayed")
     rig.ledger.fill_mempool(0)
+
+
+@EMBEDDED
+async def test_an_evicted_funding_that_holds_the_whole_wallet_is_put_back_for_its_change(rig):
+    await two_channels(rig, 3_000_000)
+    expiry = await owed_soon(rig)
+    carol = await rig.peer("carol")
+    opened = await rig.ask("open", node_id=carol.node_id.hex(), funding_sat=2_800_000, feerate_per_kw=253)
+    await rig.seen()
+    rig.ledger.evict(opened["funding_txid"])
+    rig.ledger.fill_mempool(15)
+    rig.ledger.sat_per_vbyte = 30
+    assert await claimed_in_time(rig, expiry)
+    rig.ledger.fill_mempool(0)
