@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from node.channel.onchain import claim_fees
 from node.channel.onchain.claim_fees import LAST_BLOCKS, LAST_BUDGET_PERCENT, TARGETS, fee_sat
 from node.channel.onchain.fee_inputs import Utxo, ancestors_lack_sat
-from node.wallet.planner.bidding import CHANGE_SCRIPT
 from node.wallet.planner.caps import commitment_cap_sat
 from node.wallet.planner.jobs import REACHED_PERCENT
 from node.wallet.planner.model import (
@@ -32,7 +31,7 @@ from node.wallet.planner.model import (
     Stake,
 )
 from node.wallet.planner.plan import plan
-from node.wallet.planner.pool import payable_sat
+from node.wallet.planner.pool import CHANGE_SCRIPT, payable_sat
 
 T = TypeVar("T")
 Work = Generator[None, None, T]

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from node.channel.onchain.fee_inputs import Utxo
 from node.wallet.forecast import Close, Due, Wallet, forecast
-from node.wallet.planner.bidding import CHANGE_SCRIPT
 from node.wallet.planner.model import Coin
+from node.wallet.planner.pool import CHANGE_SCRIPT
 
 HEIGHT = 800_000
 
