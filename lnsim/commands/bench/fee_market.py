@@ -15,7 +15,7 @@ from lnsim.scenario.model import Scenario
 from lnsim.scenario.workloads import FeeMarket
 from node.errors import Refused
 
-SCENARIO = "fee-market.yaml"
+SCENARIO = "fee-market"
 CALM = ((0, 1_250), (19, 1_250))  # until just before the first force close
 TRACES = {
     "spike": (*CALM, (22, 30_000), (32, 30_000), (56, 2_500)),
