@@ -276,7 +276,8 @@ class Run:
                 await self._bury(context)
             given_up = await context.background.drain(DRAIN_TIMEOUT_S)
             if timeline is None and self._clock.now_s() - self._sampled_s >= SAMPLE_S / 2:
-                await self._sample_once()  # the last second
+                beside.append(asyncio.create_task(self._sample_once()))  # the last second
+                await asyncio.wait(beside[-1:])
         except ExceptionGroup as failures:
             raise _first(failures) from failures
         else:

@@ -20,6 +20,7 @@ class LocalProcess:
 
     def __init__(self, process: psutil.Process) -> None:
         self._process = process
+        self._usage = Usage()
 
     @staticmethod
     def of(nodes: Mapping[str, NodeSpec]) -> "dict[str, LocalProcess]":
@@ -38,6 +39,10 @@ class LocalProcess:
         return self._process.pid if self._process.is_running() else None
 
     def usage(self) -> Usage:
+        """As of the last `measure`."""
+        return self._usage
+
+    def measure(self) -> None:
         cpu_s, rss, family = 0.0, 0, []
         with suppress(*GONE):
             family = [self._process, *self._process.children(recursive=True)]
@@ -46,7 +51,7 @@ class LocalProcess:
                 times = each.cpu_times()
                 cpu_s += times.user + times.system + times.children_user + times.children_system
                 rss += each.memory_info().rss
-        return Usage(cpu_s=cpu_s, rss_mb=rss / 1e6)
+        self._usage = Usage(cpu_s=cpu_s, rss_mb=rss / 1e6)
 
 
 def _listening(programs: str, place: int | str) -> psutil.Process | None:

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from lnsim.metrics.recorder import Recorder
@@ -31,7 +31,12 @@ from node.errors import Refused
 from node.inputs.addresses import shown
 from node.inputs.text import printable, quoted
 
-CLIENTS = {"lnd": LndClient, "cln": CoreLightningClient, "eclair": EclairClient, "lnsim": OurClient}
+CLIENTS: Mapping[str, Callable[[NodeSpec], Client]] = {
+    "lnd": LndClient,
+    "cln": CoreLightningClient,
+    "eclair": EclairClient,
+    "lnsim": OurClient,
+}
 # Any other name is refused, so that no spelling of mainnet gets through.
 TEST_NETWORKS = ("regtest", "signet", "testnet", "testnet3", "testnet4", "simnet")
 KEYSEND_SETTINGS = {"lnd": "--accept-keysend", "eclair": "eclair.features.keysend=optional"}
@@ -71,6 +76,10 @@ class NodesStage(Stage):
         return 0
 
     async def sample(self) -> None:
+        for (
+            process,
+        ) in self._processes.values():  # in a thread: a look at all processes would delay payments
+            await asyncio.to_thread(process.measure)
         self._gauges.processes(self._processes)
         self._generator.sample(())
 
@@ -93,7 +102,6 @@ class NodesRun(Run):
         )
         self._clock.restart()
         self.judge.begin()
-        await stage.sample()  # CPU use is counted from here
         rates = Rates(stage.recorder, self._clock)
         self.context = Context(
             stage, ledger, self._clock, rates, Tasks(), self._origin.payment_log, logs_routes=False

@@ -56,7 +56,7 @@ def test_the_cheaper_route_earns_its_fee_to_the_msat(loaded):
         "forwards.hub.shop1.fees_msat": 5_000,
         "forwards.hub.payer1.incoming_msat": 50_005_000,
     }
-    assert "<td>shop1</td><td>5</td><td>50,000</td><td>5.000</td>" in render(result)
+    assert "<td>shop1</td><td>5</td><td>50,000 sat</td><td>5,000 msat</td>" in render(result)
 
 
 def test_a_higher_fee_loses_the_traffic_to_the_rival(loaded):
