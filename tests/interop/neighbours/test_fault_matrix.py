@@ -68,7 +68,7 @@ class Pair:
         self._begun.append(asyncio.create_task(call))
 
     async def calls_answered(self) -> None:
-        """A payer may try again until then."""
+        """Until then the caller's node may try again."""
         await asyncio.wait(self._begun, timeout=STEP_S)
         await self.end_calls()
 
@@ -232,8 +232,8 @@ async def test_opens_and_closes(pair):
             node.lose_at(step)
             pair.begin_open(opener)
             await pair.strike()
+            await pair.calls_answered()  # Core Lightning's clean-up after a failed open would end the next one
             await pair.agree(usable)
-            await pair.end_calls()
             assert not await chain.rpc.call("getrawmempool"), step
             print(f"opened by {opener}, lost {step}: abandoned", flush=True)
         for step in STEPS_AFTER_FUNDING:
