@@ -232,7 +232,8 @@ async def test_opens_and_closes(pair):
             node.lose_at(step)
             pair.begin_open(opener)
             await pair.strike()
-            await pair.calls_answered()  # Core Lightning's clean-up after a failed open would end the next one
+            # Core Lightning's clean-up after a failed open would end the next one
+            await pair.calls_answered()
             await pair.agree(usable)
             assert not await chain.rpc.call("getrawmempool"), step
             print(f"opened by {opener}, lost {step}: abandoned", flush=True)
