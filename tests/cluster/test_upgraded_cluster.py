@@ -29,8 +29,11 @@ def wheel(tmp_path_factory):
     return build_wheel(tmp_path_factory.mktemp("wheel"))
 
 
-def test_the_releases_own_guide_starts_its_cluster(site):
+def test_its_database_is_prepared(site):
     site.follow("Prepare PostgreSQL")
+
+
+def test_the_releases_own_guide_starts_its_cluster(site):
     guide, show = site.guide(), ["git", "show", f"{RELEASE}:docs/operate/multi-host.md"]
     text = subprocess.run(show, cwd=ROOT, check=True, capture_output=True, text=True).stdout
     guide.text = text.replace("render haproxy", "render haproxy --max-connections 4000")

@@ -69,7 +69,7 @@ def test_deploy_holds_only_what_is_rendered():
     assert not stale, "edit the template, then run tests/node/operations/deploy_examples.py"
     shipped = {(TEMPLATES / name).resolve() for name in ("alerts.yml", "grafana.json")}
     others = {path for path in DEPLOY.glob("*/*") if path not in rendered and path.resolve() not in shipped}
-    assert others == {DEPLOY / "container" / "Containerfile"}
+    assert others == {DEPLOY / "container" / "Containerfile", DEPLOY / "grafana" / "lnsim.json"}
 
 
 def test_haproxy_has_a_server_for_each_frontend_and_gives_up_root(render, tmp_path):

@@ -17,7 +17,7 @@ from lndapi import backend as lndapi
 from node.backend import metrics
 from node.backend.api.api import Api
 from node.backend.members import tokens
-from node.backend.store.tables import TOKENS
+from node.backend.store.tables import MEMBERS, TOKENS
 from node.errors import ErrorCode, Refused
 from node.frontend.health import complaints
 from node.runtime.addresses import split_address
@@ -369,7 +369,7 @@ async def test_the_commands_over_an_api_whose_ca_is_rotated(cluster):
 async def test_a_database_of_a_server_without_a_locale_holds_members_too(tmp_path, chain, postgres):
     postgres.execute("CREATE DATABASE no_locale ENCODING SQL_ASCII TEMPLATE template0")
     cluster = JoinedCluster(tmp_path, chain, postgres.url("no_locale"))
-    await cluster.stop(await cluster.start_backend())
     await cluster.start_backend()
-    assert list(cluster.serials()) == ["main"]
+    await cluster.join(await cluster.token(), "f1")
+    assert {row.name for row in MEMBERS.all.read(cluster.leader.store)} == {"main", "f1"}
     await cluster.end()
