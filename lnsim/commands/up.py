@@ -5,13 +5,15 @@ import select
 import signal
 import sys
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from lnsim.commands.options import FALLS_SHORT, fail, refusing
 from lnsim.scenario.library import find
-from lnsim.testing import Cluster
+
+if TYPE_CHECKING:
+    from lnsim.testing import Cluster
 
 CHECK_S = 1.0  # whether a process has failed
 
@@ -29,6 +31,8 @@ def up(
     as_json: Annotated[bool, typer.Option("--json", help="Print one line of JSON instead.")] = False,
 ) -> None:
     """Keep a regtest network running until Ctrl-C, and print how to connect an application."""
+    from lnsim.testing import Cluster  # noqa: PLC0415 - loads a whole node
+
     cluster = Cluster.from_file(find(file), tcp=True, lnd=lnd) if file else Cluster(tcp=True, lnd=lnd)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
@@ -49,7 +53,7 @@ def up(
         typer.echo("lnsim: the network is stopped", err=True)
 
 
-def _details(cluster: Cluster) -> dict[str, Any]:
+def _details(cluster: "Cluster") -> dict[str, Any]:
     lnd = cluster.lnd_endpoint
     return {
         "node_id": cluster.node_id,

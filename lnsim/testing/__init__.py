@@ -6,3 +6,6 @@ from lnsim.testing.lnd_endpoint import LndEndpoint
 from lnsim.testing.peers import ExternalPeer, SimulatedPeer
 
 __all__ = ["Cluster", "ExternalPeer", "LndEndpoint", "ProgramMissing", "SimulatedPeer"]
+
+for _public in (Cluster, ExternalPeer, LndEndpoint, SimulatedPeer):
+    _public.__module__ = __name__  # the only path that is promised
