@@ -25,6 +25,7 @@ from node.payment.forward import Forward
 from node.payment.lsps.order import Order
 from node.payment.send import Payment
 from node.payment.terms import History, Setting
+from node.runtime.config.stored import Record
 
 # By table: what its column `data` holds (`value` of meta, for one of its keys).
 STORED = {
@@ -46,6 +47,7 @@ STORED = {
     "meta leases": Lease,
     "meta fee_bump_inputs": BumpInput,
     "meta allowance": Spent,
+    "meta settings": Record,
 }
 
 
