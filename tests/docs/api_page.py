@@ -36,7 +36,7 @@ from node.link.messages import DRAINS
 from node.payment import invoice as bolt11
 from node.runtime.config.cluster import ClusterConfig
 from node.runtime.config.lsp import LspConfig
-from node.runtime.config.model import BackendConfig, ChannelConfig
+from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig
 from node.runtime.membership.joining import join, parse_token
 from node.runtime.runtime import SystemRuntime
 from node.standalone import open_store
@@ -192,13 +192,24 @@ async def lsp_responses(road: Road) -> dict[str, object]:
     return found
 
 
+async def settings_responses(road: Road) -> dict[str, object]:
+    """A change is checked with the whole configuration, so this node has bitcoind's credentials."""
+    directory = road.bench.directory.with_name("settings")
+    node = Road(await Bench(directory, road.bench.chain, bitcoind=BitcoindConfig(user="rpc")).start())
+    try:
+        changed = await node.ask("setconfig", values={"color": "ff9900"})
+        return {"setconfig": changed, "getconfig": await node.ask("getconfig")}
+    finally:
+        await node.bench.drop()
+
+
 async def responses(road: Road) -> dict[str, object]:
     """One of every call. Those that need arguments, or a certain moment, are made here; the others at the end."""
     found = (
         await member_responses(road)
         | await upkeep_responses(road)
         | await lsp_responses(road)
-        | {"setconfig": await road.ask("setconfig", values={"color": "ff9900"})}
+        | await settings_responses(road)
         | await asyncio.to_thread(offer_responses)
     )
 

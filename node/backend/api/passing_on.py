@@ -4,7 +4,6 @@ Each way returns the answer, or why the call was not delivered. A call that may 
 """
 
 import ipaddress
-import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from urllib.parse import quote
@@ -19,6 +18,7 @@ from node.rpc import asynchronous
 from node.rpc.protocol import STREAM, Api, Endpoint
 from node.runtime.addresses import is_loopback, join_address, split_address
 from node.runtime.config.model import BackendConfig
+from node.runtime.config.on_host import own_api
 from node.runtime.config.stored import LeadersApi
 from node.runtime.http.forwarding import (
     CONNECT_TIMEOUT_S,
@@ -99,7 +99,7 @@ def endpoint_of(
         raise NoWay("it has no api_password, and would give this caller every right; set the same on both")
     kind, host, port = split_address(api.address)
     is_everywhere = kind == "tcp" and _is_unspecified(host)
-    if api.host != socket.gethostname() and (is_everywhere or is_loopback(api.address)):
+    if api.host != own_api(config).host and (is_everywhere or is_loopback(api.address)):
         raise NoWay(
             f"its `api` is {api.address}; ask it yourself, or set that to an address that this host reaches"
         )
