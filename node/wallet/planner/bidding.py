@@ -417,7 +417,7 @@ class Bidding:
                 held[coin.utxo.outpoint] = coin
             if each is not job.bid or each.descendant_fee_sat > each.fee_sat:
                 self._plan.is_partial = True
-        coins = [held.pop(each.outpoint, None) or pool.take(each.outpoint) for each in chosen.inputs]
+        coins = [held.pop(u.outpoint) if u.outpoint in held else pool.take(u.outpoint) for u in chosen.inputs]
         if held:
             self._plan.is_partial = True
         bump = Bump(

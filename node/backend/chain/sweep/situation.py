@@ -76,9 +76,9 @@ class Survey:
             await self._link(name, self.spends[anchor] - {anchor})
         claimed = {due.claim.outpoint for due in demand.dues}
         for due in demand.dues:
-            bid = due.spender
-            if bid and bid not in self._inputs and self._bids.is_ours(due.claim.outpoint, bid):
-                await self._link(bid, await self._spends(bid) - claimed)
+            ours = due.spender if self._bids.is_ours(due.claim.outpoint, due.spender) else None
+            if ours and ours not in self._inputs:
+                await self._link(ours, await self._spends(ours) - claimed)
         taken = reserved.union(self._publisher.claim_coins, *self.spends.values())
         self._free = await self._coins.listed(self._mempool, taken)
 
