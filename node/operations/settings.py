@@ -64,7 +64,9 @@ def set_values(
     _report(node("setconfig", values=values))
 
 
-def unset(node: Node, keys: Annotated[list[str], typer.Argument(metavar="KEY...")]) -> None:
+def unset(
+    node: Node, keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Such as fees.ppm.")]
+) -> None:
     """Return settings to their defaults."""
     _report(node("setconfig", unset=keys))
 
