@@ -77,7 +77,7 @@ async def close_all(rig, closer, peers):
 
 @wallets.ONLY_BUILTIN
 @pytest.mark.parametrize("closer", ["we_close", "peers_close"])
-async def test_the_closes_cost_what_was_predicted(rig, closer, record_property):
+async def test_the_closes_cost_what_was_predicted(rig, closer):
     expiry = await loaded(rig, 2_000_000, 300_000)
     carol = await rig.peer("carol")
     await rig.bench.open_from(carol)
@@ -99,7 +99,6 @@ async def test_the_closes_cost_what_was_predicted(rig, closer, record_property):
     fees |= await mine_what_pays(rig, 2)
     assert not [claim for close in (await rig.ask("closes"))["closes"] for claim in close["claims"]]
     paid_sat = sum(fee_sat for name, fee_sat in fees.items() if name not in commitments)
-    record_property("predicted and paid", (predicted["fee_sat"], paid_sat))
     assert predicted["fee_sat"] == pytest.approx(paid_sat, rel=0.2)
 
 
