@@ -101,19 +101,19 @@ def select(need: Need, kept: Sequence[Utxo], free: Sequence[Utxo]) -> Selection 
     unconfirmed ones, that whose ancestors cost least.
     """
     start = _with(need, tuple(kept)) if kept else None
-    if not free or (start and _suffices(need, start)):
+    if not free or (start and suffices(need, start)):
         return start
     confirmed = [each for each in free if not each.ancestor_weight]
     confirmed.sort(key=_SAT)
     for utxo in confirmed:
-        if _suffices(need, found := _with(need, (*kept, utxo))):
+        if suffices(need, found := _with(need, (*kept, utxo))):
             return found
     best, rate = _gather(need, start, tuple(kept), confirmed[::-1][:MAX_INPUTS]), need.feerate_per_kw
-    if len(confirmed) == len(free) or (best and best.feerate_per_kw >= rate and _suffices(need, best)):
+    if len(confirmed) == len(free) or (best and best.feerate_per_kw >= rate and suffices(need, best)):
         return best
     unconfirmed = [each for each in free if each.ancestor_weight]
     for utxo in sorted(unconfirmed, key=lambda each: (ancestors_lack_sat(each, rate), -each.sat)):
-        if _suffices(need, found := _with(need, (*kept, utxo))):
+        if suffices(need, found := _with(need, (*kept, utxo))):
             return better(need, best, found)
     unconfirmed.sort(key=lambda each: -net_sat(each, rate))
     return _gather(need, best, best.inputs if best else tuple(kept), unconfirmed)
@@ -123,7 +123,7 @@ def _gather(
     need: Need, best: Selection | None, inputs: tuple[Utxo, ...], more: Sequence[Utxo]
 ) -> Selection | None:
     for utxo in more:
-        if len(inputs) >= MAX_INPUTS or _suffices(need, best):
+        if len(inputs) >= MAX_INPUTS or suffices(need, best):
             break
         found = _with(need, (*inputs, utxo))
         if found is not None and better(need, best, found) is found:
@@ -143,7 +143,7 @@ def better(need: Need, first: Selection | None, second: Selection | None) -> Sel
     return max(first, second, key=rank)
 
 
-def _suffices(need: Need, found: Selection | None) -> bool:
+def suffices(need: Need, found: Selection | None) -> bool:
     """Whether more inputs would gain nothing."""
     if found is None:
         return False

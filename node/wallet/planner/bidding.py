@@ -24,6 +24,7 @@ from node.channel.onchain.fee_inputs import (
     better,
     replacement_sat,
     select,
+    suffices,
 )
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner.jobs import NEAR_BLOCKS, Job, of_htlcs, wanted_per_kw
@@ -173,8 +174,13 @@ class Bidding:
     def _best(self, job: Job, known: int, wanted: int, budget_sat: int, most_sat: int) -> Found | None:
         pending = job.request.pending if job.request else None
         own = () if pending is None else (pending,)
-        chosen = self._select(job, wanted, budget_sat, own)
-        if chosen is None and pending is not None and pending.is_doubted:  # the other bitcoinds may take it
+        is_doubted = pending is not None and pending.is_doubted
+        # what a fallback says of our own bid is paid only where there is no time to lose
+        is_believed = (
+            not (is_doubted and job.bid) or job.wished_per_kw or is_urgent(job.deadline_height, self._height)
+        )
+        chosen = self._select(job, wanted, budget_sat, own) if is_believed else None
+        if chosen is None and pending is not None and is_doubted:  # the other bitcoinds may take it
             own = (replace(pending, fee_sat=0, weight=0, descendant_fee_sat=0),)
             chosen = self._select(job, wanted, budget_sat, own)
         if (chosen and job.reaches(chosen.feerate_per_kw)) or job.reaches(known):
@@ -371,6 +377,16 @@ class Bidding:
                 return chosen
         wanted_sat = max(fee_sat(need.feerate_per_kw, job.weight) - job.paid_sat, need.replaced_fee_sat)
         free = pool.confirmed(min(wanted_sat + wanted_sat // 8, need.max_fee_sat) + DUST_P2WPKH_SAT)
+        chosen = self._inputs_from(job, need, replaced, free)
+        if len(free) == 1 and (not suffices(need, chosen) or (chosen and chosen.ancestor_weight)):
+            # that one was chosen by a guess, which leaves out RBF's feerate rule and an unconfirmed funding
+            return better(need, chosen, self._inputs_from(job, need, replaced, pool.largest()))
+        return chosen
+
+    def _inputs_from(
+        self, job: Job, need: Need, replaced: Sequence[Pending], free: Sequence[Utxo]
+    ) -> Selection | None:
+        own = job.bid
         if not replaced or all(each.is_rival for each in replaced):
             chosen = select(need, (), free)
             if (

@@ -63,7 +63,9 @@ def check(
     if bump.replaces:
         rates = (each.fee_sat * 1_000 // each.weight for each in bump.replaces if each.weight)
         evicted_sat = sum(each.descendant_fee_sat for each in bump.replaces)
-        rbf_sat = max(evicted_sat, fee_sat(max(rates, default=0), weight)) + fee_sat(INCREMENT_PER_KW, weight)
+        rbf_sat = max(evicted_sat, fee_sat(max(rates, default=0) + 1, weight + 4)) + fee_sat(
+            INCREMENT_PER_KW, weight
+        )
     rate = max(wished, ceiling_per_kw(bump.requests, estimates))
     cap_sat = max(fee_sat(rate, package_weight), rbf_sat) + DUST_P2WPKH_SAT
     if commitment is None:

@@ -92,11 +92,9 @@ def jobs_of(situation: Situation, plan: Plan) -> tuple[list[Job], list[Job]]:
             calm.append(job)
         else:
             (near if job.deadline_height - situation.height <= NEAR_BLOCKS else far).append(job)
-    # what is only saved for, and has time for a deposit or a lower feerate, yields to a job in its last blocks
+    # what has time for a deposit or a lower feerate, yields to a job in its last blocks
     end = max((n + 1 for n, job in enumerate(near) if job.is_last(situation.height)), default=0)
-    near[:end] = sorted(
-        near[:end], key=lambda job: not job.request and not is_urgent(job.deadline_height, situation.height)
-    )
+    near[:end] = sorted(near[:end], key=lambda job: not is_urgent(job.deadline_height, situation.height))
     return near + far, calm
 
 

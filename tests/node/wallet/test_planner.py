@@ -222,6 +222,42 @@ def test_the_rise_on_slow_ancestors_leaves_room_to_replace_the_withdrawal():
     assert sent.txid in [each.txid for each in bump.replaces]
 
 
+def rival(fee_sat):
+    return Pending(txid=txid(), fee_sat=fee_sat, weight=560, descendant_fee_sat=fee_sat, is_rival=True)
+
+
+@pytest.mark.parametrize("wallet_sat", [[25_000, 10**8], [25_000] * 8])
+def test_a_small_utxo_does_not_keep_a_rival_from_being_outbid(wallet_sat):
+    for fee_sat in range(2_000, 36_000, 2_000):
+        situation = at(10, *map(coin, wallet_sat), htlcs=[htlc(900_000, 3, pending=rival(fee_sat))])
+        assert plan(situation).bumps, fee_sat
+
+
+def test_a_small_utxo_does_not_keep_a_child_from_paying_for_the_funding():
+    request = commitment(900_000, funding=coin(10**6, 1_000).utxo)
+    (bump,) = plan(at(40, coin(25_000), coin(10**8), commitments=[request])).bumps
+    assert bump.selection.feerate_per_kw >= 10_000
+
+
+def test_the_check_accepts_the_least_that_outbids_any_rival():
+    for fee_sat in range(1_000, 1_000_000, 9_000):
+        situation = at(10, coin(10**8), htlcs=[htlc(5_000_000, 3, pending=rival(fee_sat))])
+        (bump,) = plan(situation).bumps
+        caps.check(bump, bump.selection.inputs, sum(bump.selection.change_sat), HEIGHT, situation.estimates)
+
+
+def test_the_fee_that_a_fallback_reports_for_our_bid_is_not_paid_while_there_is_time():
+    made_up = replace(rival(440_000), is_rival=False, is_doubted=True, weight=800)
+    (bump,) = plan(at(4, coin(10**8), commitments=[commitment(900_000, left=500, pending=made_up)])).bumps
+    assert bump.selection.fee_sat < 3_000
+
+
+def test_an_htlc_in_its_last_blocks_comes_before_a_larger_stake_that_has_time():
+    last = htlc(800_000, 2)
+    planned = plan(at(200, coin(160_000), commitments=[commitment(3_000_000, left=140)], htlcs=[last]))
+    assert (planned.bumps[0].htlcs, planned.bumps[0].selection.feerate_per_kw >= 50_000) == ((last,), True)
+
+
 def test_a_transaction_that_cannot_be_broadcast_takes_no_utxo():
     blocked, other = commitment(900_000, is_blocked=True), commitment(50_000)
     assert [each.commitment for each in plan(at(20, coin(20_000), commitments=[blocked, other])).bumps] == [

@@ -93,10 +93,9 @@ class Survey:
         self._mempool.link(name, self._inputs[name])
 
     async def look_for_withdrawals(self) -> bool:
-        """Whether there are any that a fee bump could replace. None is risked while a wallet may have more."""
-        if self._coins.failure is None:
-            with suppress(Refused):
-                self._withdrawals = await self._coins.withdrawals(self._mempool, self._is_needed)
+        """Whether there are any that a fee bump could replace."""
+        with suppress(Refused):
+            self._withdrawals = await self._coins.withdrawals(self._mempool, self._is_needed)
         for name, inputs in self._withdrawals.items():
             self._mempool.link(name, inputs)
         return bool(self._withdrawals)

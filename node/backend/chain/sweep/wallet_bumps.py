@@ -336,13 +336,12 @@ class WalletBumps:
         child = signed(record.channel, record.keys, anchor, complete, len(inputs) - 1)
         if not await self._may_broadcast(stuck):
             return None
-        try:  # one by one, bitcoind returns only once its wallet knows the child
-            with disputes_as_rejections():
-                await self._client.send_raw_transaction(stuck.tx)
-                await self._client.send_raw_transaction(child, is_child=True)
-        except RpcError:
-            with disputes_as_rejections():
-                await self._client.submit_package([stuck.tx, child])
+        try:
+            await self._broadcast_child(stuck.tx, child)
+        except RpcError as error:
+            if error.is_disputed:  # another bitcoind relays it, so blocks can pass it over
+                self._bids.offered(anchor.outpoint, chosen.feerate_per_kw)
+            raise
         self._children[anchor.outpoint] = frozenset(each.outpoint for each in inputs)
         self._bids.offered(anchor.outpoint, chosen.feerate_per_kw)  # no block can pass a rejected one over
         self._bids.adopt(anchor.outpoint, Bid(txid(child), chosen.feerate_per_kw))
@@ -353,6 +352,15 @@ class WalletBumps:
             feerate_per_kw=chosen.feerate_per_kw,
         )
         return child
+
+    async def _broadcast_child(self, commitment: bytes, child: bytes) -> None:
+        try:  # one by one, bitcoind returns only once its wallet knows the child
+            with disputes_as_rejections():
+                await self._client.send_raw_transaction(commitment)
+                await self._client.send_raw_transaction(child, is_child=True)
+        except RpcError:
+            with disputes_as_rejections():
+                await self._client.submit_package([commitment, child])
 
     async def _send_release(self, stuck: Stuck, anchor: Claim, bump: Bump, demand: Demand) -> bytes | None:
         if not await self._is_unconfirmed(stuck.record.channel, demand.height):

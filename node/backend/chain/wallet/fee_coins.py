@@ -134,6 +134,7 @@ class FeeCoins:
         self.foreign = set[Outpoint]()  # UTXOs that it could not sign for: of a wallet that was replaced
         self.failure: Refused | None = None  # of the last listing: the wallets may have more
         self._refusal: Refused | None = None  # of bitcoind's wallet to sign, while the built-in one may
+        self._answering: list[Wallet] = []  # the last listing
         self._spent = set[Outpoint]()  # listed by the wallet, and unknown to bitcoind
 
     def mempool(self) -> Mempool:
@@ -173,12 +174,14 @@ class FeeCoins:
 
     async def listed(self, mempool: Mempool, taken: Collection[Outpoint] = ()) -> list[Utxo]:
         """Of the wallets that answer."""
-        coins, self.failure = list[WalletCoin](), self._refusal
+        coins, self.failure, self._answering = list[WalletCoin](), self._refusal, []
         for wallet in self._signers:
             try:
                 coins += await wallet.wallet_coins()
             except Refused as error:
                 self.failure = self.failure or error
+            else:
+                self._answering.append(wallet)
         return await mempool.listed(
             [
                 each
@@ -215,10 +218,13 @@ class FeeCoins:
     async def withdrawals(
         self, mempool: Mempool, is_needed: Callable[[Outpoint], bool]
     ) -> dict[bytes, list[Utxo]]:
-        """The inputs of those that no funding or claim depends on, by txid or `EVICTED`. Raises Refused."""
+        """The inputs of those that no funding or claim depends on, by txid or `EVICTED`. Raises Refused.
+
+        None of a wallet that could not be listed: that may have other UTXOs.
+        """
         found: dict[bytes, list[Utxo]] = {}
         evicted: dict[Outpoint, Utxo] = {}
-        for wallet in self._wallets.all:
+        for wallet in self._answering:
             txs = await unconfirmed(wallet)
             details = await wallet.wallet_details([tx.raw for tx in txs], self._wallets.network)
             for tx, ours in zip(txs, details, strict=True):
@@ -235,7 +241,7 @@ class FeeCoins:
                     found[tx.txid] = inputs
                 elif wallet is not self._wallets.builtin and await mempool.lacks(tx.txid):
                     evicted |= {each.outpoint: each for each in await self._unspent(tx, inputs)}
-        if (builtin := self._wallets.builtin) is not None:
+        if (builtin := self._wallets.builtin) is not None and builtin in self._answering:
             coins = (each for each in await builtin.last_resort_coins() if not is_needed(each.outpoint))
             evicted |= {each.outpoint: Utxo(each.outpoint, each.sat, each.script) for each in coins}
         return found | ({EVICTED: list(evicted.values())} if evicted else {})

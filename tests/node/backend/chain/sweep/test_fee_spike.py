@@ -262,3 +262,21 @@ async def test_an_evicted_funding_that_holds_the_whole_wallet_is_put_back_for_it
     rig.ledger.sat_per_vbyte = 30
     assert await claimed_in_time(rig, expiry)
     rig.ledger.fill_mempool(0)
+
+
+@EMBEDDED
+@ONLY_BITCOIND
+async def test_the_last_resort_works_after_a_migration_whose_old_wallet_is_gone(rig):
+    await two_channels(rig, 1_000_000)
+    await rig.ask("migratewallet")
+    await rig.blocks(4)
+    await rig.owed_by_alice(1, HTLC_SAT)
+    rig.ledger.failing = dict.fromkeys(("listunspent", "listsinceblock"), -18)
+    rig.ledger.evict(await withdraw_all(rig, rig.ledger.rpc("getnewaddress")))
+    rig.ledger.fill_mempool(15)
+    rig.ledger.sat_per_vbyte = 30
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.alice))
+    await rig.seen()
+    await full_blocks(rig, 3)
+    assert await rig.claims("htlc_delayed")
+    rig.ledger.fill_mempool(0)
