@@ -98,6 +98,8 @@ def connected(ch: Channel, features: Negotiated, keys: ChannelKeys) -> tuple[Cha
         ch, effects = disconnected(ch)
     else:
         effects = ()
+    if ch.phase is Phase.CLOSING and ch.spent is not None and ch.spent.height:
+        return ch, effects  # nothing is left to agree on, and Core Lightning would hang up as above
     # bolt2.channel_reestablish.go_on, bolt2.channel_reestablish.our_turn
     after = replace(ch, link=Link.SYNCING, features=features)
     return after, (*effects, Send(_message(after, keys)))
