@@ -25,6 +25,7 @@ pytestmark = [
 
 STEP_S = 180  # until a message is sent, and again until all is mended
 POLL_S = 0.3
+OPEN_TRIES, OPEN_PAUSE_S = 3, 3.0
 AMOUNT_MSAT = 10_000_000
 SIGNATURES = ("ClosingSigned", "ClosingComplete")  # the first of a side, by either protocol
 
@@ -81,7 +82,9 @@ class Pair:
     async def strike(self, *, at_once: bool = False) -> None:
         """The fault, once the step's message is lost. Returns when the two are connected again."""
         node, friend = self.node, self.friend
-        if not at_once:
+        if at_once:
+            node.lost.set()
+        else:
             try:
                 await asyncio.wait_for(node.lost.wait(), STEP_S)
             except TimeoutError as late:
@@ -155,11 +158,25 @@ class Pair:
         assert not [each for each in await self.node.channels() if each["failure"]]
 
     def begin_open(self, opener: str) -> None:
+        self.node.lost.clear()
+        self.begin(self._open(opener))
+
+    async def _open(self, opener: str) -> None:
+        """Again if it fails before the fault: a peer may hang up once when it sees another channel close."""
         terms = {"push_msat": PUSH_MSAT, "announce": True}
-        if opener == US:
-            self.begin(self.node.open(node_id=self.friend.node_id, funding_sat=CHANNEL_SAT, **terms))
-        else:
-            self.begin(self.friend.open_channel(self.node.node_id, CHANNEL_SAT, **terms))
+        for _ in range(OPEN_TRIES):
+            try:
+                if opener == US:
+                    await self.node.open(node_id=self.friend.node_id, funding_sat=CHANNEL_SAT, **terms)
+                else:
+                    await self.friend.open_channel(self.node.node_id, CHANNEL_SAT, **terms)
+            except (CallFailed, cluster_node.CallFailed) as error:
+                if self.node.lost.is_set():
+                    return
+                print(f"an open by {opener} failed before the fault: {error}", flush=True)
+                await asyncio.sleep(OPEN_PAUSE_S)
+            else:
+                return
 
     async def begin_close(self, closer: str, txid: str) -> None:
         if closer == US:
