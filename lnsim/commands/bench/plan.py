@@ -51,7 +51,7 @@ class Plan(Struct, frozen=True, kw_only=True):
     routes: int = 300
     closes: int = 1_000
     planned_closes: int = 200  # of `planner`
-    market_seeds: int = 3  # for each trace of `fee_market`
+    market_seeds: int = 2  # for each trace of `fee_market`
     stored_channels: tuple[int, ...] = (10, 1_000, 10_000, 50_000)  # of one backend, ascending
     crowd: int = 20_000
     past_htlcs: int = 10_000_000

@@ -19,6 +19,7 @@ from node.backend.backend import Backend
 from node.channel.model import Channel
 
 SHARE, LAST_SHARE, LAST_BLOCKS = 0.5, 0.95, 6  # of the value
+REORG_BLOCKS = 2  # a claim's deadline, as `closes` shows it, is so long before the expiry
 IDLE_SHARE, MAX_IDLE_SAT = 0.05, 10_000  # of the balance, for a CPFP without HTLCs
 MAX_SWEEP_PER_KW = 2_500  # without a deadline
 FIRST_BID_FACTOR, STEP_FACTOR = 5, 4
@@ -104,7 +105,10 @@ class FeeCaps:
     def _cap_sat(self, hub: Backend, claimed: _Claimed) -> float:
         if claimed.sat == ANCHOR_SAT:
             return self._cpfp_cap_sat(hub, claimed.channel)
-        is_last = any(each - self._chain.height <= LAST_BLOCKS for each in deadlines(hub, claimed.channel))
+        is_last = any(
+            each - REORG_BLOCKS - self._chain.height <= LAST_BLOCKS
+            for each in deadlines(hub, claimed.channel)
+        )
         return claimed.sat * (LAST_SHARE if is_last else SHARE)
 
     def _cpfp_cap_sat(self, hub: Backend, channel: Channel) -> float:
