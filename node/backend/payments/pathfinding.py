@@ -125,7 +125,7 @@ class Pathfinding:
         if found := (yield from self._routes(unlimited)):
             costs = f"one costs {sum(map(fee_msat, found))} msat"
             return f"no route within the fee limit of {wanted.max_fee_msat} msat; {costs}"
-        if self._is_offline(NodeId(wanted.destination)):
+        if wanted.destination in self._offline():
             return "no route: the payee is our peer, and is offline"
         if self._is_disabled(wanted.destination):
             return "no route: the payee's channels are disabled, so it is probably offline"
@@ -136,8 +136,9 @@ class Pathfinding:
             return "no route with enough liquidity"
         return f"no route{self._offline_peers()}"
 
-    def _is_offline(self, peer: NodeId) -> bool:
-        return any(_waits_for_peer(record.channel) for record in self._channels.of_peer(peer))
+    def _offline(self) -> set[NodeId]:
+        """The peers whose open channels wait for them."""
+        return {each.node_id for each in self._channels.by_id.values() if _waits_for_peer(each.channel)}
 
     def _is_disabled(self, node_id: bytes) -> bool:
         """Whether the node has public channels, and none may be used towards it."""
@@ -145,7 +146,7 @@ class Pathfinding:
         return bool(towards.any() and not self._topology.enabled[towards].any())
 
     def _offline_peers(self) -> str:
-        count = len({each.node_id for each in self._channels.by_id.values() if _waits_for_peer(each.channel)})
+        count = len(self._offline())
         return f"; {count} of our peers {'is' if count == 1 else 'are'} offline" if count else ""
 
     def refreshing(self) -> Work[None]:

@@ -281,6 +281,7 @@ def test_every_benchmark_is_tested():
         "attribution",
         "channels",
         "crowd",
+        "fee_market",
         "forwards",
         "history",
         "lists",

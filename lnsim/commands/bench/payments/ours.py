@@ -75,6 +75,9 @@ class Ours(Pathfinding):
         balances = self._oracle.local_msat.items()
         return [LocalChannel(self._ids[peer], FIRST_ALIAS + peer, has_msat) for peer, has_msat in balances]
 
+    def _offline(self) -> set[NodeId]:
+        return set()
+
     def _fail(self, part_id: int, hop: int, failure: bolt4.Failure) -> None:
         secrets = self._part(part_id).shared_secrets
         packet = build_failure(secrets[hop], bolt4.encode_failure(failure))
