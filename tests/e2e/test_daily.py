@@ -133,7 +133,7 @@ async def move_balance(cluster, place, name):
     assert f"Move 10,000 sat from {second} to {name}, for fees of one percent at most?" in refused
     assert "moved 10,000 sat for" in await lnnode(cluster, "rebalance", second, name, "10000", "--yes")
     dear = await lnnode(cluster, "rebalance", second, name, "5000", "--max-fee-sat", "0", "--yes", status=1)
-    assert dear == "not moved: no route"
+    assert dear == "not moved: no route within the fee limit of 0 msat; one costs 2000 msat"
     assert "ourselves" in await lnnode(cluster, "payments")
 
     ids = {each["short_channel_id"]: each["channel_id"] for each in await cluster.api.call("channels")}

@@ -26,7 +26,7 @@ BACK_S = 120.0
 
 def drill() -> list[str]:
     """The database copy, the recovery with a static channel backup, and the one without."""
-    return COMMAND.findall(MANUAL.read_text())
+    return COMMAND.findall(MANUAL.read_text().partition("## Recover from a frontend")[0])
 
 
 class Site(Cluster):
