@@ -22,6 +22,12 @@ def test_paying(lnsim_cluster):
     assert lnsim_cluster.peers[0].pay(shop.invoice(5_000, node.NAME).bolt11).settled
     assert [each.description for each in shop.invoices()] == ["mine"]
 """
+SCENARIO = """
+duration_s: 2
+topology: {peers: {shops: {count: 2, channels: {}}}}
+workloads: [{run: payments, payers: [shops], payees: [shops], rate_per_s: 3}]
+expect: [payments.settled > 0]
+"""
 WITHOUT_LINUX = """
 import ctypes, os, pathlib, socket, time
 del os.pidfd_open, os.fdatasync, socket.SO_PEERCRED, time.CLOCK_BOOTTIME
@@ -82,11 +88,10 @@ def test_the_fixture_works_beside_another_node_module_and_without_linux(tmp_path
 
 
 @pytest.mark.e2e
-@pytest.mark.parametrize(
-    "arguments", [("demo", "--for", "4s", "--kill", "frontend@1s"), ("run", "smoke", "--set", "duration_s=3")]
-)
+@pytest.mark.parametrize("arguments", [("demo", "--for", "4s", "--kill", "frontend@1s"), ("run", "pay.yaml")])
 def test_a_command_works_without_linux(arguments, tmp_path):
     (tmp_path / "sitecustomize.py").write_text(WITHOUT_LINUX)
+    (tmp_path / "pay.yaml").write_text(SCENARIO)
     assert "settled" in python(tmp_path, BIN / "lnsim", *arguments)
 
 
