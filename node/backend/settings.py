@@ -109,7 +109,7 @@ class Settings:
         is_member = self._file.cluster.is_managed and self.name != SOLE
         file, now_s = scope.named_in(self._file), self._runtime.now()
         record = record.with_file(self.name, file, now_s, overrides=not is_member)
-        return replace(record, leaders_api=own_api(self._file))
+        return replace(record, leaders_api=own_api(self._file)) if self._file.database else record
 
     def statements(self) -> Statements:
         """For the first transaction of a term."""

@@ -25,6 +25,7 @@ async def test_two_given_parts_are_one_payment_that_keeps_its_index(stage):
     parts = [asyncio.create_task(stage.post("/v2/router/route/send", **part)) for _ in range(2)]
 
     async def is_held():
+        assert [each.result() for each in parts if each.done()] == []
         return (await stage.alice.call("received", payment_hash=made["payment_hash"]))["state"] == "held"
 
     await wait_until(is_held, 60, "both parts")

@@ -17,6 +17,7 @@ from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import Position, Statements, Store, StoreAway
 from node.backend.store.tables import Parameters
 from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, Term, taken_over
+from node.runtime.config.stored import RECORD, REPORT_PREFIX
 
 # The backend's store in a world: the real one on a file that nobody syncs, which a kill takes away from its process.
 
@@ -46,7 +47,13 @@ class WorldStore(UnsyncedStore):
     def commit(self, statements: Statements) -> None:
         with self._outage.around(is_away=self.is_away):
             super().commit(statements)
-            self._trace.note(self._owner, self._owner, "commit", msgspec.msgpack.encode(statements))
+            traced = [(sql, [row for row in rows if not _names_hosts(row)]) for sql, rows in statements]
+            self._trace.note(self._owner, self._owner, "commit", msgspec.msgpack.encode(traced))
+
+
+def _names_hosts(row: tuple[object, ...]) -> bool:
+    """The rows of the settings name a backend by this machine's host name and the run's temporary directory."""
+    return bool(row) and isinstance(row[0], str) and (row[0] == RECORD or row[0].startswith(REPORT_PREFIX))
 
 
 LANE = "lease"
