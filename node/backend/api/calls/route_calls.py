@@ -13,7 +13,7 @@ from node.backend.api.calls.calls import Calls
 from node.backend.api.given_routes import GivenConstraints
 from node.backend.api.views import View
 from node.channel.limits import MAX_CLTV_EXPIRY, receivable_msat, spendable_msat
-from node.errors import ErrorCode, Invalid, Missing, Refused
+from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.pathfinding.search import MAX_HOPS
 from node.payment import order
 from node.payment.invoice import MAX_AMOUNT_MSAT
@@ -248,10 +248,17 @@ class RouteCalls(Calls):
                 takes_replacements=replaceable,
             )
             self._node.chain.outlook.check_htlcs()
-            added = await self._node.sending.add_part(payment)
-            begun, part_id = (await self._start(payment), 0) if added is None else added
+            begun, part_id = await self._node.sending.add_part(payment) or await self._first_part(payment)
         await self._node.journal.stored()
         return {"index": begun.index, "attempt_number": begun.attempt_number(part_id)}
+
+    async def _first_part(self, payment: Payment) -> tuple[Payment, int]:
+        try:
+            return await self._start(payment), 0
+        except Already:  # a call in the same turn of the loop may have begun the payment first
+            if (added := await self._node.sending.add_part(payment)) is None:
+                raise
+            return added
 
     def _along(
         self,

@@ -68,6 +68,16 @@ async def test_given_parts_never_add_up_to_more_than_the_total(net):
 
 
 @on_diamond
+async def test_two_parts_that_come_at_once_are_one_payment(net):
+    us, alice, bob, carol = net.members
+    made = await carol("invoice", amount_msat=50_000)
+    parts = await part_of(net, made, alice, 30_000), await part_of(net, made, bob, 20_000)
+    first, second = await asyncio.gather(*(us("startpart", **each) for each in parts))
+    assert first["index"] == second["index"]
+    assert (await us.ended(made["payment_hash"]))["status"] == "settled"
+
+
+@on_diamond
 async def test_a_payment_keeps_its_index_and_is_paid_once_even_when_deleted(net):
     us, carol = net.us, net.carol
     made = await carol("invoice", amount_msat=50_000, hold=True, description="tea")
