@@ -31,13 +31,17 @@ def scenario_of(
     for ends in channels or ():
         if len(ends) != 2 or ends[0] == ends[1] or not {*ends} <= {HUB, *names}:
             raise Invalid(f"channels: {ends!r} is invalid; give two of {', '.join([HUB, *names])}")
+    # A scenario file may not set these, since its run does.
+    api = {key: settings[key] for key in ("api", "api_password") if key in settings}
+    others = {key: value for key, value in settings.items() if key not in api}
     with_hub = {"capacity_sat": capacity_sat, "each": int(channels is None)}
     topology = {
-        "cluster": {"frontends": frontends, "backend": settings},
+        "cluster": {"frontends": frontends, "backend": others},
         "peers": {name: {"count": 1, "implementation": kinds[name], "channels": with_hub} for name in names},
         "channels": [{"of": list(ends), "capacity_sat": capacity_sat} for ends in channels or ()],
     }
     fields = {"duration_s": 1, "modes": ["cluster"], "topology": topology}
     scenario = load(Path("Cluster"), text=as_text(fields))
     named = {name: Named(**asdict(spec)) for name, spec in scenario.topology.peers.items()}
-    return replace(scenario, topology=replace(scenario.topology, peers=dict(named)))
+    cluster = replace(scenario.topology.cluster, backend=scenario.topology.cluster.backend | api)
+    return replace(scenario, topology=replace(scenario.topology, cluster=cluster, peers=dict(named)))

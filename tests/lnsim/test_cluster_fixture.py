@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -13,6 +14,7 @@ import pytest
 from lnsim import Refused
 from lnsim import client as ln
 from lnsim.peers.foreign.driver import find
+from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.testing import Cluster, ProgramMissing
 from node.channel.model import Link, Phase
 from node.payment import send
@@ -148,3 +150,11 @@ def test_up_builds_a_files_topology_and_ends_on_a_signal(tmp_path):
             up.send_signal(signal.SIGTERM)
     assert up.returncode == 0
     assert not Path(details["config"]).parent.exists()
+
+
+@pytest.mark.e2e
+def test_the_settings_may_choose_the_apis_address():
+    with closing(ReservedPort(LOOPBACK)) as port:
+        settings = {"api": f"{LOOPBACK}:{port.number}", "api_password": "the password of this test"}
+        with Cluster(peers=0, frontends=0, settings=settings) as cluster:
+            assert ln.Client(*settings.values()).getinfo().node_id == cluster.node_id
