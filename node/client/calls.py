@@ -315,6 +315,8 @@ class Calls:
         before: int | None = None,
         count: int = 10_000,
         skip: int = 0,
+        in_channels: Sequence[str] | None = None,
+        out_channels: Sequence[str] | None = None,
     ) -> list[r.Forward]:
         """List settled forwards, or failed ones."""
 

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 
-from node.backend.api import htlc_views, views
+from node.backend.api import graph_details, htlc_views, views
 from node.backend.api.lsp_views import order_view
 from node.backend.api.views import View
 from node.backend.books.events import Event, Missed, Reader
@@ -12,21 +12,22 @@ from node.backend.payments.receiving import Received
 from node.backend.payments.sending import Progress
 from node.backend.peers.peer import Peer
 from node.backend.store.tables import EndedForwardRow
+from node.gossip.graph import Graph
 from node.payment.lsps.order import Order
 from node.payment.send import Payment
 
 
-async def told(reader: Reader, channels: Channels) -> AsyncIterator[View]:
+async def told(reader: Reader, channels: Channels, graph: Graph) -> AsyncIterator[View]:
     """Each with its `kind`, and beside it what the call for such things shows."""
     async for event in reader.news():
         match event:
             case Missed(count):
                 yield {"kind": "missed", "events": count}
             case Event(number, kind, what):
-                yield {"event": number, "kind": kind, **_view(what, number, channels)}
+                yield {"event": number, "kind": kind, **_view(what, number, channels, graph)}
 
 
-def _view(what: object, number: int, channels: Channels) -> View:
+def _view(what: object, number: int, channels: Channels, graph: Graph) -> View:
     match what:
         case EndedForwardRow():
             return views.ended_forward(what)
@@ -43,7 +44,8 @@ def _view(what: object, number: int, channels: Channels) -> View:
         case Order():
             return order_view(what, channels)
         case Peer():
-            return views.peer(what, len(channels.of_peer(what.node_id)))
+            alias = graph_details.alias_of(graph.nodes.get(what.node_id))
+            return views.peer(what, len(channels.of_peer(what.node_id))) | {"alias": alias}
         case int():
             return {"height": what}
         case str():

@@ -160,7 +160,7 @@ class BookCalls(Calls):
         `removed` (an incoming HTLC is finally resolved). So do `lsp_order`, an order as in `lsp_orders` that is new or
         has a new state, and `lsp_hold`, an offline peer for which a forward is held.
         """
-        return told(self._node.books.events.read(kinds or ()), self._node.channels)
+        return told(self._node.books.events.read(kinds or ()), self._node.channels, self._node.graph)
 
 
 def _channels(named: list[str] | None, field: str) -> frozenset[int]:
