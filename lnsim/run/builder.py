@@ -72,8 +72,11 @@ class Builder:
         # of several opens at once Eclair, for one, answers only some
         self._has_strangers = stage.hub is None or any(g.spec.implementation != OURS for g in self._whole)
 
-    async def build(self, *, spread: bool = False) -> None:
-        """`spread`: every frontend gets a session. Raises CallFailed that says what did not come about."""
+    async def build(self, *, spread: bool = False, hurry: bool = False) -> None:
+        """`spread`: every frontend gets a session. Raises CallFailed that says what did not come about.
+
+        `hurry`: our nodes reconnect, since that exchanges at once the gossip that would wait for two flushes.
+        """
         if self._nodes:
             await all_of(*map(_connect, self._ties()))
             self._say("info", f"{len(self._nodes)} peers connected")
@@ -81,6 +84,9 @@ class Builder:
                 await self.spread()
             await self._open()
             await self._usable()
+            if hurry and not self._has_strangers and not self._by_onion:
+                await all_of(*map(_reconnect, self._ties()))
+                await self._usable()
             await self._learn()
         if self._light:
             await all_of(*(self._crowd(group) for group in self._light))

@@ -269,7 +269,7 @@ class Cluster:
         self._starting, stage = asyncio.current_task(), self._stage
         await stage.start()
         lnd_api = [start_lnd_api(stage.cluster)] if self._has_lnd_api else []
-        _, *endpoint = await all_of(Builder(stage, _unheard).build(), *lnd_api)
+        _, *endpoint = await all_of(Builder(stage, _unheard).build(hurry=True), *lnd_api)
         self.lnd_endpoint = endpoint[0] if endpoint else None
         self.config = stage.cluster.directory / "backend.yaml"
         hub = stage.cluster
