@@ -32,6 +32,7 @@ def test_an_example_runs(name, tmp_path):
     with tempfile.TemporaryDirectory() as temporary:  # short enough for the sockets
         environment = os.environ | {
             "PYTHONPATH": str(ROOT),
+            "PYTHONDONTWRITEBYTECODE": "1",  # -B does not reach xdist's workers
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
             "PYTEST_ADDOPTS": "",  # `make test` sets -qq, which hides the counts
             "TMPDIR": temporary,
