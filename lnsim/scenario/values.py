@@ -1,7 +1,7 @@
 """Values of a scenario as people write them: `30s`, `10/s`, `95%`, and one value for a range or a list."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from decimal import Decimal
 from functools import cache
 from typing import Any
@@ -10,6 +10,7 @@ from msgspec import inspect
 
 from node.errors import Invalid
 from node.inputs.text import quoted
+from node.inputs.yaml_fields import alternatives
 
 SECONDS_PER = {
     unit: Decimal(seconds)
@@ -59,7 +60,7 @@ def expand(raw: Any, kind: type, path: str = "") -> Any:
 
 
 def _expand(value: Any, kind: inspect.Type, path: str) -> Any:
-    kinds = list(_alternatives(kind))
+    kinds = list(alternatives(kind))
     if isinstance(value, dict):
         return {
             key: _expand(each, _within(kinds, value, key), f"{path}.{key}" if path else str(key))
@@ -107,9 +108,9 @@ def example(raw: Any, kind: type, keys: Sequence[str | int], path: str = "") -> 
     """Valid values for the field at `keys`, whose path is `path`; empty where nothing is known of it."""
     found = _type_info(kind)
     for key in keys:
-        found = _within(list(_alternatives(found)), raw, key)
+        found = _within(list(alternatives(found)), raw, key)
         raw = raw[key] if isinstance(raw, list) and isinstance(key, int) else _get(raw, key)
-    return _example(next(_alternatives(found)), path)
+    return _example(next(alternatives(found)), path)
 
 
 def _get(raw: Any, key: str | int) -> Any:
@@ -171,16 +172,6 @@ def _pattern(name: str, schema: dict[str, Any]) -> str:
 
 def _is_names(kind: inspect.Type) -> bool:
     return isinstance(kind, inspect.CollectionType) and isinstance(kind.item_type, inspect.StrType)
-
-
-def _alternatives(kind: inspect.Type) -> Iterator[inspect.Type]:
-    if isinstance(kind, inspect.Metadata):
-        yield from _alternatives(kind.type)
-    elif isinstance(kind, inspect.UnionType):
-        for each in kind.types:
-            yield from _alternatives(each)
-    else:
-        yield kind
 
 
 def _within(kinds: list[inspect.Type], value: Any, key: object) -> inspect.Type:

@@ -23,7 +23,7 @@ def resolve(raw: Any, kind: type, path: str = "") -> Any:
 
 
 def _resolve(value: Any, kind: inspect.Type, path: str) -> Any:
-    kinds = list(_alternatives(kind))
+    kinds = list(alternatives(kind))
     if isinstance(value, str):
         return _text(value, kinds, path)
     if isinstance(value, dict) and not _is_text(kinds, inspect.StructType, inspect.DictType):
@@ -85,12 +85,12 @@ def _whole_number(text: str, path: str, *, is_number: bool) -> int | None:
     raise Invalid(f"{path}: YAML reads a leading zero as octal; drop it, or {QUOTE}")
 
 
-def _alternatives(kind: inspect.Type) -> Iterator[inspect.Type]:
+def alternatives(kind: inspect.Type) -> Iterator[inspect.Type]:
     if isinstance(kind, inspect.Metadata):
-        yield from _alternatives(kind.type)
+        yield from alternatives(kind.type)
     elif isinstance(kind, inspect.UnionType):
         for each in kind.types:
-            yield from _alternatives(each)
+            yield from alternatives(each)
     else:
         yield kind
 
