@@ -31,6 +31,8 @@ if TYPE_CHECKING:  # what it takes is an extra
 
 WRONG_CONFIGURATION = REFUSED
 RETRY_S = 1.0  # until the backend is there
+# Longer than clients keep a connection: one that we close as it is reused loses its request.
+REST_IDLE_S = 300
 
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 log = logs.get("lnd-api")
@@ -79,6 +81,7 @@ async def _serve(settings: Config) -> None:
             settings.listen,
             (str(keyring.certificate), str(keyring.key)),
             max_callers=MAX_CALLS,
+            idle_s=REST_IDLE_S,
             websocket=sockets.protocol,
         )
         calls = rpc_server(node, gate, keyring, settings.rpc_listen) if rpc_server else None

@@ -1,7 +1,11 @@
 """Calls that last do not take the places of other calls, over REST or gRPC."""
 
 import asyncio
+import base64
 import hashlib
+import http.client
+import ssl
+from contextlib import closing
 
 import grpc
 import pytest
@@ -42,6 +46,28 @@ async def test_hundreds_of_invoices_are_watched_over_grpc_until_they_expire(stag
         assert set(await asyncio.gather(*map(last_state, wanted))) == {ln.Invoice.CANCELED}
 
 
+async def test_an_idle_connection_stays_open_for_a_client_that_polls(stage):
+    """Closed after the usual 5 s, it would now and then lose the request of a client that asks as often."""
+    trust = ssl.create_default_context(cafile=stage.certificate)
+    connection = http.client.HTTPSConnection(stage.rest.removeprefix("https://"), context=trust)
+
+    def status():
+        connection.request("GET", "/v1/getinfo", headers={"Grpc-Metadata-macaroon": stage.macaroon()})
+        with connection.getresponse() as response:
+            return response.read() and response.status
+
+    with closing(connection):
+        assert await asyncio.to_thread(status) == 200
+        invoice = await stage.post("/v1/invoices", value=1, expiry=7)
+        path = f"/v1/invoice/{base64.b64decode(invoice['r_hash']).hex()}"
+
+        async def has_expired():
+            return (await stage.get(path))["state"] == "CANCELED"
+
+        await wait_until(has_expired, WAIT_S, "the invoice's expiry", pause_s=0.5)
+        assert await asyncio.to_thread(status) == 200
+
+
 async def test_payments_in_flight_do_not_stop_other_calls(stage):
     """More of them than the backend has connections. Alice holds those that her channel has room for."""
     wanted = hashes("held", MAX_CALLERS + 6)
@@ -57,9 +83,12 @@ async def test_payments_in_flight_do_not_stop_other_calls(stage):
             return response.status, await response.read()
 
     async def all_begun():
+        refused = [each.result() for each in calls if each.done() and b'"error"' in each.result()[1]]
+        assert not refused
         return len((await stage.get("/v1/payments?include_incomplete=true"))["payments"]) == len(wanted)
 
-    paying = asyncio.gather(*map(pay, invoices))
+    calls = [asyncio.create_task(pay(invoice)) for invoice in invoices]
+    paying = asyncio.gather(*calls)
     await wait_until(all_begun, WAIT_S, "every payment")
     assert (await stage.post("/v1/invoices", value=1))["payment_request"]
     assert not paying.done()

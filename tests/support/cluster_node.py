@@ -13,6 +13,8 @@ from chain_rpc import JsonRpc
 from ports import free_port
 from processes import until
 
+from node.rpc.asynchronous import KEEP_ALIVE_S
+
 START_S = 30
 STOP_S = 10
 LNNODE = Path(sys.executable).with_name("lnnode")
@@ -86,7 +88,8 @@ class ClusterNode:
         self._temporary.cleanup()
 
     async def _start(self) -> None:
-        self._http = aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(self.directory / "api.sock")))
+        connector = aiohttp.UnixConnector(str(self.directory / "api.sock"), keepalive_timeout=KEEP_ALIVE_S)
+        self._http = aiohttp.ClientSession(connector=connector)
         self.backend = Process("backend", self._configure_backend(), self.directory / "backend.log")
         await self.backend.start()
         self.node_id = self.backend.facts["node_id"]

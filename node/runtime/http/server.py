@@ -17,6 +17,7 @@ from node.runtime.private_files import stamps
 from node.runtime.socket_files import binding
 
 BACKLOG = 32  # accepted at once, before any of them can be let go
+IDLE_S = 5  # after which a connection without a request is closed
 
 
 def _leave_for_owner(path: str) -> None:
@@ -84,6 +85,7 @@ class HttpServer:
         tls: tuple[str, str] | None = None,
         *,
         max_callers: int = MAX_CALLERS,
+        idle_s: int = IDLE_S,
         websocket: Callable[[], asyncio.Protocol] | None = None,
     ) -> None:
         """Takes its address at once; `tls`: files of a certificate and its key. Raises Refused where it can't have it.
@@ -109,6 +111,7 @@ class HttpServer:
             ssl_certfile=certificate,
             ssl_keyfile=key,
             backlog=BACKLOG,
+            timeout_keep_alive=idle_s,
             http=partial(Caller, max_callers=max_callers),
             ws="none" if websocket is None else lambda **_: websocket(),
             proxy_headers=False,  # or any client on loopback could claim an address by X-Forwarded-For
