@@ -126,6 +126,11 @@ async def scraped(tmp_path_factory):
 
 async def test_every_name_that_rules_and_dashboards_ask_for_is_exported(scraped):
     _, prometheus, ports = scraped
+
+    async def has_run_stress_test() -> bool:
+        return "lnnode_stress_deposit_sat" in await prometheus.ask("label/__name__/values")
+
+    await wait_until(has_run_stress_test, 60, "the first stress test is scraped")
     exported = set(await prometheus.ask("label/__name__/values"))
     asked = {name for query in (*dashboards(), *rules()) for name in NAME.findall(query)}
     typed = "".join(await asyncio.gather(*(asyncio.to_thread(fetch, f"http://{p}/metrics") for p in ports)))
