@@ -1,6 +1,7 @@
 """Our node with one frontend, whose connection with a neighbour can be lost at one chosen message."""
 
 import asyncio
+import time
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -8,7 +9,7 @@ from cluster_node import ClusterNode
 from ports import HOST
 
 from node.link import frames
-from node.wire import codec
+from node.wire import bolt1, codec
 
 US, THEM = "us", "them"
 IGNORED = b"\xff\xff"  # an odd message type that nobody knows
@@ -22,7 +23,7 @@ class Step(NamedTuple):
     nth: int = 1
 
     def __str__(self) -> str:
-        return f"{'/'.join(self.names)} #{self.nth} of {self.sender}"
+        return f"{self.names[0]}{self.nth}_from_{self.sender}"
 
 
 class Relay:
@@ -121,11 +122,20 @@ class LossyNode(ClusterNode):
     def _peer_frame(self, sender: str, body: bytes) -> bytes:
         """A lost message keeps its length and sequence number, and means nothing."""
         session, _, raw = frames.split_peer(body)
-        step = self._step
-        if step is not None and step.sender == sender and type(codec.decode(raw)).__name__ in step.names:
+        step, message = self._step, codec.decode(raw)
+        if step is not None and step.sender == sender and type(message).__name__ in step.names:
             self._seen += 1
             if self._seen == step.nth:
                 self._step = None
                 self._dead_sessions.add(session)
                 self.lost.set()
-        return body[: -len(raw)] + IGNORED + raw[2:] if session in self._dead_sessions else body
+        is_lost = session in self._dead_sessions
+        print(f"{time.strftime('%X')} session {session}, {sender}: {_summary(message)}{' (lost)' * is_lost}")
+        return body[: -len(raw)] + IGNORED + raw[2:] if is_lost else body
+
+
+def _summary(message: codec.Message) -> str:
+    """For the output of a case that fails."""
+    channel_id = getattr(message, "channel_id", b"")[:4].hex()
+    text = message.data if isinstance(message, bolt1.Error | bolt1.Warning) else ""
+    return f"{type(message).__name__} {channel_id} {text}".strip()
