@@ -56,6 +56,11 @@ def warn(ch: Channel, reason: str) -> tuple[Channel, Effects]:
     return ch, (Send(warning), Disconnect(reason))
 
 
+def ignore(ch: Channel, reason: str) -> tuple[Channel, Effects]:
+    """The message came at the wrong time and changes nothing. If it is missed later, that wait's deadline reconnects."""
+    return ch, (Send(bolt1.Warning(ch.channel_id, reason.encode()[:MAX_ERROR_SIZE])),)
+
+
 def forget(ch: Channel, reason: str, *, tell: bool = True, told: str = "") -> tuple[Channel, Effects]:
     """Give up a channel whose funding output is not there; `told` is what the peer hears instead of the reason."""
     effects: list[Effect] = [Forget()]

@@ -328,7 +328,13 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
             and self.remote_next is None
             and self.link is Link.ONLINE
             and self.phase in UPDATING
+            and not self.skips_fee_update
         )
+
+    @property
+    def skips_fee_update(self) -> bool:
+        """Whether the close goes ahead with an update_fee that only one commitment has."""
+        return self.closing is not None and self.closing.skips_fee_update
 
     @property
     def is_usable(self) -> bool:

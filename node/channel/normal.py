@@ -90,6 +90,8 @@ def receive_add(ch: Channel, message: bolt2.UpdateAddHtlc, policy: Policy) -> tu
     require_updating(ch)
     if ch.closing is not None and ch.closing.shutdown_received:
         raise PeerFault("update_add_htlc after shutdown")
+    if ch.skips_fee_update:
+        raise PeerFault("update_add_htlc after the shutdown of an earlier connection")
     htlc = Htlc(
         message.id,
         message.amount_msat,

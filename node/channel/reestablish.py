@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from node.channel import commitments, deadlines, normal
 from node.channel.closing.model import reconnected
-from node.channel.closing.shutdown import shutdown_message
+from node.channel.closing.shutdown import shutdown_message, skip_unsigned_fee_update
 from node.channel.effects import DataLost, Effect, Effects, Send, Store
 from node.channel.failing import error, force_close, forget, lose_data
 from node.channel.model import ENDED, OPENING, Channel, Link, Phase, State
@@ -167,7 +167,8 @@ def receive_reestablish(
     if not message.next_commitment_number and ch.phase is not Phase.CLOSING:
         return force_close(ch, keys, "the peer has lost all data of this channel")
     resend_revocation = _lacks_revocation(ch, message, keys)
-    resend_signature = _lacks_signature(ch, message)
+    # Core Lightning would hang up at it, on every connection
+    resend_signature = _lacks_signature(ch, message) and not ch.skips_fee_update
     if ch.to_close:
         return force_close(replace(ch, unproven=False, doubted_until=0), keys, ch.to_close)
     was_kept = ch.unproven or _has_unsigned(ch)
@@ -182,6 +183,7 @@ def receive_reestablish(
         messages = [ready_message(ch, keys), *messages]
     if ch.closing is not None and ch.closing.shutdown_sent:
         messages.append(shutdown_message(ch))  # bolt2.channel_reestablish.shutdown
+    ch = skip_unsigned_fee_update(ch)
     after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, unproven=False, doubted_until=0))
     effects: list[Effect] = [Send(sent) for sent in messages + decisions]
     return after, (Store(), *effects, *dropped) if decisions or was_kept else tuple(effects)

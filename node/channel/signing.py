@@ -54,7 +54,7 @@ def receive_commitment_signed(
     ch: Channel, message: bolt2.CommitmentSigned, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
     """Take over our next commitment, and give up the one before in the same step."""
-    require_updating(ch)
+    _require_committing(ch)
     number = ch.funded.local_commit.number + 1
     point = per_commitment_point(keys.commitment_seed, number)
     balances = commitments.next_balances(ch, local=True)
@@ -78,6 +78,11 @@ def receive_commitment_signed(
     return after, (Store(), Send(revocation(after, keys)), *effects)
 
 
+def _require_committing(ch: Channel) -> None:
+    if not ch.skips_fee_update:  # else the peer may finish the update after all, during the negotiation
+        require_updating(ch)
+
+
 def revocation(ch: Channel, keys: ChannelKeys) -> bolt2.RevokeAndAck:
     """The revoke_and_ack of the commitment before our present one."""
     number = ch.funded.local_commit.number
@@ -90,7 +95,7 @@ def revocation(ch: Channel, keys: ChannelKeys) -> bolt2.RevokeAndAck:
 
 def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Channel, Effects]:
     """The peer gave up its commitment: keep what punishes its publication, and move updates on."""
-    require_updating(ch)
+    _require_committing(ch)
     old = ch.funded.remote_commit
     if ch.remote_next is None or old is None:
         raise PeerFault("revoke_and_ack where none is owed")

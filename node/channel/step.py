@@ -7,7 +7,6 @@ refused; neither raises. Effects are to be carried out in their order, the chann
 from typing import assert_never
 
 from node.channel import chain, events, normal, opening, ready
-from node.channel.closing import legacy as closing_legacy
 from node.channel.closing import shutdown
 from node.channel.closing import simple as closing_simple
 from node.channel.effects import Disconnect, Effects, HtlcReady, Reply
@@ -249,10 +248,8 @@ def _received_turn(
             return ready.receive_announcement_signatures(ch, message, keys, policy)
         case bolt2.Shutdown():
             return shutdown.receive_shutdown(ch, message, policy)
-        case bolt2.ClosingSigned():
-            return closing_legacy.receive_closing_signed(ch, message, keys)
-        case bolt2.ClosingComplete():
-            return closing_simple.receive_closing_complete(ch, message, keys)
+        case bolt2.ClosingSigned() | bolt2.ClosingComplete():
+            return shutdown.receive_offer(ch, message, keys, policy)
         case bolt2.ClosingSig():
             return closing_simple.receive_closing_sig(ch, message, keys)
         case bolt2.AcceptChannel():

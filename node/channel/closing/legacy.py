@@ -55,8 +55,7 @@ def receive_closing_signed(
     ch: Channel, message: bolt2.ClosingSigned, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
     closing = ch.closing
-    if closing is None or not closing.started or ch.features.simple_close:
-        raise PeerFault("closing_signed before its time")
+    assert closing is not None, "the negotiation has begun"
     close = _their_close(ch, message)
     fee_sat = message.fee_satoshis
     if fee_sat == closing.sent_fee_sat:  # bolt2.closing_signed.agreed

@@ -42,6 +42,9 @@ class Closing(Struct, frozen=True):
     raised_height: int = 0  # when we last offered to pay more of our own accord
     began_height: int = 0  # when the negotiation began, by our last wish, whatever connection it was on
     is_ours: bool | None = None  # whether we began it; earlier releases did not store that
+    skips_fee_update: bool = (
+        False  # the peer will not finish the last update_fee; we sign no more commitments
+    )
 
 
 def reconnected(closing: Closing) -> Closing:

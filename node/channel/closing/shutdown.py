@@ -4,11 +4,11 @@ from msgspec.structs import replace
 
 from node.bitcoin.scripts import is_standard_shutdown_script
 from node.channel import events, feerates
-from node.channel.closing.legacy import begin_legacy
+from node.channel.closing.legacy import begin_legacy, receive_closing_signed
 from node.channel.closing.model import Closing
-from node.channel.closing.simple import begin_simple
+from node.channel.closing.simple import begin_simple, receive_closing_complete
 from node.channel.effects import Disconnect, Effects, Reply, Send, Store
-from node.channel.failing import force_close, warn
+from node.channel.failing import force_close, ignore, warn
 from node.channel.model import Channel, Link, Phase, State
 from node.channel.parameters import Policy
 from node.crypto.derivation import ChannelKeys
@@ -151,6 +151,49 @@ def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Ef
     return after, effects + more
 
 
+def receive_offer(
+    ch: Channel, message: bolt2.ClosingSigned | bolt2.ClosingComplete, keys: ChannelKeys, policy: Policy
+) -> tuple[Channel, Effects]:
+    """The peer's signature of a close. It may come before we would have begun to negotiate."""
+    is_simple = isinstance(message, bolt2.ClosingComplete)
+    name = "closing_complete" if is_simple else "closing_signed"
+    if ch.closing is None or ch.features.simple_close is not is_simple:
+        raise PeerFault(f"unexpected {name}")
+    begun: Effects = ()
+    if not ch.closing.started:  # bolt2.closing_signed.early
+        if not _has_final_outputs(ch):
+            return ignore(ch, f"{name} before both sides' shutdown, or with HTLCs pending")
+        # BOLT 2 lets a peer retransmit this in place of its shutdown.
+        # Core Lightning sends it without waiting for our signature of its update_fee.
+        skips = ch.skips_fee_update or not is_clear(ch)
+        closing = replace(ch.closing, shutdown_received=True, skips_fee_update=skips)
+        ch, begun = proceed(replace(ch, closing=closing), keys, policy)
+    if isinstance(message, bolt2.ClosingComplete):
+        after, effects = receive_closing_complete(ch, message, keys)
+    else:
+        after, effects = receive_closing_signed(ch, message, keys)
+    return after, begun + effects
+
+
+def skip_unsigned_fee_update(ch: Channel) -> Channel:
+    """At a reconnection: stop waiting for the peer to sign our update_fee, and make the first closing_signed.
+
+    Core Lightning signs nothing after its shutdown. Other peers do, and may ignore an offer that comes before that.
+    """
+    if ch.closing is None or ch.features.simple_close or not _has_final_outputs(ch):
+        return ch
+    if ch.is_opener and ch.remote_next is None and State.ADD_REVOKED in ch.feerates:
+        return replace(ch, closing=replace(ch.closing, skips_fee_update=True))
+    return ch
+
+
+def _has_final_outputs(ch: Channel) -> bool:
+    """Whether the scripts and balances of the close are known. The commitment's feerate changes neither."""
+    closing = ch.closing
+    has_scripts = closing is not None and closing.shutdown_sent and bool(closing.remote_script)
+    return has_scripts and not ch.offered and not ch.received
+
+
 def shutdown_message(ch: Channel) -> bolt2.Shutdown:
     assert ch.closing is not None, "there is a close to announce"
     return bolt2.Shutdown(ch.channel_id, ch.closing.local_script)
@@ -166,5 +209,7 @@ def _has_unsigned_updates(ch: Channel) -> bool:
 
 
 def is_clear(ch: Channel) -> bool:
-    """No HTLCs anywhere, no revocation owed, every fee update arrived."""
-    return not ch.offered and not ch.received and ch.remote_next is None and len(ch.feerates) == 1
+    """No HTLCs anywhere, no revocation owed, every fee update arrived or was skipped."""
+    if ch.offered or ch.received:
+        return False
+    return ch.skips_fee_update or (ch.remote_next is None and len(ch.feerates) == 1)

@@ -16,7 +16,7 @@ from node.bitcoin.scripts import is_standard_shutdown_script
 from node.channel import commitments
 from node.channel.closing.legacy import agreed, capped_sat, payouts
 from node.channel.effects import Effects, Publish, Send, Store
-from node.channel.failing import warn
+from node.channel.failing import ignore, warn
 from node.channel.model import Channel
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys
@@ -75,8 +75,7 @@ def receive_closing_complete(
 ) -> tuple[Channel, Effects]:
     """Sign the close that the peer pays for."""
     closing, features = ch.closing, ch.features
-    if closing is None or not closing.started or not features.simple_close:
-        raise PeerFault("closing_complete before its time")
+    assert closing is not None, "the negotiation has begun"
     if message.closee_scriptpubkey != closing.local_script:  # bolt2.closing_complete.our_old_script
         return warn(ch, "closing_complete pays to a script of ours that is out of date")
     if message.locktime > ch.height + MAX_LOCKTIME_AHEAD:
@@ -110,8 +109,10 @@ def receive_closing_complete(
 
 def receive_closing_sig(ch: Channel, message: ClosingSig, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """The peer signed the close that we pay for."""
-    if ch.closing is None or ch.closing.offer is None:
-        raise PeerFault("closing_sig where none is awaited")
+    if ch.closing is None:
+        raise PeerFault("unexpected closing_sig")
+    if ch.closing.offer is None:
+        return ignore(ch, "closing_sig without a closing_complete on this connection")
     offer = ch.closing.offer
     named = (message.closer_scriptpubkey, message.closee_scriptpubkey, message.fee_satoshis, message.locktime)
     # bolt2.closing_sig.other

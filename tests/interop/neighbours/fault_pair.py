@@ -4,6 +4,7 @@ import asyncio
 import shutil
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import cluster_node
@@ -23,7 +24,7 @@ OPEN_TRIES, OPEN_PAUSE_S = 3, 3.0
 
 class Pair:
     def __init__(self, chain, node: LossyNode, friend, fault: str) -> None:
-        self.chain, self.node, self.friend, self._fault = chain, node, friend, fault
+        self.chain, self.node, self.friend, self.fault = chain, node, friend, fault
         self._begun: list[asyncio.Task] = []
         self.usable: dict[str, str] = {}  # the opener of each channel that both should have, by funding txid
 
@@ -56,21 +57,21 @@ class Pair:
                 )
                 raise
         before = await session_of(node, friend)
-        if self._fault == "kill_us":
+        if self.fault == "kill_us":
             await node.backend.kill()
-        elif self._fault == "kill_them":
+        elif self.fault == "kill_them":
             friend.child.kill()
             await friend.child.process.wait()
         node.cut()
-        if self._fault == "kill_us":
+        if self.fault == "kill_us":
             await node.backend.start()
-        elif self._fault == "kill_them":
+        elif self.fault == "kill_them":
             await friend.start()
         node.is_cut = False
 
         async def is_back() -> bool:
             if (
-                self._fault == "kill_them"
+                self.fault == "kill_them"
             ):  # or the pause between our dials would grow with the time that it took
                 with suppress(cluster_node.CallFailed):
                     await node.connect(node_id=friend.node_id)
@@ -174,6 +175,19 @@ class Pair:
             (theirs,) = (each for each in await self.friend.channels() if each.funding.startswith(txid))
             self.begin(self.friend.close(theirs.channel_id))
 
+    async def closed(self, txid: str) -> None:
+        """Until a cooperative close of that channel has confirmed, and the others are usable."""
+        await self.until(partial(self.chain.rpc.call, "getrawmempool"), "a close in the mempool")
+        await self.chain.mine(1, self.node, self.friend)
+
+        async def is_closed() -> bool:
+            return (await self.ours())[txid]["state"] == "closed"
+
+        await self.until(is_closed, "closed cooperatively")
+        await self.end_calls()
+        del self.usable[txid]
+        await self.agree()
+
     def keep_logs(self, directory: Path) -> None:
         logs = [*self.node.directory.glob("*.log"), *self.friend.child.directory.glob("**/*.log")]
         for log in (*logs, self.friend.child.log):
@@ -181,11 +195,11 @@ class Pair:
 
 
 @asynccontextmanager
-async def started_pair(peer: str, fault: str) -> AsyncIterator[Pair]:
+async def started_pair(peer: str, fault: str, *, embedded: bool = False) -> AsyncIterator[Pair]:
     """With one channel, for whose sake our node redials."""
     kind = NEIGHBOURS[peer]
     async with (
-        Bitcoin(embedded=bitcoind_version() < kind.bitcoind) as chain,
+        Bitcoin(embedded=embedded or bitcoind_version() < kind.bitcoind) as chain,
         Neighbour(kind, chain, peer) as friend,
     ):
         await friend.fund()

@@ -112,6 +112,10 @@ async def test_payment(pair, payer, step):
     await pair.calls_answered()
     await pair.agree()
     ended = await pair.until(partial(outcome, pair, payer, payment_hash, before_msat), "all tell one outcome")
+    if ended == "orphaned":
+        pytest.xfail(
+            "Core Lightning, killed before it stored the HTLC, lists the payment as pending for good"
+        )
     print(f"the payment {ended}")
 
 
@@ -122,10 +126,22 @@ async def outcome(pair: Pair, payer: str, payment_hash: str, before_msat: int) -
     else:  # Eclair lists only what has settled
         listed = (each.status for each in await pair.friend.sent() if each.payment_hash == payment_hash)
         status = next(listed, "failed")
+        if status == "pending" and await is_orphaned(pair, payment_hash):
+            status = "orphaned"
         if (await pair.node.received(payment_hash=payment_hash))["paid"] is not (status == "settled"):
             return None
-    moved_msat = {"settled": -AMOUNT_MSAT if payer == US else AMOUNT_MSAT, "failed": 0}.get(status)
+    paid_msat = -AMOUNT_MSAT if payer == US else AMOUNT_MSAT
+    moved_msat = {"settled": paid_msat, "failed": 0, "orphaned": 0}.get(status)
     return status if await pair.balance_msat() - before_msat == moved_msat else None
+
+
+async def is_orphaned(pair: Pair, payment_hash: str) -> bool:
+    """Core Lightning stores a payment at once, and its HTLC only when it signs. No peer can end one without an HTLC."""
+    if pair.fault != "kill_them" or pair.friend.program != "lightningd":
+        return False
+    return payment_hash not in {
+        htlc["payment_hash"] for htlc in (await pair.friend.call("listhtlcs"))["htlcs"]
+    }
 
 
 @pytest.mark.parametrize(
@@ -170,13 +186,4 @@ async def test_close(pair, opener, closer, step):
     pair.node.lose_at(step)
     await pair.begin_close(closer, txid)
     await pair.strike()
-    await pair.chain.mempool()
-    await pair.chain.mine(1, pair.node, pair.friend)
-
-    async def is_closed() -> bool:
-        return (await pair.ours())[txid]["state"] == "closed"
-
-    await pair.until(is_closed, "closed cooperatively")
-    await pair.end_calls()
-    del pair.usable[txid]
-    await pair.agree()
+    await pair.closed(txid)
