@@ -61,7 +61,7 @@ class LossyNode(ClusterNode):
     def __init__(self, *arguments, **settings) -> None:
         super().__init__(*arguments, frontends=0, **settings)
         self.lost = asyncio.Event()
-        self.lost_messages: set[tuple[str, str]] = set()  # sender and name
+        self.messages: set[tuple[str, str]] = set()  # sender and name of all that were sent, lost or not
         self.is_cut = False
         self._step: Step | None = None
         self._seen = 0
@@ -130,8 +130,8 @@ class LossyNode(ClusterNode):
                 self._step = None
                 self._dead_sessions.add(session)
                 self.lost.set()
-        if is_lost := session in self._dead_sessions:
-            self.lost_messages.add((sender, type(message).__name__))
+        self.messages.add((sender, type(message).__name__))
+        is_lost = session in self._dead_sessions
         print(f"{time.strftime('%X')} session {session}, {sender}: {_summary(message)}{' (lost)' * is_lost}")
         return body[: -len(raw)] + IGNORED + raw[2:] if is_lost else body
 

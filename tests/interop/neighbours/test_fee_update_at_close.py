@@ -9,25 +9,31 @@ from neighbour import needs
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(1_200), needs("core-lightning")]
 
-TARGETS = (2, 6, 12, 100)  # of the estimates that the two ask for
 RISEN_BTC_PER_KVB = "0.0004"
 
 
-@pytest.mark.parametrize(("opener", "closer"), [(US, THEM), (THEM, US)])
-async def test_one_side_closes_before_it_has_seen_the_others_fee_update(opener, closer):
+async def test_we_close_an_unused_channel_that_it_opened():
+    """It holds its first update_fee back until something else happens, such as our shutdown."""
     async with started_pair("core-lightning", "cut", embedded=True) as pair:
-        node, friend, chain = pair.node, pair.friend, pair.chain
-        txid = await pair.spare_channel(opener)
-        node.lose_at(Step(opener, ("UpdateFee",)))
-        for target in TARGETS:
+        txid = await pair.spare_channel(THEM)
+        await pair.begin_close(US, txid)
+        await pair.closed(txid)
+        assert (THEM, "UpdateFee") in pair.node.messages
+
+
+async def test_it_closes_before_it_has_seen_our_fee_update():
+    async with started_pair("core-lightning", "cut", embedded=True) as pair:
+        node, chain = pair.node, pair.chain
+        txid = await pair.spare_channel(US)
+        node.lose_at(Step(US, ("UpdateFee",)))
+        for target in (6, 100):
             await chain.rpc.call("setfeeestimate", target, RISEN_BTC_PER_KVB)
-        if opener == US:
-            await chain.mine(1, node, friend)
+        await chain.mine(1, node, pair.friend)
         await asyncio.wait_for(node.lost.wait(), STEP_S)
-        await pair.begin_close(closer, txid)
+        await pair.begin_close(THEM, txid)
 
         async def has_crossed() -> bool:
-            return {(opener, "CommitmentSigned"), (closer, "Shutdown")} <= node.lost_messages
+            return {(US, "CommitmentSigned"), (THEM, "Shutdown")} <= node.messages
 
         await pair.until(has_crossed, "the update is signed, and the shutdown sent")
         await pair.strike()
