@@ -29,6 +29,15 @@ def test_a_success_matches_the_vector():
     assert verify(SECRETS, data) == Attribution(HOLDS_MS)
 
 
+def test_a_success_with_a_payload_matches_the_vector():  # bolt4.success.payload
+    expected = VECTOR["success_with_payload"]
+    payload, data = h(expected["payload_of_last_hop"]), attribute(SECRETS[-1], HOLDS_MS[-1], None)
+    for secret, hold_ms in reversed(list(zip(SECRETS[:-1], HOLDS_MS[:-1], strict=True))):
+        data, payload = attribute(secret, hold_ms, data, payload), wrap_failure(secret, payload)
+    assert data == h(expected["attribution_of_first_hop"])
+    assert verify(SECRETS, data, payload, is_fulfill=True) == Attribution(HOLDS_MS)
+
+
 def returned(secrets, packet=PACKET, data=None):
     for secret in reversed(secrets):
         data, packet = attribute(secret, 199, data, packet), wrap_failure(secret, packet)
