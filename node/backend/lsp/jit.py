@@ -91,11 +91,14 @@ class JitChannels:
         """Of a forward that another channel of the client could carry: whether it pays for an order.
 
         The client's ordinary invoices may name the same SCID. Their route hints have a fee, and an order's has none.
+        A payer may overpay that, so a payment that is known to be the order's is told by its hash.
         """
         order = self._orders.unpaid.get(held.opened.payload.short_channel_id or 0)
         if order is None or not isinstance(order.terms, Jit):
             return False
-        return amount_msat(held) in (held.htlc.amount_msat, order.terms.payment_msat)
+        waiting = (part.held.htlc.payment_hash for part in self._parts.get(order.alias, {}).values())
+        is_known = held.htlc.payment_hash in (order.opening_hash, *waiting)
+        return is_known or amount_msat(held) in (held.htlc.amount_msat, order.terms.payment_msat)
 
     def take(self, held: Held) -> bool:
         """Whether a forward is for an order, and taken care of."""
@@ -168,6 +171,8 @@ class JitChannels:
         elif order.state is State.WAITING and self._has_room(order):
             session = self._switchboard.session_of(order.node_id)
             if session is not None:
+                if order.opening_hash != (payment_hash := parts[0].held.htlc.payment_hash):
+                    order = self._orders.put(replace(order, opening_hash=payment_hash))
                 self._opening[order.alias] = order
                 self._runtime.spawn(self._open(order, session, parts), "jit channel")
 

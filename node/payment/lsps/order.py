@@ -49,6 +49,7 @@ class Order(Struct, frozen=True, kw_only=True):
     failure: str = ""
     failed_height: int = 0
     is_published: bool = False  # its funding was seen in the mempool or in a block: nothing is charged before
+    opening_hash: bytes = b""  # LSPS2: of the payment for which its channel was opened
 
     @property
     def order_id(self) -> str:

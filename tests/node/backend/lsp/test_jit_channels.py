@@ -429,3 +429,41 @@ async def test_an_older_channel_carries_ordinary_payments_and_not_the_one_that_o
     await line["bob"].setfees(base_msat=0, ppm=0)
     assert await is_paid(line, await invoice_of(line, AMOUNT_MSAT, await probed(line)))
     assert [each["paid_msat"] for each in await line["bob"].lsp_orders()][:2] == [FEE_MSAT] * 2
+
+
+@with_an_lsp()
+async def test_a_retry_that_overpays_the_route_hint_takes_no_older_channel(line):
+    """Its amount is no help: the order has none."""
+    assert await is_paid(line, await line.jit_invoice(amount_msat=900_000_000))
+    await elapse(1)
+    ((hop,),) = await ordered(line, None)
+    with_fee = ((replace(hop, fee_base_msat=2_000, fee_proportional_millionths=1_000),),)
+    invoice = await invoice_of(line, AMOUNT_MSAT, with_fee)
+    rpc(line.chain, "setmempoolminfee", "0.0003")
+    assert not await is_paid(line, invoice)
+    rpc(line.chain, "setmempoolminfee", "0")
+    line.chain.mine(1)
+    await line.restart("bob", **line.settings)
+    for name in ("alice", "carol"):
+        await line.connect(name, "bob")
+    await line["alice"].resetpairs()
+    await elapse(1)
+    assert await is_paid(line, invoice)
+    assert await line.states() == ["paid", "paid"]
+
+
+@with_an_lsp()
+async def test_a_part_that_overpays_joins_the_parts_that_wait(line):
+    assert await is_paid(line, await line.jit_invoice(amount_msat=900_000_000))
+    await elapse(1)
+    ((hop,),) = await probed(line)
+    (first,), expiry = await line["alice"].channels(), line.chain.chain.height + 60
+    for count, overpaid_msat in enumerate((0, 50_000), 1):
+        hops = [
+            GivenHop(line.id("bob").hex(), first["short_channel_id"], 9_000_000 + overpaid_msat, expiry + 80),
+            GivenHop(line.id("carol").hex(), scid_text(hop.short_channel_id), 9_000_000, expiry),
+        ]
+        await line["alice"].startpart(
+            payment_hash="11" * 32, hops=hops, payment_secret="00" * 32, total_msat=AMOUNT_MSAT
+        )
+        await line.until(lambda count=count: len(line.lsp.jit) == count, timeout_s=2)
