@@ -65,7 +65,8 @@ class ExternalFunding:
 
     @property
     def left_s(self) -> float:
-        return max(0.0, self._until_s - self._runtime.monotonic())
+        """Negative once the deadline has passed."""
+        return self._until_s - self._runtime.monotonic()
 
     @property
     def outputs(self) -> list[Output]:
@@ -134,7 +135,7 @@ class ExternalFunding:
             self._channels.apply(record, ev.Funded(tx, index, self._accepted_height))
 
     def sweep(self) -> None:
-        if not self.is_over and not self.left_s:
+        if not self.is_over and self.left_s <= 0:
             late = "no signed PSBT came" if self.awaits_wallet else "the peer did not answer"
             self.batch.give_up(f"{late} in time")
 
