@@ -1,6 +1,6 @@
 """What the tracked transactions amount to at a height: balances, history, and the UTXOs that a payment may use."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -93,10 +93,9 @@ def plan(tracker: Tracker, height: int, order: Order, limits: Limits) -> Plan:
     return select(order, free, others)
 
 
-def history(tracker: Tracker) -> list[Known]:
+def history(tracker: Tracker) -> Iterator[Known]:
     """The newest first."""
-    found = [each for each in tracker.known.values() if tracker.moves_funds(each.tx)]
-    return sorted(found, key=lambda each: (not each.height, each.height, each.time_s))[::-1]
+    return (each for each in tracker.newest_first() if tracker.moves_funds(each.tx))
 
 
 def counts(tracker: Tracker, known: Known, height: int) -> bool:

@@ -4,6 +4,7 @@ Only facts are kept: a transaction, its block, whether the mempool has it, and w
 Coins and balances are derived from those, so a reorg, a replacement, an eviction and a restart need no code of their own.
 """
 
+from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable, Iterator
 
 from msgspec import Struct
@@ -33,6 +34,10 @@ class Known(Struct, frozen=True, gc=False):
     @property
     def is_coinbase(self) -> bool:
         return self.tx.inputs[0].txid == NO_TXID
+
+
+def _age(known: Known) -> tuple[int, int]:
+    return known.height, known.time_s
 
 
 class Coin(Struct, frozen=True, gc=False):
@@ -76,6 +81,7 @@ class Tracker:
         self._spenders: dict[Outpoint, list[bytes]] = {}
         self._utxos: dict[Outpoint, Coin] = {}  # as the blocks have them
         self._outside: dict[bytes, None] = {}  # txids in no block
+        self._mined: list[Known] = []  # the others, by `_age`
         self._derived: Unconfirmed | None = None
         for each in known:
             self._insert(each)
@@ -107,7 +113,7 @@ class Tracker:
 
     def disconnect(self, height: int) -> None:
         """The blocks above this height are gone. Their transactions count again once the mempool is seen to have them."""
-        gone = [each for each in self.known.values() if each.height > height]
+        gone = self._mined[bisect_left(self._mined, (height + 1, 0), key=_age) :]
         for known in gone:
             self._put(replace(known, height=0, block_hash=b""))
         if gone:
@@ -155,6 +161,11 @@ class Tracker:
                 self.forget(txid)
 
     # what follows
+
+    def newest_first(self) -> Iterator[Known]:
+        """Those in no block, then the mined ones. Nothing may change while it is read."""
+        yield from sorted((self.known[txid] for txid in self._outside), key=_age)[::-1]
+        yield from reversed(self._mined)
 
     def ours(self, outpoint: Outpoint) -> Output | None:
         """The output, if it pays us; spent or not."""
@@ -387,8 +398,11 @@ class Tracker:
         if txid not in self.known and not known.is_coinbase:
             for each in known.tx.inputs:
                 self._spenders.setdefault(each.outpoint, []).append(txid)
+        if (before := self.known.get(txid)) is not None and before.height:
+            del self._mined[self._mined.index(before, bisect_left(self._mined, _age(before), key=_age))]
         self.known[txid], self._derived = known, None
         if known.height:
+            insort(self._mined, known, key=_age)
             self._outside.pop(txid, None)
             self._mempool.discard(txid)
         else:

@@ -11,6 +11,7 @@ import msgspec
 from node.backend.books.books import Books
 from node.backend.books.htlc_events import Change, HtlcEvent
 from node.backend.channels.channels import Channels
+from node.backend.payments.payment_count import PaymentCount
 from node.backend.payments.searches import Searches
 from node.backend.relay.channel_htlcs import INTERNAL
 from node.backend.relay.htlcs import Htlcs
@@ -18,6 +19,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
 from node.backend.store.tables import (
     PARTS,
+    PAYMENT_COUNT,
     PAYMENT_OF_HASH,
     PAYMENTS,
     PAYMENTS_AS_MADE,
@@ -143,6 +145,7 @@ class Sending:
         self._asked: dict[bytes, asyncio.Event] = {}  # hashes about to begin; set once that is decided
         self._parts: dict[HtlcKey, tuple[Outgoing, int]] = {}
         self._store: Store
+        self._count = PaymentCount()
         # searches that found nothing while a channel of ours had no slot: tried again once one is free
         self._waiting: deque[tuple[Outgoing, send.FindRoutes]] = deque()
         self._is_retrying = False
@@ -213,6 +216,7 @@ class Sending:
         if payment.blinded_paths:
             payment = self._with_usable_paths(payment)
         if failed is not None:
+            self._count.retried(0 if failed.is_deleted else failed.index)
             payment = msgspec.structs.replace(payment, closed_parts=failed.closed_parts)
         payment = msgspec.structs.replace(payment, index=self._books.numbers.draw())
         outgoing = Outgoing(payment, self._runtime.now(), self._books.numbers.draw)
@@ -277,6 +281,8 @@ class Sending:
         is_busy = payment_hash in self._running or payment_hash in self._asked
         if is_busy or payment.is_running or self._ended.get(payment_hash, payment) != payment:
             return False
+        if not failed_attempts_only:
+            self._count.deleted()
         if failed_attempts_only:
             settled = tuple(each for each in payment.attempts if each.failure is None)
             left = msgspec.structs.replace(payment, attempts=settled)
@@ -359,6 +365,17 @@ class Sending:
         pages = SETTLED_PAYMENTS if settled else PAYMENTS_AS_MADE if by_index else PAYMENTS_IN_TURN
         rows = await self._runtime.run_blocking("store", partial(pages.read, self._store, page))
         return [(row.turn, _decode(row)) for row in rows]
+
+    async def count(self) -> int:
+        """Of those that `payments` lists by index."""
+        return await self._count.read(self._books.numbers.draw(), self._count_between)
+
+    async def _count_between(self, after: int, until: int) -> int:
+        await self._journal.stored()
+        (row,) = await self._runtime.run_blocking(
+            "store", partial(PAYMENT_COUNT.read, self._store, after, until)
+        )
+        return row.entries
 
     async def running(self) -> list[tuple[int, send.Payment]]:
         """As `payments` returns them, the oldest first."""

@@ -4,7 +4,7 @@ The statements are such that SQLite and PostgreSQL understand both, and say what
 changes: the same transaction may run twice.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -439,6 +439,8 @@ META_WITH_PREFIX = META.query("WHERE key LIKE ? ORDER BY key")
 LIVE_CHANNELS = CHANNELS.query("WHERE closed = 0")
 CLOSED_CHANNELS = CHANNELS.query("WHERE closed = 1 AND channel_id > ? ORDER BY channel_id LIMIT ?")
 LABEL_OF_TXID = LABELS.query("WHERE txid = ?")
+TXIDS_AT_ONCE = 50
+LABELS_OF_TXIDS = LABELS.query(f"WHERE txid IN ({', '.join('?' * TXIDS_AT_ONCE)})")
 CHANNEL_OF_ID = CHANNELS.query("WHERE channel_id = ?")
 REVOKED_OF_NUMBER = REVOKED.query("WHERE channel_id = ? AND commitment_number = ?")
 GONE_HTLCS_OF_NUMBER = GONE_HTLCS.query("WHERE channel_id = ? AND last_number >= ? AND first_number <= ?")
@@ -480,7 +482,7 @@ class CountRow(NamedTuple):
     entries: int
 
 
-PAYMENT_COUNT = Query(CountRow, "SELECT COUNT(*) FROM payments WHERE made > 0")
+PAYMENT_COUNT = Query(CountRow, "SELECT COUNT(*) FROM payments WHERE made > ? AND made <= ?")
 FORWARDED_SKIPPED = FORWARDED.query("WHERE number > ? AND number < ? ORDER BY number LIMIT 1 OFFSET ?")
 
 
@@ -506,3 +508,12 @@ FROM channels WHERE closed = 1
 def only(rows: Iterable[Row]) -> Row | None:
     """The row that a key finds, if there is one."""
     return next(iter(rows), None)
+
+
+def labels_of(txids: Sequence[bytes], store: Rows) -> dict[bytes, str]:
+    """Of those that have one."""
+    found = dict[bytes, str]()
+    for start in range(0, len(txids), TXIDS_AT_ONCE):
+        some = txids[start : start + TXIDS_AT_ONCE]
+        found.update(LABELS_OF_TXIDS.read(store, *some, *[b""] * (TXIDS_AT_ONCE - len(some))))
+    return found

@@ -58,6 +58,9 @@ def test_reorgs_restarts_and_rescans_come_to_the_same_utxos(draw):
                 for height, each in enumerate(chain, 1):
                     book.connect(block(each), height, 0)
         assert held(book) == {place: height for place, (script, height) in utxos().items() if script == OURS}
+        by_age = sorted(book.known.values(), key=lambda each: (not each.height, each.height), reverse=True)
+        assert [each.height for each in book.newest_first()] == [each.height for each in by_age]
+        assert set(book.newest_first()) == set(by_age)
 
 
 def test_a_withdrawal_keeps_its_inputs_until_a_block_rules_it_out():

@@ -10,7 +10,7 @@ from node.backend.api.given_routes import GivenConstraints
 from node.backend.api.htlc_views import payment_details
 from node.backend.api.listing import listed
 from node.backend.api.views import View
-from node.backend.store.tables import LAST, PAYMENT_COUNT, Page
+from node.backend.store.tables import LAST, Page
 from node.errors import Already, ErrorCode, Invalid, Missing
 from node.payment import order, send
 from node.payment.request import invoice_text
@@ -142,8 +142,7 @@ class AttemptCalls(Calls):
 
     async def countpayments(self) -> View:
         """Count the payments that `paymentdetails` lists."""
-        (row,) = await self._read(PAYMENT_COUNT.read)
-        return {"payments": row.entries}
+        return {"payments": await self._node.sending.count()}
 
     async def deletepayments(
         self,

@@ -1,5 +1,7 @@
 """Calls about the wallet's coins, and what changed them."""
 
+from functools import partial
+
 from msgspec.structs import asdict
 
 from node.backend.api import given
@@ -9,7 +11,7 @@ from node.backend.api.views import View
 from node.backend.api.wanted import checked_label
 from node.backend.chain.bitcoind.chain_client import WalletDetails
 from node.backend.chain.wallet.fundings import named
-from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow
+from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow, labels_of
 from node.bitcoin.addresses import address_of
 from node.bitcoin.transaction import parse, txid
 from node.errors import Already, Invalid, Missing, Refused
@@ -25,7 +27,8 @@ class CoinCalls(Calls):
         """List wallet transactions, newest first, up to `count` outputs. `sat` is negative for a spend."""
         if not 0 < count <= MAX_OUTPUTS:
             raise Invalid(f"count: {count} is out of range; use 1 to {MAX_OUTPUTS}")
-        labels = dict(await self._read(LABELS.all.read))
+        entries = await self._node.wallet.wallet_history(count)
+        labels = await self._read(partial(labels_of, [each.txid for each in entries]))
         return [
             {
                 "txid": entry.txid[::-1].hex(),
@@ -39,7 +42,7 @@ class CoinCalls(Calls):
                 "replaced": entry.is_replaced,
                 "label": labels.get(entry.txid, ""),
             }
-            for entry in await self._node.wallet.wallet_history(count)
+            for entry in entries
         ]
 
     async def transactiondetails(self, *, txids: list[str]) -> list[View]:
@@ -66,7 +69,9 @@ class CoinCalls(Calls):
 
     async def coins(self) -> list[View]:
         """List the wallet's spendable UTXOs, including unconfirmed and leased ones, with their transactions' labels."""
-        leases, labels = self._node.chain.fundings.leases.held, dict(await self._read(LABELS.all.read))
+        coins = await self._node.wallet.wallet_coins()
+        labels = await self._read(partial(labels_of, [each.outpoint[0] for each in coins]))
+        leases = self._node.chain.fundings.leases.held
         return [
             {
                 "txid": coin.outpoint[0][::-1].hex(),
@@ -80,7 +85,7 @@ class CoinCalls(Calls):
                 else None,
                 "label": labels.get(coin.outpoint[0], ""),
             }
-            for coin in await self._node.wallet.wallet_coins()
+            for coin in coins
         ]
 
     async def lease(self, *, coin: str, holder: str, for_s: int = 600) -> View:

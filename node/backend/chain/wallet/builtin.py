@@ -232,7 +232,7 @@ class BuiltinWallet:
         await self.sync.fresh(lists=True)
         return [
             WalletTransaction(known.tx, known.time_s, known.height, self.tracker.our_outputs(known.tx))
-            for known in reversed(funds.history(self.tracker))
+            for known in reversed(list(funds.history(self.tracker)))
             if funds.counts(self.tracker, known, self._height)
         ]
 

@@ -116,6 +116,29 @@ async def test_a_payment_keeps_its_index_and_is_paid_once_even_when_deleted(net)
 
 
 @on_diamond
+async def test_the_count_follows_new_retried_and_deleted_payments(net):
+    us = net.us
+
+    async def probe(digits):
+        await us.pay(node_id=net.carol.id, amount_msat=1_000, payment_hash=digits * 32)
+
+    async def count():
+        first, second = await asyncio.gather(us("countpayments"), us("countpayments"))
+        assert first == second == {"payments": len(await us("paymentdetails"))}
+        return first["payments"]
+
+    for digits, expected in (("01", 1), ("02", 2), ("01", 2)):
+        await probe(digits)
+        assert await count() == expected
+    await probe("03")
+    await probe("03")
+    assert await count() == 3
+    await asyncio.gather(*(us("deletepayments", failed=True) for _ in range(2)))
+    await probe("02")
+    assert await count() == 1
+
+
+@on_diamond
 async def test_a_cancelled_payment_is_not_retried(net):
     us, alice, _, carol = net.members
     made = await carol("invoice", amount_msat=50_000)
