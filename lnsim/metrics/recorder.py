@@ -36,6 +36,7 @@ PERCENTILES = {"p50": 0.5, "p90": 0.9, "p95": 0.95, "p99": 0.99, "p99.9": 0.999}
 PERCENTILE = re.compile(r"(?P<name>.+)\.p(?P<percent>100|\d{1,2}(?:\.\d{1,6})?)_(?P<unit>[a-z]+)")
 
 MarkKind = Literal["fault", "info", "good", "bad"]
+OnSample = Callable[[str, float, float], None]  # name, time and value
 
 
 class Mark(Struct, frozen=True):
@@ -82,6 +83,7 @@ class Recorder:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.marks: list[Mark] = []
+        self.on_sample: OnSample | None = None
         self._now = now
         self._counters: dict[str, float] = {}
         self._histograms: dict[str, Measured] = {}
@@ -118,6 +120,8 @@ class Recorder:
 
     def sample(self, name: str, value: float) -> None:
         self._samples.setdefault(name, _Samples()).add(self._now(), value)
+        if self.on_sample is not None:
+            self.on_sample(name, self._now(), value)
         for window in self._open():
             window.sample(name, value)
 

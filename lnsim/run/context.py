@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Generic, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from lnsim.metrics.recorder import MarkKind
 from lnsim.process.api_client import Node
@@ -35,6 +35,7 @@ class Context(Struct, eq=False):
     logs_routes: bool = True  # which costs a call for each payment
     block_stalls: int = 0  # while there is any, no block comes by the chain's interval
     is_paused: bool = False  # payments at a rate are not offered
+    exclusive: asyncio.Lock = field(default_factory=asyncio.Lock)  # a skip of time, or a sample of growth
 
     def end_s(self, workload: Lasting) -> float:
         return end_s(workload, self.stage.scenario)

@@ -28,6 +28,10 @@ class Host(Protocol):
 
     def wallet_fault(self, how: str) -> AbstractContextManager[None]: ...
 
+    def skip(self, by_s: float) -> None:
+        """The clocks of all nodes jump ahead. The run's own time, and timers that are set, do not."""
+        ...
+
     def load_wallet(self) -> None: ...
 
     def wallet_sat(self) -> int:

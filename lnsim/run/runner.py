@@ -9,6 +9,7 @@ from typing import Any, assert_never
 
 from msgspec import Struct
 
+from lnsim.metrics.recorder import OnSample
 from lnsim.peers.gauges import limit
 from lnsim.process.api_client import CallFailed, Node
 from lnsim.process.process import ProcessFailed
@@ -36,12 +37,14 @@ from lnsim.run.workloads.blocks import ChainEvent, Market, mine_every
 from lnsim.run.workloads.channel_churn import Churn
 from lnsim.run.workloads.faults import Fault, Offline, OnionFault, Rolling
 from lnsim.run.workloads.force_closes import ByForce
+from lnsim.run.workloads.growth import Watching
 from lnsim.run.workloads.hold_invoices import Holding
 from lnsim.run.workloads.host_faults import BitcoindFault, Recovering
 from lnsim.run.workloads.invalid_htlcs import InvalidOffers
 from lnsim.run.workloads.light import Crowd
 from lnsim.run.workloads.payments import Workload as Paying
 from lnsim.run.workloads.peer_habits import Habit
+from lnsim.run.workloads.skip_time import Skipping
 from lnsim.run.workloads.wallet_users import Depositing, Migrating, Opening
 from lnsim.run.workloads.wallets import Coming
 from lnsim.run.workloads.withdrawals import Withdrawing
@@ -73,6 +76,7 @@ class Origin(Struct, frozen=True):
     started: str
     payment_log: PaymentLog | None = None
     live: LiveMetrics | None = None
+    on_sample: OnSample | None = None
 
 
 class Run:
@@ -93,6 +97,7 @@ class Run:
         self._sampled_s = 0.0
         self._lasted_s = stage.scenario.duration_s
         self.judge = Judge(stage.scenario, stage.recorder)
+        stage.recorder.on_sample = origin.on_sample
         if origin.live is not None:
             origin.live.watch(Watched(stage.scenario, origin.mode, stage.seed, stage.recorder))
 
@@ -425,6 +430,10 @@ def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[A
             return Market(context, workload, number).run()
         case wl.InvalidHtlcs():
             return InvalidOffers(context, workload, number).run()
+        case wl.Growth():
+            return Watching(context, workload, number).run()
+        case wl.SkipTime():
+            return Skipping(context, workload, number).run()
         case wl.RollingRestart():
             return Rolling(context, workload, number).run()
         case wl.Mine() | wl.Reorg() | wl.FeeSpike() | wl.BlockStall():

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 from itertools import chain, islice, pairwise
+from math import ceil
 from pathlib import Path
 from typing import Any, assert_never
 
@@ -52,6 +53,7 @@ MAX_TOTAL_SAT = 70_000_000_000
 MAX_COINS_SAT = 10 * MAX_TOTAL_SAT  # of all wallets: the coinbases of the first 140 blocks
 MAX_WALLET_SAT = 2_000_000_000
 MAX_COMPLAINTS = 10  # of one file: what is mended may mend others
+MAX_SKIPPED_DAYS = 730  # a world begins in 2023, and the chain takes no block from the real future
 MODES = ("cluster", "world")
 CHANNEL_TYPES = ("anchors", "static_remotekey")
 AMOUNTS = ("log", "uniform", "lognormal")
@@ -301,8 +303,8 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
             yield from _group(workload.group, scenario, light=None)
         case wl.GossipStorm() | wl.OnionFlood():
             yield from _flood(workload, scenario)
-        case wl.ChannelChurn():
-            yield from _group(workload.group, scenario, light=False)
+        case wl.ChannelChurn() | wl.Growth() | wl.SkipTime():
+            yield from _recurring(workload, scenario)
         case wl.PeerHabit():
             yield from _habit(workload, scenario)
         case wl.Rude():
@@ -336,6 +338,23 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
             pass
         case _:
             assert_never(workload)
+
+
+def _recurring(workload: wl.ChannelChurn | wl.Growth | wl.SkipTime, scenario: Scenario) -> Complaints:
+    if isinstance(workload, wl.SkipTime):
+        yield from _world_only("run", "skip_time", scenario)
+        skips = ceil((scenario.duration_s - workload.start_s) / (workload.every_s or scenario.duration_s))
+        if (days := skips * workload.by_s / 86_400) > MAX_SKIPPED_DAYS:
+            yield "by_s", f"skips {days:,.0f} days in all; skip at most {MAX_SKIPPED_DAYS}"
+        return
+    yield from _group(workload.group, scenario, light=False)
+    if isinstance(workload, wl.ChannelChurn):
+        yield from _one_of("arrivals", workload.arrivals, ("poisson", "fixed"))
+        return
+    if scenario.topology.peers[workload.group].count < 2:
+        yield "group", f"{workload.group} has one peer, and a forward needs two; raise its count"
+    if sum(isinstance(each, wl.Growth) for each in scenario.workloads) > 1:
+        yield "run", "at most one growth in a scenario"
 
 
 def _flood(workload: wl.GossipStorm | wl.OnionFlood, scenario: Scenario) -> Complaints:

@@ -26,6 +26,24 @@ OF_A_CHANNEL = ("count", "volume_msat", "fees_msat", "incoming_msat")
 ALL_FRONTENDS = "frontend"
 PROCESSES = (wl.BACKEND, "chain", "links", "workers", "tor", "lntor")
 
+SOAK, GROWTH = "soak.", "growth."  # of the workload `growth`: its samples, and how much they grew
+CALL_COST, WORST_CALL = "cost.", "worst_call_share"
+DATABASE_BYTES, PER_PAYMENT = "database.bytes", "database.per_payment_bytes"
+CONTAINER, WORST_CONTAINER = "container.", "worst_container"  # of a world
+WALLET_HISTORY = "wallet_history"  # the containers of the built-in wallet that keep every transaction
+PAGE = {"count": 10}
+TIMED_READS: dict[str, dict[str, int]] = {
+    "getinfo": {}, "alarms": {}, "peers": {}, "channels": {}, "wallet": {}, "countpayments": {}, "coins": {},
+    "invoices": PAGE, "payments": PAGE, "forwards": PAGE, "transactions": PAGE,
+}  # fmt: skip
+TIMED_CALLS = (*TIMED_READS, "invoice", "pay", "forward")
+# Real processes have memory_mb and fds. A world has the entries of containers, sockets and tasks.
+HELD = tuple(
+    f"{process}.{what}"
+    for process in (wl.BACKEND, "frontends")
+    for what in ("memory_mb", "fds", "entries", "tasks")
+)
+
 DERIVED = ("pending", "success_ratio", "dropped_ratio", "offered_per_s", "settled_per_s")  # these may fall
 DROPS = ("dropped", "dropped_ratio", "shed")  # an expectation on one of them allows dropping
 UNEXPECTED_DROPS = "payments.dropped_unexpectedly"
@@ -49,6 +67,8 @@ COUNTS = {
         "claim_reorgs",
         "stuck_htlcs",
     ),
+    "soak": ("samples", "failed"),
+    "skipped": ("days", "blocks"),
     "habits": ("shown", "not_shown"),
     "invalid_htlcs": ("rejected", "inconclusive"),
     "withdrawals": ("sent", "refused", "bumped"),
@@ -157,6 +177,15 @@ def _names(scenario: Scenario) -> Iterator[str]:
     yield from (f"{kind}.{name}" for kind, names in COUNTS.items() for name in names)
     yield from (f"{name}.{figure}" for name in TIMES for figure in OF_TIMES)
     yield from (f"{name}.{figure}" for name in _gauges(scenario) for figure in OF_A_GAUGE)
+    if any(isinstance(each, wl.Growth) for each in scenario.workloads):
+        costs = [CALL_COST + name for name in TIMED_CALLS]
+        yield from (
+            GROWTH + name for name in (*HELD, PER_PAYMENT, WORST_CALL, WORST_CONTAINER, WALLET_HISTORY)
+        )
+        yield from (f"{GROWTH}{name}_share" for name in costs)
+        yield from (
+            f"{SOAK}{name}.{figure}" for name in (*HELD, *costs, DATABASE_BYTES) for figure in OF_A_GAUGE
+        )
     for node, ends in forwarders(scenario.topology).items():
         yield from (f"{FORWARDS}{node}.{figure}" for figure in OF_A_FORWARDER)
         yield from (f"{FORWARDS}{node}.{end.name}.{figure}" for end in ends for figure in OF_A_CHANNEL)

@@ -7,7 +7,7 @@ but its stage. The same workload code runs in both modes.
 import random
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import Enum
 from typing import Any, Protocol
 
@@ -151,6 +151,14 @@ class Stage(ABC):
     async def sizes(self) -> Counter[str]:
         """How much the node under test holds at rest, by name; nothing where it can't be looked into."""
         return Counter()
+
+    async def footprint(self) -> dict[str, float]:
+        """What the node under test holds, by the names of `lnsim.scenario.metrics.HELD`. Raises CallFailed."""
+        raise _not_ours("the target's memory")
+
+    async def cost_of(self, call: Callable[[], Awaitable[object]]) -> float:
+        """What its backend spends during the call, in a unit of the stage's own. Raises CallFailed."""
+        raise _not_ours("the target's CPU time")
 
     def random(self, name: str) -> random.Random:
         """A generator of its own for each name, from the run's seed."""

@@ -164,6 +164,8 @@ class ChannelChurn(Lasting, frozen=True, kw_only=True, tag="channel_churn"):
     capacity_sat: Annotated[int, Meta(ge=20_000)] = 200_000
     open_for_s: Rate = 5.0
     interrupted: Share = 0.0  # channels whose peer disconnects when they are new, and amid their close
+    announce: bool = False  # each enters the public graph, and leaves it with its close
+    arrivals: str = "poisson"  # or fixed: at even intervals
 
 
 class Rude(Lasting, frozen=True, kw_only=True, tag="rude"):
@@ -223,6 +225,16 @@ class InvalidHtlcs(Lasting, frozen=True, kw_only=True, tag="invalid_htlcs"):
         "final_amount",
         "final_cltv",
     )
+
+
+class Growth(Lasting, frozen=True, kw_only=True, tag="growth"):
+    """Samples what the hub holds and what its calls cost as soak.*, and reports how much they grow as growth.*.
+
+    For each sample the first two peers of the group pay each other and the hub, and the hub makes invoices that expire.
+    """
+
+    group: str
+    every_s: Rate = 60.0
 
 
 class Fault(Timed, frozen=True, kw_only=True):
@@ -514,6 +526,12 @@ class BlockStall(Fault, frozen=True, kw_only=True, tag="block_stall"):
     for_s: Rate = 10.0
 
 
+class SkipTime(Fault, frozen=True, kw_only=True, tag="skip_time"):
+    """Every node's clocks jump ahead, and a block is mined for each ten minutes. Payments at a rate pause meanwhile."""
+
+    by_s: Annotated[float, Meta(ge=600, le=30 * 86_400)] = 86_400.0
+
+
 Workload = (
     Payments
     | Script
@@ -527,6 +545,7 @@ Workload = (
     | ChannelChurn
     | Rude
     | InvalidHtlcs
+    | Growth
     | Kill
     | Restart
     | Pause
@@ -558,6 +577,7 @@ Workload = (
     | FeeSpike
     | FeeMarket
     | BlockStall
+    | SkipTime
 )
 
 PINS = frozenset({"pin", "crowd"})  # ways of a Contest that no block is to end

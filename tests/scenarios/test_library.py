@@ -12,7 +12,8 @@ from lnsim.scenario.load import load
 from node.errors import Refused
 
 LIBRARY = sorted((Path(__file__).parents[2] / "scenarios").glob("*.yaml"))
-RUNS = [(path, mode) for path in LIBRARY for mode in load(path).modes]
+# `tox -e soak` runs the soak scenarios, which take hours.
+RUNS = [(path, mode) for path in LIBRARY if not path.stem.startswith("soak") for mode in load(path).modes]
 ELECTRUM = Path(__file__).parents[2] / ".peers/electrum/electrum"  # of `make peers`
 TIMEOUT_S = 600
 STANDALONE = """# One process forwards between peers that are 50 ms away.

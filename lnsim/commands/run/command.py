@@ -30,6 +30,7 @@ from lnsim.report import verdict
 from lnsim.report.outputs import Output, writable
 from lnsim.report.quantity import told
 from lnsim.report.result import RunResult
+from lnsim.report.sample_log import sample_log
 from lnsim.run.payment_log import payment_log
 from lnsim.scenario.library import ScenarioFile
 from lnsim.scenario.metrics import closest, is_metric
@@ -47,6 +48,10 @@ Outputs = Annotated[
 ]
 PaymentsFile = Annotated[
     Path | None, typer.Option(metavar="FILE", help="Write a line for each payment, as .csv or .jsonl.")
+]
+SamplesFile = Annotated[
+    Path | None,
+    typer.Option(metavar="FILE", help="Write each sample of each gauge as CSV, while the run lasts."),
 ]
 RayAddress = Annotated[
     str, typer.Option(metavar="ADDRESS", help="Run the peers on this Ray cluster: auto, or HOST:PORT.")
@@ -74,6 +79,7 @@ def run(
     ] = None,
     out: Outputs = None,
     payments: PaymentsFile = None,
+    samples: SamplesFile = None,
     fail_fast: Annotated[
         bool, typer.Option("--fail-fast", help="Stop as soon as an expectation can no longer be met.")
     ] = False,
@@ -107,9 +113,9 @@ def run(
     flags = {"world": world, "fail_fast": fail_fast, "bitcoind": bitcoind}
     again = reproduce("run", file, **flags, **place, set=set_, metric=metric, seed=chosen)
     show = Quiet() if json else Screen() if sys.stdout.isatty() else Lines()
-    with live_metrics(prometheus) as live, payment_log(payments) as log:
+    with live_metrics(prometheus) as live, payment_log(payments) as log, sample_log(samples) as on_sample:
         where = Where.of(world, target, chain, chain_cookie, ray=ray, listen=listen, web=web, live=live)
-        result = execute(scenario, chosen, where, again, show, log)
+        result = execute(scenario, chosen, where, again, show, log, on_sample)
     is_as_written = not overrides and not scenario.topology.nodes
     result = replace(
         _with_metrics(result, metric or ()), scenario=source.text if is_as_written else shown(scenario)

@@ -7,7 +7,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from lnsim.commands.run.show import Show
-from lnsim.metrics.recorder import Recorder
+from lnsim.metrics.recorder import OnSample, Recorder
 from lnsim.peers.worker.fleet import Host
 from lnsim.report.live import LiveMetrics
 from lnsim.report.result import RUNNING_NODES, RunResult
@@ -92,10 +92,11 @@ def execute(
     command: str,
     show: Show,
     payment_log: PaymentLog | None = None,
+    on_sample: OnSample | None = None,
 ) -> RunResult:
     """One run in this process, with its children where it has any. Raises Refused for what can't be run there."""
     started = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
-    origin = Origin(where.mode_of(scenario), command, started, payment_log, where.live)
+    origin = Origin(where.mode_of(scenario), command, started, payment_log, where.live, on_sample)
     if where.target is not None:
         check(scenario, has_chain=where.chain is not None)
     elif where.mode not in scenario.modes:

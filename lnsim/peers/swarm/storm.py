@@ -17,6 +17,7 @@ from node.wire.codec import encode
 
 HTLC_MAXIMUM_PRESENT = 1  # message_flags: BOLT 7 has it always set
 TYPE_SIZE = 2
+MAX_AGE_S = 86_400  # of a timestamp in a long storm: after two weeks its channel would be pruned
 UNKNOWN, IN_ORDER, REVERSED = range(3)
 
 
@@ -42,6 +43,8 @@ class Updates:
 
     def fresh(self, now_s: float) -> bytes:
         """A signed update that no node has seen, stamped with the time."""
+        if now_s - self.timestamp > MAX_AGE_S:
+            self.timestamp = int(now_s)
         row = self._rows[self._next]
         index, direction = divmod(row, 2)
         body = self._fields(index, row, direction)[SIGNATURE_END:] + stamp(now_s)

@@ -6,7 +6,7 @@ import contextlib
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import wait_until
 from lnsim.run.context import Entry
-from lnsim.run.timing import ticks
+from lnsim.run.timing import ramped, sloping
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import ChannelChurn
@@ -29,7 +29,8 @@ class Churn(Entry[ChannelChurn]):
         context, spec = self._context, self._spec
         await context.clock.until(spec.start_s)
         nodes = list(context.whole(spec.group))
-        async for _ in ticks(context.clock, spec.rate_per_s, 0.0, context.end_s(spec), self._draw):
+        slopes = ramped(spec.rate_per_s, 0.0, max(0.0, context.end_s(spec) - context.clock.now_s()))
+        async for _ in sloping(context.clock, slopes, self._draw if spec.arrivals == "poisson" else None):
             context.background.begin(self._one(self._draw.choice(nodes)), "channel churn")
 
     async def _one(self, node: PeerNode) -> None:
@@ -42,7 +43,7 @@ class Churn(Entry[ChannelChurn]):
                 node_id=self._stage.hub_id,
                 funding_sat=capacity_sat,
                 push_msat=push_msat,
-                announce=False,
+                announce=spec.announce,
             )
         except CallFailed as error:
             self._recorder.count("channels.not_opened")

@@ -3,7 +3,8 @@
 import asyncio
 import shutil
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -20,12 +21,14 @@ from lnsim.peers.worker.fleet import Host
 from lnsim.peers.worker.pool import ClusteredPeer, groups_of
 from lnsim.process.api_client import CallFailed, NodeApi
 from lnsim.process.clock import SharedClock
+from lnsim.process.footprint import cpu_s, footprint
 from lnsim.process.json_lines import Remote
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import Child
 from lnsim.process.waiting import all_of
 from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.clusters import BACKENDS, clustered, other_processes, process_names
+from lnsim.scenario.metrics import DATABASE_BYTES
 from lnsim.scenario.model import DIRECT, ONION, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import (
     node_names,
@@ -347,6 +350,22 @@ class ClusterStage(RealStage):
             self.onion.target_down()
 
     # looking at them
+
+    async def footprint(self) -> dict[str, float]:
+        found: Counter[str] = Counter()
+        for name in (BACKEND, *self.frontends):
+            row = BACKEND if name == BACKEND else "frontends"
+            found.update({f"{row}.{what}": each for what, each in footprint(self._child(name).pid).items()})
+        if self._postgres is None:  # without the write-ahead log, which has a fixed size
+            found[DATABASE_BYTES] = (self._place / HUB / DATABASE).stat().st_size
+        return dict(found)
+
+    async def cost_of(self, call: Callable[[], Awaitable[object]]) -> float:
+        """CPU time in seconds."""
+        pid = self._child(BACKEND).pid
+        before_s = cpu_s(pid)
+        await call()
+        return cpu_s(pid) - before_s
 
     def rows(self) -> dict[str, Sequence[Measured]]:
         children = self._supervisor.children

@@ -44,6 +44,8 @@ FAULTS = (
     | wl.BitcoindFault
     | wl.DataLoss
     | wl.PeerHabit
+    | wl.Growth
+    | wl.SkipTime
 )
 ON_CHAIN = wl.ChannelChurn | wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 

@@ -1,5 +1,6 @@
 """The host of the node under test in a world: its disk, its bitcoind, and a record of what it reports."""
 
+import asyncio
 import shutil
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, suppress
@@ -18,6 +19,7 @@ from lnsim.stages.world.checks.chain_record import ChainRecord
 from lnsim.stages.world.checks.fee_caps import FeeCaps
 from lnsim.stages.world.checks.sizes import place
 from lnsim.stages.world.cluster import WorldCluster
+from lnsim.stages.world.loop import VirtualLoop
 from lnsim.stages.world.runtime import WorldRuntime
 from node.backend.backend import Backend
 from node.backend.recovery.static_backups import FILE as STATIC_BACKUP
@@ -80,6 +82,11 @@ class WorldHost:
 
     def wallet_fault(self, how: str) -> AbstractContextManager[None]:
         return self._bitcoind.wallet_fault(how)
+
+    def skip(self, by_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        assert isinstance(loop, VirtualLoop)
+        loop.skipped_s += by_s
 
     def load_wallet(self) -> None:
         self._bitcoind.load_wallet()

@@ -103,6 +103,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._until_s = math.inf
         self._given_up: Stuck | None = None
         self.turns = 0
+        self.skipped_s = 0.0  # by which the clocks of all processes are ahead of `time`
 
     def time(self) -> float:
         return self._now_s

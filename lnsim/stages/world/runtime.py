@@ -51,10 +51,10 @@ class WorldRuntime:
         self._fate_after = 0  # so many more of these moments
 
     def now(self) -> float:
-        return EPOCH_S + self._loop.time()
+        return EPOCH_S + self.monotonic()
 
     def monotonic(self) -> float:
-        return self._loop.time()
+        return self._loop.time() + self._loop.skipped_s
 
     def entropy(self, size: int) -> bytes:
         return self._keys.randbytes(size)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,14 +16,16 @@ from lnsim.peers.gauges import Gauges, answered
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
 from lnsim.peers.worker.pool import ClusteredPeer, Crew, groups_of, hosted, populate
 from lnsim.peers.worker.worker import RUNTIME, WORKER
+from lnsim.process.api_client import CallFailed
 from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
+from lnsim.scenario.metrics import CONTAINER, DATABASE_BYTES, WALLET_HISTORY
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, peer_settings, wallet_kind, wallet_settings, wallets
 from lnsim.scenario.policies import ends
 from lnsim.scenario.stage import Chain, LinkState, Stage, fill_blocks
-from lnsim.scenario.workloads import STANDBY, FeeMarket, InvalidHtlcs
+from lnsim.scenario.workloads import BACKEND, STANDBY, FeeMarket, InvalidHtlcs, SkipTime
 from lnsim.stages.cluster.standby import note_takeover
 from lnsim.stages.world.chain import MINER, WorldChain
 from lnsim.stages.world.checks.audit import Audit
@@ -36,13 +38,16 @@ from lnsim.stages.world.checks.inside import (
     unjust_refusals,
 )
 from lnsim.stages.world.checks.overheard import Overheard
-from lnsim.stages.world.checks.sizes import sizes
+from lnsim.stages.world.checks.sizes import IN_WALLET_HISTORY, entries, place, sizes
 from lnsim.stages.world.cluster import Ground, WorldCluster
 from lnsim.stages.world.host import WorldHost
 from lnsim.stages.world.peers import Peers
+from lnsim.stages.world.process import Process
+from lnsim.stages.world.work import steps_during
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
 from node.backend.store.identity import CHAIN_HASHES
+from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
 from node.frontend.frontend import Frontend
 from node.gossip.graph import Delta
@@ -129,9 +134,8 @@ class WorldStage(Stage):
         }
         self.groups = {**groups, **groups_of(self.scenario.topology, others)}
         await self._peers.worker.call(WORKER, "watch", {"hub_id": self.hub_id})
-        self._auditing = asyncio.create_task(
-            self.audit.run(self.scenario.duration_s + AROUND_S), name="audit"
-        )
+        busy_s = 0.0 if needs(self.scenario, SkipTime) else self.scenario.duration_s + AROUND_S
+        self._auditing = asyncio.create_task(self.audit.run(busy_s), name="audit")
         self._say("info", f"backend and {len(self.frontends)} frontends up")
 
     async def stop(self) -> None:
@@ -178,6 +182,38 @@ class WorldStage(Stage):
             return Counter()
         await backend.journal.settled()
         return sizes(backend)
+
+    async def footprint(self) -> dict[str, float]:
+        await self._leader().journal.settled()
+        found = Counter({DATABASE_BYTES: (self._hub.directory / DATABASE).stat().st_size})
+        for name, program in {BACKEND: self._leader(), **self._hub.fronts}.items():
+            row, process, held = (
+                BACKEND if name == BACKEND else "frontends",
+                self._process(name),
+                entries(program),
+            )
+            found[WALLET_HISTORY] += sum(held.pop(each, 0) for each in IN_WALLET_HISTORY)
+            found.update({f"{CONTAINER}{row}.{each}": count for each, count in held.items()})
+            totals = {"entries": held.total(), "fds": len(process.ends), "tasks": len(process.tasks)}
+            found.update({f"{row}.{what}": count for what, count in totals.items()})
+        return dict(found)
+
+    async def cost_of(self, call: Callable[[], Awaitable[object]]) -> float:
+        store = self._leader().store
+        database = place(store, "_database.tables._db" if self.scenario.topology.cluster.standby else "_db")
+        return await steps_during(call, self._process(BACKEND), database)
+
+    def _leader(self) -> Backend:
+        """Raises CallFailed."""
+        if (backend := self._hub.api.backend) is None:
+            raise CallFailed("the backend is away")
+        return backend
+
+    def _process(self, name: str) -> Process:
+        """Raises CallFailed."""
+        if (runtime := self._hub.service(name).runtime) is None:
+            raise CallFailed(f"{name} is not running")
+        return runtime.process
 
     def frontend(self, name: str) -> Frontend:
         """Of the life that is up, or was last."""

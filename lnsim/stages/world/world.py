@@ -41,7 +41,7 @@ class World:
 
     def now(self) -> float:
         """Unix time in seconds."""
-        return EPOCH_S + self.loop.time()
+        return EPOCH_S + (self.loop.time() + self.loop.skipped_s)
 
     def random(self, name: str) -> random.Random:
         return random.Random(f"{self.seed}/{name}")

@@ -11,6 +11,9 @@ from node.backend.store.tables import TABLES
 
 OURS = "node."  # modules whose objects are looked into
 CONTAINERS = (dict, set, list, deque)
+IN_WALLET_HISTORY = (
+    "Tracker.known", "Tracker._mined", "Tracker._spenders", "Addresses.paths", "Addresses._scripts", "Addresses._paid",
+)  # fmt: skip
 SCALARS = frozenset({bytes, int, str, float, bool, type(None)})
 
 
@@ -25,6 +28,19 @@ def sizes(backend: Backend) -> Counter[str]:
         assert isinstance(count, int)
         found[f"table {name}"] = count
     return found
+
+
+def entries(process: object) -> Counter[str]:
+    """As `sizes`, without tables, and with containers within containers. A deque with a `maxlen` cannot leak."""
+    found: Counter[str] = Counter()
+    for name, value in attributes_within(process):
+        if isinstance(value, CONTAINERS) and getattr(value, "maxlen", None) is None:
+            found[name] += _length(value)
+    return found
+
+
+def _length(container: Any) -> int:
+    return len(container) + sum(_length(each) for each in members(container) if isinstance(each, CONTAINERS))
 
 
 def attributes_within(process: object) -> Iterator[tuple[str, Any]]:

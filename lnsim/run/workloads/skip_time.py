@@ -1,0 +1,39 @@
+"""Long times in a world: the nodes' clocks jump ahead, and the blocks of that time are mined."""
+
+import asyncio
+
+from lnsim.process.waiting import wait_until
+from lnsim.run.context import Repeated
+from lnsim.run.host import host_of
+from lnsim.scenario.stage import chain_of
+from lnsim.scenario.workloads import SkipTime
+from node.backend.chain.outlook import BLOCK_INTERVAL_S
+
+TIMEOUT_S = 120.0
+POLL_S = 0.5
+REST_S = 1.0  # a payment is over for its payer before both ends of each channel are
+
+
+class Skipping(Repeated[SkipTime]):
+    """Runs one `skip_time` entry."""
+
+    async def _act(self) -> None:
+        context, by_s = self._context, self._spec.by_s
+        async with context.exclusive:
+            context.is_paused = True  # an HTLC would expire, and close its channel
+            await wait_until(self._is_quiet, TIMEOUT_S, "no payment in flight", POLL_S)
+            await asyncio.sleep(REST_S)
+            host_of(self._stage).skip(by_s)
+            blocks = int(by_s // BLOCK_INTERVAL_S)
+            height = await chain_of(self._stage).mine(blocks)
+            await wait_until(lambda: self._have_reached(height), TIMEOUT_S, f"all at block {height}", POLL_S)
+            context.is_paused = False
+        self._recorder.count("skipped.days", by_s / 86_400)
+        self._recorder.count("skipped.blocks", blocks)
+
+    async def _is_quiet(self) -> bool:
+        return not self._context.rates.in_flight
+
+    async def _have_reached(self, height: int) -> bool:
+        infos = await asyncio.gather(*(node.call("getinfo") for node in self._ledger.nodes.values()))
+        return all(info["block_height"] >= height for info in infos)
