@@ -28,6 +28,10 @@ class Pair:
         self._begun: list[asyncio.Task] = []
         self.usable: dict[str, str] = {}  # the opener of each channel that both should have, by funding txid
 
+    @property
+    def restarts_core_lightning(self) -> bool:
+        return self.fault == "kill_them" and self.friend.program == "lightningd"
+
     def begin(self, call: Coroutine) -> None:
         """Its answer may be lost with the fault: what counts is the state afterwards."""
         self._begun.append(asyncio.create_task(call))
