@@ -133,9 +133,9 @@ class Rebroadcast:
                 messages.append(record.raw)
             position += 1
         cursor.position = position
-        if position == end:
-            while cursor.next_flush_s <= now_s:  # bolt7.relay.staggered
-                cursor.next_flush_s += self.interval_s
+        while position == end and cursor.next_flush_s <= now_s:  # bolt7.relay.staggered
+            missed = (now_s - cursor.next_flush_s) // self.interval_s  # many, after the host was suspended
+            cursor.next_flush_s += (missed + 1) * self.interval_s
         return Flush(tuple(messages), position < end)
 
     def _is_for(self, record: _Record, peer: int, cursor: _Cursor, sequence: int) -> bool:
