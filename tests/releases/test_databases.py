@@ -8,6 +8,8 @@ from town import DATABASE
 
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import SCHEMA_VERSION
+from node.backend.store.tables import CHANNELS, CLOSED
+from node.channel.model import decode
 
 NODES = [(release, name) for release in RELEASES for name in kept(release).manifest["ids"]]
 ON_POSTGRES = [(release, name) for release, name in NODES if f"{name}/{POSTGRES}" in kept(release).files]
@@ -21,6 +23,10 @@ def check(store, found, name):
     """Amounts, HTLCs and phases are those of the manifest, and peers hear what they would have heard."""
     told = inventory(store, found.names)
     told["greetings"] = greetings(store, found.files[f"{name}/seed"].decode())
+    closed = [
+        (row.channel_id, decode(row.data).remote_node_id) for row in CHANNELS.all.read(store) if row.closed
+    ]
+    assert sorted(CLOSED.all.read(store)) == sorted(closed)
     store.close()
     for what, expected in found.manifest["nodes"][name].items():
         assert told[what] == expected, what

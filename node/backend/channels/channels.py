@@ -19,6 +19,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
 from node.backend.store.tables import (
     CHANNELS,
+    CLOSED,
     GONE_HTLCS,
     LIVE_CHANNELS,
     PUBLISHES,
@@ -422,6 +423,7 @@ class Channels:
             case fx.Closed():
                 self._leave(record)
                 journal.store(record)
+                journal.write(CLOSED.add, channel_id, record.node_id)
                 self.tell(partial(around.closed, record, "closed"))
             case _:
                 assert_never(effect)

@@ -5,12 +5,14 @@ here; with nothing to do to old rows, an empty one, so that the older release re
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Protocol
 
 import msgspec
 
 from node.backend.store.store import SCHEMA_VERSION
-from node.backend.store.tables import Parameters, secret_tag
+from node.backend.store.tables import CLOSED, CLOSED_CHANNELS, Parameters, secret_tag
+from node.channel.model import decode
 from node.errors import ErrorCode, Refused
 
 
@@ -85,6 +87,16 @@ def _mark_settled_payments(run: Run) -> None:
         for start in range(0, len(settled), _HASHES_AT_ONCE):
             some = tuple(settled[start : start + _HASHES_AT_ONCE])
             run(f"UPDATE payments SET settled = 1 WHERE payment_hash IN ({', '.join('?' * len(some))})", some)  # noqa: S608 - placeholders
+        after = rows[-1][0]
+
+
+def _index_closed_channels(run: Run) -> None:
+    after: object = b""
+    while rows := run(CLOSED_CHANNELS.sql, (after, _HASHES_AT_ONCE)):
+        for channel_id, _, data, _ in rows:
+            assert isinstance(data, bytes)
+            with suppress(msgspec.DecodeError):  # whoever reads it reports the damage
+                run(CLOSED.add, (channel_id, decode(data).remote_node_id))
         after = rows[-1][0]
 
 
@@ -225,6 +237,9 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
         "CREATE INDEX payments_settled ON payments (made) WHERE settled = 1",
         "CREATE INDEX forwarded_in ON forwarded (in_channel, number)",
         "CREATE INDEX forwarded_out ON forwarded (out_channel, number)",
+        "CREATE TABLE closed_channels (channel_id BLOB PRIMARY KEY, node_id BLOB NOT NULL) WITHOUT ROWID",
+        "CREATE INDEX closed_channels_peer ON closed_channels (node_id, channel_id)",
+        _index_closed_channels,
         "ALTER TABLE members ADD COLUMN token_id TEXT NOT NULL DEFAULT ''",
         "ALTER TABLE members ADD COLUMN joining_key TEXT NOT NULL DEFAULT ''",
         "ALTER TABLE members ADD COLUMN remove_after_s INTEGER NOT NULL DEFAULT 0",

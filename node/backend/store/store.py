@@ -21,6 +21,8 @@ CREATE TABLE meta (key TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE channels (
     channel_id BLOB PRIMARY KEY, key_index INTEGER NOT NULL UNIQUE, data BLOB NOT NULL, closed INTEGER NOT NULL DEFAULT 0
 );
+CREATE TABLE closed_channels (channel_id BLOB PRIMARY KEY, node_id BLOB NOT NULL) WITHOUT ROWID;
+CREATE INDEX closed_channels_peer ON closed_channels (node_id, channel_id);
 CREATE TABLE revoked (
     channel_id BLOB NOT NULL, commitment_number INTEGER NOT NULL, data BLOB NOT NULL,
     PRIMARY KEY (channel_id, commitment_number)

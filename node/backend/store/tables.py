@@ -26,6 +26,13 @@ class ChannelRow(NamedTuple):
     closed: int = 0  # 1: history
 
 
+class ClosedChannelRow(NamedTuple):
+    """Finds a peer's rows among the closed `channels`. A column there would be written with each commitment."""
+
+    channel_id: ChannelId
+    node_id: NodeId
+
+
 class RevokedRow(NamedTuple):
     """Written by release 0.1.0 alone."""
 
@@ -375,6 +382,7 @@ class Page(NamedTuple):
 
 META = Table("meta", MetaRow)
 CHANNELS = Table("channels", ChannelRow)
+CLOSED = Table("closed_channels", ClosedChannelRow)
 REVOKED = Table("revoked", RevokedRow, keys=2)
 GONE_HTLCS = Table("gone_htlcs", GoneHtlcRow, keys=2)
 FORWARDS = Table("forwards", ForwardRow, keys=2)
@@ -411,7 +419,7 @@ TABLES: dict[str, Table[Any]] = {
     for table in (
         *(MEMBERS, TOKENS, REVOCATIONS),
         *(LSP_ORDERS, LSP_PURCHASES),
-        *(OFFERS, REFUNDS),
+        *(OFFERS, REFUNDS, CLOSED),
         *(META, CHANNELS, REVOKED, GONE_HTLCS, FORWARDS, FORWARDED, NOT_FORWARDED, DAYS, ASKED),
         *(
             INVOICES,
@@ -438,6 +446,10 @@ META_OF_KEY = META.query("WHERE key = ?")
 META_WITH_PREFIX = META.query("WHERE key LIKE ? ORDER BY key")
 LIVE_CHANNELS = CHANNELS.query("WHERE closed = 0")
 CLOSED_CHANNELS = CHANNELS.query("WHERE closed = 1 AND channel_id > ? ORDER BY channel_id LIMIT ?")
+CLOSED_WITH_PEER = CHANNELS.query(
+    "WHERE channel_id IN (SELECT channel_id FROM closed_channels WHERE node_id = ? AND channel_id > ? "
+    "ORDER BY channel_id LIMIT ?) ORDER BY channel_id"
+)
 LABEL_OF_TXID = LABELS.query("WHERE txid = ?")
 TXIDS_AT_ONCE = 50
 LABELS_OF_TXIDS = LABELS.query(f"WHERE txid IN ({', '.join('?' * TXIDS_AT_ONCE)})")

@@ -10,7 +10,7 @@ from node.backend.api.listing import listed
 from node.backend.api.views import View
 from node.backend.channels.channels import Record
 from node.backend.peers.peer import Peer
-from node.backend.store.tables import CHANNEL_OF_ID, CLOSED_CHANNELS, ChannelRow, Rows
+from node.backend.store.tables import CHANNEL_OF_ID, CLOSED_CHANNELS, CLOSED_WITH_PEER, ChannelRow, Rows
 from node.channel.model import decode
 from node.link.messages import Traffic
 
@@ -35,7 +35,7 @@ class DetailCalls(Calls):
         if wanted is not None and not records:
             rows = await self._read(lambda store: CHANNEL_OF_ID.read(store, wanted))
         else:
-            rows = await self._closed_rows() if closed and wanted is None else []
+            rows = await self._closed_rows(peer) if closed and wanted is None else []
         found = []
         for row in rows:
             if row.channel_id not in records and peer in (None, (record := self._of_row(row)).node_id):
@@ -49,9 +49,9 @@ class DetailCalls(Calls):
             await self._node.journal.stored()
         return found
 
-    async def _closed_rows(self) -> list[ChannelRow]:
+    async def _closed_rows(self, peer: bytes | None) -> list[ChannelRow]:
         rows: list[ChannelRow] = []
-        while page := await self._read(partial(_closed_after, rows[-1].channel_id if rows else b"")):
+        while page := await self._read(partial(_closed_after, peer, rows[-1].channel_id if rows else b"")):
             rows += page
         return rows
 
@@ -109,5 +109,7 @@ class DetailCalls(Calls):
         }
 
 
-def _closed_after(channel_id: bytes, store: Rows) -> list[ChannelRow]:
+def _closed_after(peer: bytes | None, channel_id: bytes, store: Rows) -> list[ChannelRow]:
+    if peer is not None:
+        return CLOSED_WITH_PEER.read(store, peer, channel_id, ROWS_AT_ONCE)
     return CLOSED_CHANNELS.read(store, channel_id, ROWS_AT_ONCE)

@@ -94,6 +94,8 @@ async def test_a_double_spent_funding_frees_its_other_inputs(rig, conflict, is_d
     await rig.blocks()
     assert (await rig.ask("channels"), await alarms(rig, "double-spent")) == ([], [])
     (past,) = await rig.ask("channeldetails", closed=True)
+    assert await rig.ask("channeldetails", closed=True, node_id=past["node_id"]) == [past]
+    assert await rig.ask("channeldetails", closed=True, node_id=rig.bench.backend.node_id.hex()) == []
     assert (past["state"], summary(past).close_type) == ("abandoned", ChannelCloseSummary.FUNDING_CANCELED)
     assert not rig.bench.backend.chain.conflicts._ancestors
 
