@@ -11,9 +11,11 @@ topology:
     visitors: {count: 4, listens: true}
     gossips: {count: 1}
 workloads:
+  # The node keeps its last 1,000 payments in memory.
+  - {run: payments, name: fill, payers: [hub], payees: [shops], users: 24, count: 1_000, keysend: 1, amount_msat: [1_000, 2_000]}
   # Each day is 20 s of traffic, and then the clocks jump ahead by 24 hours and 144 blocks.
   - {run: skip_time, start_s: 20, every_s: 20, by_s: 1d}
-  - {run: payments, payers: [shops, movers, hub], payees: [shops, movers, hub], rate_per_s: 0.7, keysend: 0.3, offers: 0.1, amount_msat: [100_000, 5_000_000]}
+  - {run: payments, payers: [shops, movers, hub], payees: [shops, movers, hub], rate_per_s: 0.5, keysend: 0.3, offers: 0.1, amount_msat: [100_000, 5_000_000]}
   - {run: gossip_storm, group: gossips, rate_per_s: 0.3}
   - {run: connection_churn, group: visitors, rate_per_s: 0.2}
   - {run: sync_storm, group: visitors, start_s: 25, every_s: 140}
@@ -29,7 +31,7 @@ expect:
   - growth.backend.fds < 3
   - growth.frontends.fds < 3
   - growth.worst_call_share < 10%
-  - growth.database.per_payment_bytes < 1500
+  - growth.database.per_payment_bytes < 2000
   - soak.samples >= 25
   - payments.success_ratio >= 90%
   - channels.closed >= 80

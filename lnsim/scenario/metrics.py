@@ -30,7 +30,11 @@ SOAK, GROWTH = "soak.", "growth."  # of the workload `growth`: its samples, and 
 CALL_COST, WORST_CALL = "cost.", "worst_call_share"
 DATABASE_BYTES, PER_PAYMENT = "database.bytes", "database.per_payment_bytes"
 CONTAINER, WORST_CONTAINER = "container.", "worst_container"  # of a world
-WALLET_HISTORY = "wallet_history"  # the containers of the built-in wallet that keep every transaction
+WALLET_HISTORY, DAILY_TOTALS, LEARNED = KEPT = (
+    "wallet_history",
+    "daily_totals",
+    "learned",
+)  # are meant to grow
 PAGE = {"count": 10}
 TIMED_READS: dict[str, dict[str, int]] = {
     "getinfo": {}, "alarms": {}, "peers": {}, "channels": {}, "wallet": {}, "countpayments": {}, "coins": {},
@@ -179,9 +183,7 @@ def _names(scenario: Scenario) -> Iterator[str]:
     yield from (f"{name}.{figure}" for name in _gauges(scenario) for figure in OF_A_GAUGE)
     if any(isinstance(each, wl.Growth) for each in scenario.workloads):
         costs = [CALL_COST + name for name in TIMED_CALLS]
-        yield from (
-            GROWTH + name for name in (*HELD, PER_PAYMENT, WORST_CALL, WORST_CONTAINER, WALLET_HISTORY)
-        )
+        yield from (GROWTH + name for name in (*HELD, PER_PAYMENT, WORST_CALL, WORST_CONTAINER, *KEPT))
         yield from (f"{GROWTH}{name}_share" for name in costs)
         yield from (
             f"{SOAK}{name}.{figure}" for name in (*HELD, *costs, DATABASE_BYTES) for figure in OF_A_GAUGE

@@ -235,6 +235,7 @@ class Growth(Lasting, frozen=True, kw_only=True, tag="growth"):
 
     group: str
     every_s: Rate = 60.0
+    repeats: Annotated[int, Meta(ge=1, le=100)] = 3  # of each call for one sample, which is their median
 
 
 class Fault(Timed, frozen=True, kw_only=True):

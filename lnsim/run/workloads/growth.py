@@ -26,7 +26,6 @@ from lnsim.scenario.metrics import (
 from lnsim.scenario.scopes import ALL, WARMUP
 from lnsim.scenario.workloads import HUB, Growth
 
-REPEATS = 3  # of each call for one sample, which is their median
 PAYMENTS = "payments"  # settled so far
 REFERENCE = "reference_cost"
 EXPIRY_S = 60  # of the invoices that nobody pays
@@ -83,7 +82,7 @@ class Watching(Entry[Growth]):
             "forward": partial(self._there_and_back, first, second),
         }
         references, costs = list[float](), {name: list[float]() for name in calls}
-        for _ in range(REPEATS):
+        for _ in range(self._spec.repeats):
             for name, call in calls.items():
                 references.append(await self._stage.cost_of(reference))
                 costs[name].append(await self._stage.cost_of(call))

@@ -20,7 +20,7 @@ from lnsim.process.api_client import CallFailed
 from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
-from lnsim.scenario.metrics import CONTAINER, DATABASE_BYTES, WALLET_HISTORY
+from lnsim.scenario.metrics import CONTAINER, DATABASE_BYTES
 from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, peer_settings, wallet_kind, wallet_settings, wallets
 from lnsim.scenario.policies import ends
@@ -38,7 +38,7 @@ from lnsim.stages.world.checks.inside import (
     unjust_refusals,
 )
 from lnsim.stages.world.checks.overheard import Overheard
-from lnsim.stages.world.checks.sizes import IN_WALLET_HISTORY, entries, place, sizes
+from lnsim.stages.world.checks.sizes import KEPT, entries, place, sizes
 from lnsim.stages.world.cluster import Ground, WorldCluster
 from lnsim.stages.world.host import WorldHost
 from lnsim.stages.world.peers import Peers
@@ -192,7 +192,7 @@ class WorldStage(Stage):
                 self._process(name),
                 entries(program),
             )
-            found[WALLET_HISTORY] += sum(held.pop(each, 0) for each in IN_WALLET_HISTORY)
+            found.update({kept: sum(held.pop(each, 0) for each in names) for kept, names in KEPT.items()})
             found.update({f"{CONTAINER}{row}.{each}": count for each, count in held.items()})
             totals = {"entries": held.total(), "fds": len(process.ends), "tasks": len(process.tasks)}
             found.update({f"{row}.{what}": count for what, count in totals.items()})

@@ -282,7 +282,11 @@ class _NoChain:
 
 def _known(backend: Backend) -> Known:
     """All that has to outlive a kill, as far as it does."""
-    return {what: lasting(place(backend, where)) for what, (where, lasting) in LASTING.items()}
+    known = {what: lasting(place(backend, where)) for what, (where, lasting) in LASTING.items()}
+    # an invoice that has expired stays in memory until the next sweep, and a start does not load it
+    soon_s = backend.runtime.now() + 1
+    payable = {key: row for key, row in known["invoice"].items() if not row.has_expired(soon_s)}
+    return known | {"invoice": payable}
 
 
 def _channels(by_id: Mapping[ChannelId, Record]) -> Mapping[Any, Any]:

@@ -6,14 +6,21 @@ from collections.abc import Set as AbstractSet
 from operator import attrgetter
 from typing import Any
 
+from lnsim.scenario.metrics import DAILY_TOTALS, LEARNED, WALLET_HISTORY
 from node.backend.backend import Backend
 from node.backend.store.tables import TABLES
 
 OURS = "node."  # modules whose objects are looked into
 CONTAINERS = (dict, set, list, deque)
-IN_WALLET_HISTORY = (
-    "Tracker.known", "Tracker._mined", "Tracker._spenders", "Addresses.paths", "Addresses._scripts", "Addresses._paid",
-)  # fmt: skip
+# History that stays in memory, by the metric that reports it.
+KEPT = {
+    WALLET_HISTORY: (
+        "Tracker.known", "Tracker._mined", "Tracker._spenders",
+        "Addresses.paths", "Addresses._scripts", "Addresses._paid",
+    ),
+    DAILY_TOTALS: ("Totals._days",),
+    LEARNED: ("Records._rows",),
+}  # fmt: skip
 SCALARS = frozenset({bytes, int, str, float, bool, type(None)})
 
 
