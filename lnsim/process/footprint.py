@@ -1,6 +1,5 @@
 """What a running process holds, and its CPU time to the microsecond."""
 
-import sys
 import time
 
 import psutil
@@ -21,7 +20,7 @@ def footprint(pid: int | None) -> dict[str, float]:
 def cpu_s(pid: int | None) -> float:
     """Of all its threads. Raises CallFailed."""
     try:
-        if sys.platform == "linux":  # /proc counts in 10 ms; this is the id of clock_getcpuclockid(3)
+        if psutil.LINUX:  # /proc counts in 10 ms; this is the id of clock_getcpuclockid(3)
             return time.clock_gettime(~_running(pid) << 3 | 2)
         return sum(psutil.Process(_running(pid)).cpu_times()[:2])
     except (OSError, psutil.Error) as error:
