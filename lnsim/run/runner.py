@@ -37,14 +37,14 @@ from lnsim.run.workloads.blocks import ChainEvent, Market, mine_every
 from lnsim.run.workloads.channel_churn import Churn
 from lnsim.run.workloads.faults import Fault, Offline, OnionFault, Rolling
 from lnsim.run.workloads.force_closes import ByForce
-from lnsim.run.workloads.growth import Watching
+from lnsim.run.workloads.growth import GrowthRunner
 from lnsim.run.workloads.hold_invoices import Holding
 from lnsim.run.workloads.host_faults import BitcoindFault, Recovering
 from lnsim.run.workloads.invalid_htlcs import InvalidOffers
 from lnsim.run.workloads.light import Crowd
 from lnsim.run.workloads.payments import Workload as Paying
 from lnsim.run.workloads.peer_habits import Habit
-from lnsim.run.workloads.skip_time import Skipping
+from lnsim.run.workloads.skip_time import SkipTimeRunner
 from lnsim.run.workloads.wallet_users import Depositing, Migrating, Opening
 from lnsim.run.workloads.wallets import Coming
 from lnsim.run.workloads.withdrawals import Withdrawing
@@ -431,9 +431,9 @@ def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[A
         case wl.InvalidHtlcs():
             return InvalidOffers(context, workload, number).run()
         case wl.Growth():
-            return Watching(context, workload, number).run()
+            return GrowthRunner(context, workload, number).run()
         case wl.SkipTime():
-            return Skipping(context, workload, number).run()
+            return SkipTimeRunner(context, workload, number).run()
         case wl.RollingRestart():
             return Rolling(context, workload, number).run()
         case wl.Mine() | wl.Reorg() | wl.FeeSpike() | wl.BlockStall():

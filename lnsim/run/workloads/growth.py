@@ -33,7 +33,7 @@ EXPIRY_S = 60  # of the invoices that nobody pays
 Call = Callable[[], Awaitable[Any]]
 
 
-class Watching(Entry[Growth]):
+class GrowthRunner(Entry[Growth]):
     """Runs one `growth` entry."""
 
     counters = (f"{SOAK}failed",)

@@ -14,7 +14,7 @@ POLL_S = 0.5
 REST_S = 1.0  # a payment is over for its payer before both ends of each channel are
 
 
-class Skipping(Repeated[SkipTime]):
+class SkipTimeRunner(Repeated[SkipTime]):
     """Runs one `skip_time` entry."""
 
     async def _act(self) -> None:
