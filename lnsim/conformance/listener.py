@@ -34,10 +34,13 @@ ByHash = dict[bytes, list[tuple[Dialogue, Htlc]]]
 class Forwards:
     """Mutable; all HTLCs of one hash, each with the channel that it is in."""
 
-    def __init__(self, asked: Asked, is_over: Callable[[bytes], bool]) -> None:
+    def __init__(
+        self, asked: Asked, is_over: Callable[[bytes], bool], height: Callable[[], int] = int
+    ) -> None:
         """`is_over`: whether a channel, by its id, has ended on the chain: a peer that is gone is told nothing."""
         self._asked = asked
         self._is_over = is_over
+        self._height = height
         self._came: ByHash = {}
         self._went: ByHash = {}
 
@@ -72,7 +75,9 @@ class Forwards:
             # dust is given up when its channel ends, while its preimage may still wait in a held session
             is_paid = other.is_paid and (is_open or not where.may_be_dust(other))
             rule(not is_paid, f"a failure of HTLC {htlc.id}, and its forward was paid")
-            is_there = is_open and where.holds(other) and where.is_signed(other)
+            # no force close would decide dust: once it has expired, the node gives it up to save the channel upstream
+            is_given_up = where.may_be_dust(other) and self._height() > other.cltv_expiry
+            is_there = is_open and where.holds(other) and where.is_signed(other) and not is_given_up
             rule(not is_there, f"a failure of HTLC {htlc.id}, and its forward is still there")
 
 

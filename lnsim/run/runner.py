@@ -35,6 +35,7 @@ from lnsim.run.script import Scripted, ScriptFailed
 from lnsim.run.timing import Clock
 from lnsim.run.workloads.blocks import ChainEvent, Market, mine_every
 from lnsim.run.workloads.channel_churn import Churn
+from lnsim.run.workloads.edge_cases.runner import EdgeCaseRunner
 from lnsim.run.workloads.faults import Fault, Offline, OnionFault, Rolling
 from lnsim.run.workloads.force_closes import ByForce
 from lnsim.run.workloads.growth import GrowthRunner
@@ -434,6 +435,8 @@ def _runner(context: Context, workload: wl.Workload, number: int) -> Coroutine[A
             return GrowthRunner(context, workload, number).run()
         case wl.SkipTime():
             return SkipTimeRunner(context, workload, number).run()
+        case wl.EdgeCases():
+            return EdgeCaseRunner(context, workload, number).run()
         case wl.RollingRestart():
             return Rolling(context, workload, number).run()
         case wl.Mine() | wl.Reorg() | wl.FeeSpike() | wl.BlockStall():

@@ -67,6 +67,7 @@ WALLET_KINDS = ("builtin", "bitcoind")
 WALLET_FAULTS = ("locked", "unloaded", "missing")
 RESTORES = ("static_backup", "database", "snapshot")
 MIN_FULL_PER_KW = 500  # of what blocks take where something else is to stay in the mempool
+BESIDE_EDGE_CASES = (wl.Kill, wl.Restart, wl.SlowDisk, wl.ReconnectStorm)
 LINK_FAULTS = ("cut", "clog", "delay")
 MAX_BETWEEN = 2_000  # channels between peers: a mesh of some dozens, or a long ring
 SET_BY_THE_RUN = frozenset(
@@ -305,8 +306,8 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
             yield from _flood(workload, scenario)
         case wl.ChannelChurn() | wl.Growth() | wl.SkipTime():
             yield from _recurring(workload, scenario)
-        case wl.PeerHabit():
-            yield from _habit(workload, scenario)
+        case wl.PeerHabit() | wl.EdgeCases():
+            yield from _provoking(workload, scenario)
         case wl.Rude():
             yield from _ways(workload.ways, wl.Rude().ways)
         case wl.Kill() | wl.Restart() | wl.Pause():
@@ -427,12 +428,38 @@ def _fee_market(workload: wl.FeeMarket, scenario: Scenario) -> Complaints:
         yield "run", "fee_market and fee_spike both set the fees; put the spike into the trace"
 
 
-def _habit(workload: wl.PeerHabit, scenario: Scenario) -> Complaints:
-    yield from _world_only("run", "peer_habit", scenario)
+def _provoking(workload: wl.PeerHabit | wl.EdgeCases, scenario: Scenario) -> Complaints:
+    yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
     yield from _group(workload.group, scenario, light=False)
     yield from _simulated("group", (workload.group,), scenario)
-    yield from _one_of("habit", workload.habit, wl.HABITS)
-    yield from _one_of("message", workload.message, wl.STALLS)
+    if isinstance(workload, wl.EdgeCases):
+        yield from _edge_cases(workload, scenario)
+    else:
+        yield from _one_of("habit", workload.habit, wl.HABITS)
+        yield from _one_of("message", workload.message, wl.STALLS)
+
+
+def _edge_cases(workload: wl.EdgeCases, scenario: Scenario) -> Complaints:
+    topology = scenario.topology
+    group = topology.peers[workload.group]
+    if group.count < 2 or not (group.channels and group.channels.each == 1 and group.channels.announce):
+        yield "group", f'"{workload.group}" needs two peers or more, each with one announced channel'
+    if not workload.areas or not set(workload.areas) <= set(wl.AREAS):
+        yield "areas", f"a list of {', '.join(wl.AREAS)}"
+    others = (each for each in scenario.workloads if each is not workload)
+    if topology.chain.block_interval_s or not all(isinstance(each, BESIDE_EDGE_CASES) for each in others):
+        tags = ", ".join(str(each.__struct_config__.tag) for each in BESIDE_EDGE_CASES)
+        yield (
+            "run",
+            f"edge_cases counts blocks and sats; leave out block_interval_s, and all workloads but {tags}",
+        )
+    if {"lsp", "lsp_expiry"} & set(workload.areas):
+        clients, lsp = topology.peers.get(workload.clients), topology.cluster.backend.get("lsp", {})
+        if clients is None or clients.count < wl.LSP_CLIENTS or not clients.channels or clients.channels.each:
+            yield "clients", f"a group of {wl.LSP_CLIENTS} peers with `channels: {{each: 0}}`"
+        yield from _simulated("clients", (workload.clients,), scenario)
+        if not (lsp.get("lsps1") and lsp.get("lsps2")):
+            yield "areas", "the hub has to sell channels; set lsps1 and lsps2 in topology.cluster.backend.lsp"
 
 
 def _wallets(workload: wl.Wallets, scenario: Scenario) -> Complaints:

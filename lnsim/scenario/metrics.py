@@ -74,6 +74,7 @@ COUNTS = {
     "soak": ("samples", "failed"),
     "skipped": ("days", "blocks"),
     "habits": ("shown", "not_shown"),
+    "edge_cases": ("passed", "inconclusive"),
     "invalid_htlcs": ("rejected", "inconclusive"),
     "withdrawals": ("sent", "refused", "bumped"),
     "deposits": ("confirmed", "replaced"),

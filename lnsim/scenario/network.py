@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lnsim.scenario.model import MORTAL, BetweenSpec, ChannelsSpec, PeersSpec, Scenario, Topology
-from lnsim.scenario.workloads import HUB, WalletFault, Wallets
+from lnsim.scenario.workloads import HUB, EdgeCases, WalletFault, Wallets
 
 SHAPES = ("layers", "spread", "chain", "ring", "mesh", "public")
 PUBLIC_SEED = 1  # the same graph for the same number of nodes
@@ -94,6 +94,7 @@ def wallets(topology: Topology) -> dict[str, tuple[int, int]]:
 def buyers(scenario: Scenario) -> list[str]:
     """Wallets that start without a channel."""
     groups = {each.group for each in scenario.workloads if isinstance(each, Wallets)}
+    groups |= {each.clients for each in scenario.workloads if isinstance(each, EdgeCases)}
     return [
         name
         for group, spec in scenario.topology.peers.items()

@@ -238,6 +238,21 @@ class Growth(Lasting, frozen=True, kw_only=True, tag="growth"):
     repeats: Annotated[int, Meta(ge=1, le=100)] = 3  # of each call for one sample, which is their median
 
 
+AREAS = ("wallet", "offers", "refunds", "blinded_paths", "lsp", "deadlines", "lsp_expiry", "force_close")
+LSP_CLIENTS = 4
+
+
+class EdgeCases(Timed, frozen=True, kw_only=True, tag="edge_cases"):
+    """Commands and HTLCs at the limits of the hub's rules, one case after the other, each with its expected outcome.
+
+    The run lasts until all have ended. Where it has no other workload, every valid step has to succeed too.
+    """
+
+    group: str  # two of its peers pay and are paid
+    clients: str = ""  # a group of four peers without channels, who buy them: for lsp and lsp_expiry
+    areas: tuple[str, ...] = AREAS
+
+
 class Fault(Timed, frozen=True, kw_only=True):
     every_s: Rate | None = None  # again and again, to the end of the scenario
 
@@ -547,6 +562,7 @@ Workload = (
     | Rude
     | InvalidHtlcs
     | Growth
+    | EdgeCases
     | Kill
     | Restart
     | Pause

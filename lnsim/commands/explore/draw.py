@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
-from lnsim.commands.explore import markets
+from lnsim.commands.explore import edge_cases, markets
 from lnsim.commands.explore.emergencies import (
     BURST_S,
     FAULTS_END_S,
@@ -68,7 +68,9 @@ PATIENCE_S = (1.0, 20.0)  # of payers: the first ends while parts are out
 EXPIRY_SHARE = 0.08  # of seeds in which nothing breaks, and blocks race past the expiry of held payments
 RACE_BLOCKS, RACE_EVERY_S = 5, 0.25  # in ten seconds more than an HTLC has, in a round trip next to none
 EMERGENCY_SHARE = 0.4  # of seeds that are drawn by `lnsim.commands.explore.emergencies`
-MARKET_SHARE = 0.25  # of all seeds: they are drawn by `lnsim.commands.explore.markets` instead
+# By a seed's last digit, so that any ten in a row have edge cases, alone and under faults, and a fee market.
+CALM_DIGIT, FAULTY_DIGIT, MARKET_DIGIT = 0, 7, 8
+MARKET_SHARE = 0.25  # of the other seeds: they are drawn by `lnsim.commands.explore.markets` too
 DEPOSIT_SHARE = 0.5  # of seeds that restore an older database
 MARKET_ALONE_SHARE = 0.5  # of these: no process fails, so that each command comes about
 INVALID_SHARE = 0.35  # of everyday networks whose peers also offer invalid HTLCs
@@ -87,13 +89,17 @@ Draw = random.Random
 
 
 def scenario_of(seed: int) -> Scenario:
-    """What is explored where no file is named: a small network of this seed, in everyday use, an emergency or a fee market."""
+    """What is explored where no file is named: a small network of this seed, in everyday use, an emergency, a fee market or edge cases."""
     draw, of_market = random.Random(f"emergency {seed}"), random.Random(f"{seed} fee markets")
-    if has_market := of_market.random() < MARKET_SHARE:
-        topology, workloads = markets.market(of_market)
+    is_calm, duration_s = seed % 10 == CALM_DIGIT, DURATION_S
+    if is_calm or seed % 10 == FAULTY_DIGIT:
+        topology, workloads = edge_cases.edge_cases(random.Random(f"edge cases {seed}"), is_calm=is_calm)
+        duration_s = edge_cases.CALM_DURATION_S if is_calm else edge_cases.FAULTY_DURATION_S
+    elif of_market.random() < MARKET_SHARE or seed % 10 == MARKET_DIGIT:
+        (topology, workloads), duration_s = markets.market(of_market), markets.DURATION_S
     else:
         topology, workloads = emergency(draw) if draw.random() < EMERGENCY_SHARE else _everyday(seed)
-    if random.Random(f"wallet kind {seed}").random() < BITCOIND_WALLET_SHARE:
+    if not is_calm and random.Random(f"wallet kind {seed}").random() < BITCOIND_WALLET_SHARE:
         cluster = msgspec.structs.replace(topology.cluster, wallet_kind="bitcoind")
         topology = msgspec.structs.replace(topology, cluster=cluster)
     if random.Random(f"fallback {seed}").random() < FALLBACK_SHARE:
@@ -104,7 +110,7 @@ def scenario_of(seed: int) -> Scenario:
         name="explore",
         claim="Whatever breaks, no msat is lost.",
         modes=("world",),
-        duration_s=markets.DURATION_S if has_market else DURATION_S,
+        duration_s=duration_s,
         topology=_asymmetric(seed, topology),
         workloads=(*workloads, *_forgotten_deposit(seed, workloads)),
     )
@@ -285,7 +291,10 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
     if wallet is not None:
         scenario = with_wallet(scenario, wallet)
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
-    if is_bounded:
+    if needs(scenario, wl.EdgeCases):
+        drawn = edge_cases.process_faults(random.Random(f"process faults {seed}"), scenario.duration_s)
+        faults = [each for each in drawn if seed % 10 != CALM_DIGIT and each.start_s < scenario.duration_s]
+    elif is_bounded:
         faults = [each for each in _bounded(scenario, seed, end_s) if each.start_s < scenario.duration_s]
     else:
         faults = list(_expiries(scenario, seed)) or list(_faults(scenario, seed, end_s))

@@ -209,6 +209,9 @@ def _milder(workload: wl.Workload) -> Iterator[wl.Workload]:
     if isinstance(workload, wl.InvalidHtlcs | wl.OnionFlood) and (half := len(workload.ways) // 2):
         yield replace(workload, ways=workload.ways[:half])
         yield replace(workload, ways=workload.ways[half:])
+    if isinstance(workload, wl.EdgeCases) and (half := len(workload.areas) // 2):
+        yield replace(workload, areas=workload.areas[:half])
+        yield replace(workload, areas=workload.areas[half:])
     if isinstance(workload, wl.Fault) and workload.every_s is not None:
         yield replace(workload, every_s=None)
     if isinstance(workload, wl.Pause | wl.LinkFault | wl.SlowDisk | wl.DatabaseAway) and workload.for_s > 0.5:

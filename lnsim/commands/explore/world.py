@@ -28,7 +28,10 @@ def what_breaks(scenario: Scenario, seed: int) -> tuple[str, ...]:
 
 
 def _settling_s(scenario: Scenario) -> float:
-    if any(isinstance(each, wl.ByForce | wl.DataLoss | wl.PeerHabit) for each in scenario.workloads):
+    if any(
+        isinstance(each, wl.ByForce | wl.DataLoss | wl.PeerHabit | wl.EdgeCases)
+        for each in scenario.workloads
+    ):
         return MAX_SETTLING_S
     lasting_s = (getattr(each, field, 0.0) for each in scenario.workloads for field in ("hold_s", "for_s"))
     return MAX_CALMING_S + 2 * max(lasting_s, default=0.0)

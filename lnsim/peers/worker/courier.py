@@ -20,10 +20,12 @@ from node.backend.channels.channels import Record
 from node.backend.relay.channel_htlcs import INTERNAL
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.crypto import sphinx
 from node.crypto.failures import unwrap_failure
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.payment import blame, relay
+from node.payment.blinded import path_payloads
 from node.payment.htlc import HtlcKey, SettleHtlc
 from node.payment.order import BLOCK_MARGIN
 from node.payment.route import FinalPayload, Hop, Onion, Route, build_onion, fee_msat
@@ -275,16 +277,17 @@ def _as_offered(offer: Offer) -> Letter:
     secret, preimage = (
         bytes.fromhex(each) if each else None for each in (offer.payment_secret, offer.keysend_preimage)
     )
-    final = FinalPayload(
-        total_msat=route[-1].amount_msat,
-        payment_secret=secret,
-        payment_metadata=None,
-        keysend_preimage=preimage,
-    )
-    payment_hash = bytes.fromhex(offer.payment_hash)
-    return Letter(
-        route, 0, payment_hash, build_onion(route, 0, payment_hash, final, bytes.fromhex(offer.session_key))
-    )
+    last, total_msat = route[-1], offer.total_msat or route[-1].amount_msat
+    payment_hash, session_key = bytes.fromhex(offer.payment_hash), bytes.fromhex(offer.session_key)
+    if (path := offer.blinded_path) is None:
+        final = FinalPayload(
+            total_msat=total_msat, payment_secret=secret, payment_metadata=None, keysend_preimage=preimage
+        )
+        return Letter(route, 0, payment_hash, build_onion(route, 0, payment_hash, final, session_key))
+    node_ids = [path.first_node_id, *(hop.blinded_node_id for hop in path.hops[1:])]
+    payloads = path_payloads(path, last.amount_msat, last.expiry_delta, total_msat)
+    onion = Onion(*sphinx.build(session_key, list(zip(node_ids, payloads, strict=True)), payment_hash))
+    return Letter(route, 0, payment_hash, onion)
 
 
 def _end(ended: asyncio.Future[Ending], ending: Ending) -> None:

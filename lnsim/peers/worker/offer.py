@@ -2,6 +2,8 @@
 
 from msgspec import Struct
 
+from node.wire.blinding import BlindedPath
+
 
 class OnionHop(Struct, frozen=True):
     """The HTLC that this node is told to expect, and the channel that it comes by."""
@@ -23,3 +25,5 @@ class Offer(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     session_key: str
     payment_secret: str | None = None
     keysend_preimage: str | None = None
+    total_msat: int | None = None  # of an MPP payment
+    blinded_path: BlindedPath | None = None  # that the onion takes; it begins at the first hop

@@ -22,6 +22,7 @@ from lnsim.peers.worker.express import Express
 from lnsim.peers.worker.habits import Habits
 from lnsim.peers.worker.latency import with_latency
 from lnsim.peers.worker.rival import Contest, Rival
+from lnsim.peers.worker.unchecked import UncheckedRequests
 from lnsim.process.api_client import CallFailed
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.watch.chain_watcher import Hints
@@ -44,6 +45,7 @@ BY_COURIER = frozenset({"prepare", "send", "offer"})
 CHEATING = frozenset({"remember", "cheat"})
 SILENCE = frozenset({"fall_silent", "speak_again"})
 HABITS = frozenset(name for name in vars(Habits) if not name.startswith("_"))
+UNCHECKED = frozenset(name for name in vars(UncheckedRequests) if not name.startswith("_"))
 EXPRESS = frozenset({"begin_express", "end_express"})
 
 Arguments = Mapping[str, Any]
@@ -72,7 +74,7 @@ class Worker:
     `watch {hub_id}`; `stats` -> {nodes, swarms: {group: its stats}, snapshot: what was measured so far}.
     A node takes the commands of its API, `prepare`/`send`/`offer` (`lnsim.peers.worker.courier`),
     `remember`/`cheat` (`lnsim.peers.worker.cheater`), `contest` (`lnsim.peers.worker.rival`), `fall_silent`/`speak_again`,
-    those of `lnsim.peers.worker.habits`, and
+    those of `lnsim.peers.worker.habits` and `lnsim.peers.worker.unchecked`, and
     `begin_express {node_id, address}`/`end_express` (`lnsim.peers.worker.express`); payments come back with `latency_ms`. A group
     takes the commands of `lnsim.peers.swarm.swarm.Swarm`.
     """
@@ -213,6 +215,8 @@ class Worker:
             if target not in self._habits:
                 self._habits[target] = Habits(self._nodes[target].backend)
             return await getattr(self._habits[target], name)(**arguments)
+        if name in UNCHECKED:
+            return await getattr(UncheckedRequests(self._nodes[target].backend), name)(**arguments)
         if name in SILENCE:
             return await self._silence(target, begins=name == "fall_silent")
         if name in EXPRESS:

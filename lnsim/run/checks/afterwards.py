@@ -17,6 +17,7 @@ AMOUNT_MSAT = 3_000_000  # an output of its own in the commitments of every kind
 SPARE = 2  # times as much has to be there: for fees, and for what an opener keeps back
 MAX_PAIRS = 20  # all of five nodes; of more, so many are drawn
 PAY_TIMEOUT_S = 30.0
+END_TIMEOUT_S = 150.0  # a call of a simulated peer has no timeout of its own; the hub's is shorter
 PATIENCE_S = 90.0  # until a payer has found its way: what failed during the faults is avoided for a while
 RETRY_S = 1.0
 MAX_HOP_FEE_MSAT = 6_000  # five such hops fit a payer's default limit of 1%
@@ -101,12 +102,15 @@ async def _has_room(ledger: Ledger, payer: str, payee: str) -> bool:
 
 
 async def pay(ledger: Ledger, payer: str, payee: str) -> str:
-    """One payment, booked; why it did not settle, or nothing."""
+    """One payment, booked; why it did not settle, or nothing. Raises CallFailed if it never ends."""
     try:
         made = await ledger.nodes[payee].call(
             "invoice", amount_msat=AMOUNT_MSAT, description="afterwards", expiry_s=INVOICE_EXPIRY_S
         )
-        paid = await ledger.nodes[payer].call("pay", bolt11=made["bolt11"], timeout_s=PAY_TIMEOUT_S)
+        async with asyncio.timeout(END_TIMEOUT_S):
+            paid = await ledger.nodes[payer].call("pay", bolt11=made["bolt11"], timeout_s=PAY_TIMEOUT_S)
+    except TimeoutError as error:
+        raise CallFailed(f"{payer}: a payment to {payee} has no end after {END_TIMEOUT_S:g} s") from error
     except CallFailed as failure:
         ledger.unknown(payer)
         return str(failure)

@@ -55,6 +55,7 @@ class Ledger:
         self.first_block: int | None = None  # from which on fees are counted
         self._known: dict[str, set[str]] = defaultdict(set)  # payment hashes, by payer
         self._unknown: set[str] = set()  # payers with payments that nobody told us the end of
+        self._settled: set[str] = set()  # payment hashes
         self._failed: dict[str, tuple[str, str]] = {}  # payer and payee, by payment hash
 
     @property
@@ -64,6 +65,7 @@ class Ledger:
 
     def settled(self, payer: str, payee: str, amount_msat: int, fee_msat: int, payment_hash: str) -> None:
         self._known[payer].add(payment_hash)
+        self._settled.add(payment_hash)
         withheld_msat = self.withheld_msat.get(payment_hash, 0)
         self._move(payer, payee, amount_msat - withheld_msat, fee_msat + withheld_msat)
         self._totals[payer].update(sent_msat=amount_msat, sent_fees_msat=fee_msat)
@@ -169,7 +171,8 @@ class Ledger:
     async def learn_unclaimed(self, taken: Collection[Taken] = ()) -> None:
         """Whose channel ended by force may take a payment for failed that arrived: its payee knows, or the chain does."""
         for payment_hash, (payer, payee) in self._failed.items() if self.forced else ():
-            if payee == HUB and payment_hash in self.judged:
+            # what arrived for a hash that was paid at another try is that payment's
+            if payment_hash in self._settled or (payee == HUB and payment_hash in self.judged):
                 continue
             # the hub decides by what it learns downstream, and has no excuse but what the chain shows
             if payer == HUB:
@@ -242,9 +245,10 @@ class Ledger:
             for found in await self.nodes[payer].call("payments", count=MAX_ASKED):
                 if found["payment_hash"] in self._known[payer]:
                     continue
-                if found["status"] == "pending" and self.recoverable_msat is not None:
+                is_final = found["status"] in ("settled", "failed")
+                if not is_final and self.recoverable_msat is not None:
                     continue  # an older database may never learn how it ended
-                if found["status"] == "pending":
+                if not is_final:
                     raise CallFailed(f"{payer}: payment {found['payment_hash'][:8]} has no end")
                 payee = self.payee_of(found) or self.names[found["destination"]]
                 learnt += self.book(payer, payee, found["amount_msat"], found)

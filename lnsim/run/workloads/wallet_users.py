@@ -36,7 +36,7 @@ class Depositing(Repeated[wl.Deposit]):
         for _ in range(spec.unused_addresses + 1):
             address = (await hub.call("newaddress"))["address"]
         sat_per_vbyte = _lowest_sat_per_vbyte(host)
-        txid, raw = _signed(host, payer, [], address, spec.amount_sat, sat_per_vbyte)
+        txid, raw = signed_payment(host, payer, [], address, spec.amount_sat, sat_per_vbyte)
         self._ledger.deposits[txid] = payer, spec.amount_sat
         if spec.replaced_after_s is not None:
             host.rpc(None, "sendrawtransaction", raw)
@@ -45,7 +45,7 @@ class Depositing(Repeated[wl.Deposit]):
                 self._recorder.count("deposits.confirmed")
                 return
             inputs = host.rpc(None, "decoderawtransaction", raw)["vin"]
-            txid, raw = _signed(
+            txid, raw = signed_payment(
                 host, payer, inputs, address, spec.amount_sat, REPLACEMENT_FACTOR * sat_per_vbyte
             )
             self._ledger.deposits[txid] = payer, spec.amount_sat
@@ -93,7 +93,7 @@ class Opening(Repeated[wl.Open]):
             for sat_per_vbyte in (first, REPLACEMENT_FACTOR * first):
                 opened = await hub.call("openpsbt", channels=wanted)
                 address = opened["outputs"][0]["address"]
-                txid, raw = _signed(host, peer.name, [utxo], address, spec.capacity_sat, sat_per_vbyte)
+                txid, raw = signed_payment(host, peer.name, [utxo], address, spec.capacity_sat, sat_per_vbyte)
                 self._ledger.deposits[txid] = peer.name, spec.capacity_sat
                 opens.append((opened["open_id"], raw))
             while opens:
@@ -124,7 +124,7 @@ def _lowest_sat_per_vbyte(host: Host) -> int:
     return int(host.rpc(None, "getmempoolinfo")["mempoolminfee"] * COIN // 1_000) + 1
 
 
-def _signed(
+def signed_payment(
     host: Host, wallet: str, utxos: Sequence[dict[str, Any]], address: str, sat: int, sat_per_vbyte: int
 ) -> tuple[str, str]:
     """The txid and the hex of a payment from these UTXOs, or from any confirmed ones. Raises CallFailed."""

@@ -46,6 +46,7 @@ FAULTS = (
     | wl.PeerHabit
     | wl.Growth
     | wl.SkipTime
+    | wl.EdgeCases
 )
 ON_CHAIN = wl.ChannelChurn | wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 

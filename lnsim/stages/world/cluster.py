@@ -92,7 +92,7 @@ class WorldCluster:
             min([getattr(fees, field), *(each[field] for each in policies if field in each)])
             for field in Asked.__struct_fields__
         )
-        forwards = Forwards(Asked(*least), self._is_over)
+        forwards = Forwards(Asked(*least), self._is_over, lambda: ground.chain.node.chain.height)
         self.neighbour = Neighbour(world.complain, forwards)
 
     async def start(self) -> None:

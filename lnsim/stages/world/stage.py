@@ -25,7 +25,7 @@ from lnsim.scenario.model import ClusterSpec, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, peer_settings, wallet_kind, wallet_settings, wallets
 from lnsim.scenario.policies import ends
 from lnsim.scenario.stage import Chain, LinkState, Stage, fill_blocks
-from lnsim.scenario.workloads import BACKEND, STANDBY, FeeMarket, InvalidHtlcs, SkipTime
+from lnsim.scenario.workloads import BACKEND, STANDBY, EdgeCases, FeeMarket, InvalidHtlcs, SkipTime
 from lnsim.stages.cluster.standby import note_takeover
 from lnsim.stages.world.chain import MINER, WorldChain
 from lnsim.stages.world.checks.audit import Audit
@@ -159,11 +159,12 @@ class WorldStage(Stage):
         fronts |= {name: {peer.frontend.id: peer.frontend} for name, peer in self._peers.worker.nodes.items()}
         found = [each for name, own in fronts.items() for each in discrepancies(name, backends[name], own)]
         hub = backends.pop(HUB)
+        offers_low_fees = needs(self.scenario, InvalidHtlcs) or needs(self.scenario, EdgeCases)
         found += (
             *(() if self.host.has_lost_data else remnants(hub)),  # a stale payment stays pending for good
             *(
                 ()
-                if needs(self.scenario, InvalidHtlcs) or self._hub.has_policies
+                if offers_low_fees or self._hub.has_policies
                 else unjust_refusals(hub, self._hub.first_fees.base_msat)
             ),
             *unforgotten(hub, self._hub.fronts),

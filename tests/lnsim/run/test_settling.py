@@ -1,12 +1,15 @@
 """A run comes to its end, whatever hangs on the chain."""
 
 import pytest
+from planting import planted
 
 from lnsim.commands.run.show import Quiet
 from lnsim.commands.world_run import run_world
+from lnsim.run.checks import afterwards
 from lnsim.run.runner import Origin
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
+from node.backend.payments.sending import Sending
 
 pytestmark = pytest.mark.exploration
 
@@ -40,3 +43,9 @@ def test_users_whose_payments_are_in_a_closed_channel_get_their_blocks():
         duration_s=1.05,
     )
     assert complaints(users, CLOSE) == []
+
+
+def test_a_payment_that_never_ends_is_a_finding(monkeypatch):
+    monkeypatch.setattr(afterwards, "END_TIMEOUT_S", 5.0)
+    with planted(Sending, "part_fulfilled", lambda *_: True):
+        assert complaints()[-1].endswith("has no end after 5 s")

@@ -206,7 +206,11 @@ def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
     owned = ties.keys() | parts.keys() | letters.keys()
     for htlc in channel.offered.values():
         key = HtlcKey(channel.channel_id, True, htlc.id)
-        if htlc.state <= State.COMMITTED and htlc.resolution is None and key not in owned:
+        is_given_up = (  # upstream, since no force close would decide it
+            channel.height > htlc.cltv_expiry
+            and htlc.amount_msat < views.dust(channel, local=True).offered_msat
+        )
+        if htlc.state <= State.COMMITTED and htlc.resolution is None and key not in owned and not is_given_up:
             yield f"nobody knows what offered HTLC {htlc.id} is for"
     kept = (
         place(backend, name)
@@ -255,6 +259,9 @@ def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
     ):
         part.load(live.store)
     here, there = _known(live), _known(other)
+    for known in (here, there):  # an expired invoice is not loaded, and leaves memory with the next sweep
+        invoices = known["invoice"].items()
+        known["invoice"] = {key: row for key, row in invoices if not _has_expired(row, live.runtime.now())}
     for what in here:
         yield from _differences(what, here[what], there[what])
 
@@ -311,6 +318,11 @@ def _invoices(rows: Mapping[bytes, Received]) -> Mapping[Any, Any]:
         for key, row in rows.items()
         if not (row.is_unstored and row.state.phase is Phase.OPEN)
     }
+
+
+def _has_expired(row: Received, now_s: float) -> bool:
+    promise = row.state.promise
+    return row.state.phase is Phase.OPEN and promise is not None and promise.expires_at_s <= now_s
 
 
 def _promised(row: Received) -> Received:

@@ -179,6 +179,7 @@ BEHIND = (
     wl.Contest,
     wl.StuckHtlcs,
     wl.InvalidHtlcs,
+    wl.EdgeCases,
     wl.PeerOffline,
     wl.PeerHabit,
     wl.Withdraw,

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lnsim.run.checks import deadlines
 from node.backend.backend import Backend
 from node.backend.channels.channels import Record
 from node.backend.store.tables import GONE_HTLCS_OF_NUMBER
@@ -18,6 +19,7 @@ from node.channel import events as ev
 from node.channel import views
 from node.channel.commitments import published
 from node.channel.model import UPDATING, Channel, Fulfilled, State
+from node.channel.onchain.claim_fees import feerate_per_kw, sweep_weight
 from node.channel.onchain.claims import Claim, claims
 from node.channel.onchain.spends import SETTLED_BLOCKS, revoked_unread
 from node.channel.step import step
@@ -26,7 +28,8 @@ from node.wire.ids import ChannelId
 
 MAX_A_LOOK = 24  # ends of channels: all of a small network, and of a large one some milliseconds' worth
 MAX_KEPT = 8  # old commitments of each end: thieves have time to choose, and a run does not
-GRACE_BLOCKS, CLAIM_BLOCKS = 2, 18  # as BOLT 2 suggests them: after an expiry, and before it
+ESTIMATES_PER_KW = {2: 8_000, 6: 6_000, 24: 4_000, 144: 3_000}  # by confirmation target
+MIN_PER_KW, CALM_PER_KW, MAX_PER_KW, LAST_BLOCKS = 253, 2_500, 250_000, 6
 PREIMAGE = b"\7" * 32
 WALLET = Output(1_000, b"\0\x14" + bytes(20))
 
@@ -83,6 +86,7 @@ class Rehearsal:
             ours = claims(ended, end.record.keys)
             taken += ours
             found = (*_unheard(end, ended), *_untold(end, ended, ours), *_too_soon(end, ended, ours))
+            found += (*_mistimed(end, ended),)
             yield from (f"{end.name} {each}" for each in found)
         yield from _ownerless(channel, tx, taken)
         yield from _too_late(holder)
@@ -94,8 +98,12 @@ class Rehearsal:
         for old in list(kept):
             if old.number < channel.funded.remote_commit.number and not old.hashes & there:
                 kept.remove(old)
-                ours = claims(_ended(other, old.tx), other.record.keys)
-                yield from (f"with what it revoked, {each}" for each in _ownerless(channel, old.tx, ours))
+                ended = _ended(other, old.tx)
+                found = (
+                    *_ownerless(channel, old.tx, claims(ended, other.record.keys)),
+                    *_mistimed(other, ended),
+                )
+                yield from (f"with what it revoked, {each}" for each in found)
 
 
 def _ended(end: _End, tx: bytes) -> Channel:
@@ -150,6 +158,49 @@ def _too_soon(end: _End, ended: Channel, ours: Iterable[Claim]) -> Iterator[str]
                 yield f"fails HTLC {effect.htlc_id}, which the peer can still take"
 
 
+def _mistimed(end: _End, ended: Channel) -> Iterator[str]:
+    """Each claim is made in the first block that can hold it, and is due before somebody else can take it."""
+    assert ended.spent is not None, "it ends with a commitment"
+    known = {key: replace(each, resolution=Fulfilled(PREIMAGE)) for key, each in ended.received.items()}
+    height, expiries = ended.spent.height, {each.cltv_expiry for each in known.values()}
+    for claim in claims(replace(ended, received=known), end.record.keys):
+        first, lost = height + 1, set[int]()  # the heights at which it may be lost
+        if claim.what == "to_local":
+            first = height + ended.remote.to_self_delay
+        elif claim.what == "penalty":
+            lost = {height + ended.local.to_self_delay}
+        elif claim.htlc_id is not None:
+            expiry = ended.offered[claim.htlc_id].cltv_expiry
+            first, lost = max(first, expiry + 1), {expiry + deadlines.MIN_DELTA_BLOCKS}
+        elif claim.what != "to_remote":
+            lost = expiries
+        yield from _mispriced(claim)
+        due = {each - deadlines.REORG_BLOCKS for each in lost}
+        if claim.from_height != first or claim.deadline_height not in (due or [None]):
+            yield (
+                f"claims its {claim.what} output from block {claim.from_height} by block {claim.deadline_height}, "
+                f"instead of from {first} by {min(due, default=None)}"
+            )
+
+
+def _mispriced(claim: Claim) -> Iterator[str]:
+    """By the manual: the estimate while there is time, then more with each block, up to a share of the value."""
+    weight, deadline, before = sweep_weight([claim]), claim.deadline_height, 0
+    for left in (60, 30, LAST_BLOCKS + 1, 0) if deadline else (60,):
+        bid = feerate_per_kw(claim, weight, (deadline or 0) - left, ESTIMATES_PER_KW) or 0
+        most = min(claim.sat * (950 if left <= LAST_BLOCKS else 500) // weight, MAX_PER_KW)
+        if not deadline:
+            least = most = CALM_PER_KW if most >= CALM_PER_KW + 2 else min(bid, most + 2)
+        elif left == 60:
+            least = most = ESTIMATES_PER_KW[24] if most >= ESTIMATES_PER_KW[24] + 2 else min(bid, most + 2)
+        else:
+            least = most if left == 0 else min(most, max(before + 1, ESTIMATES_PER_KW[6]))
+        if most >= MIN_PER_KW and not least - 1 <= bid <= most + 1:
+            when = f"{left} blocks before its deadline" if deadline else "without a deadline"
+            yield f"bids {bid:,} sat/kw for its {claim.what} output {when}, instead of {least:,} to {most:,}"
+        before = bid
+
+
 def _too_late(end: _End) -> Iterator[str]:
     """BOLT 2, cltv_expiry_delta: with a peer that says no more, what is worth a close has one by its deadline."""
     channel = end.record.channel
@@ -166,8 +217,11 @@ def _too_late(end: _End) -> Iterator[str]:
         htlc = max(undecided, key=lambda each: each.amount_msat, default=None)
         if htlc is None or htlc.amount_msat < worth_msat:
             continue
-        claimed = {} if is_offered else {htlc.id: replace(htlc, resolution=Fulfilled(PREIMAGE))}
-        height = htlc.cltv_expiry + (GRACE_BLOCKS if is_offered else -CLAIM_BLOCKS)
+        is_keysend = htlc.id % 2 == 1  # with a short expiry
+        fulfilled = replace(htlc, resolution=Fulfilled(PREIMAGE), is_short_keysend=is_keysend)
+        claimed = {} if is_offered else {htlc.id: fulfilled}
+        before = deadlines.CLOSE_FOR_KEYSEND_BLOCKS if is_keysend else deadlines.CLOSE_FOR_FULFILLED_BLOCKS
+        height = htlc.cltv_expiry + (deadlines.CLOSE_FOR_OFFERED_BLOCKS if is_offered else -before)
         after, _ = _step(end, replace(channel, received=channel.received | claimed), ev.Block(height))
         if after.phase in UPDATING:
             yield f"at block {height} it does not, and HTLC {htlc.id} expires at {htlc.cltv_expiry}"

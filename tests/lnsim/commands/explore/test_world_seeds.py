@@ -8,9 +8,9 @@ from lnsim.commands.explore.world import what_breaks
 pytestmark = pytest.mark.exploration
 
 # A minute of one core; `lnsim explore` takes as many as one likes.
-# 0 loses the disk and 43 the wallet; in 5, 7, 12 and 19 HTLCs are claimed on-chain.
+# 14 loses the disk and 43 the wallet; in 5 and 12 HTLCs are claimed on-chain; 7 has edge cases under faults.
 # In 18 and 161 a withdrawal holds the wallet during a fee spike.
-SEEDS = (0, *range(2, 10), 12, 18, 19, 43, 161)
+SEEDS = (*range(3, 8), 9, 12, 14, 18, 43, 161)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

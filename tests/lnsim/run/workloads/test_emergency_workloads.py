@@ -1,9 +1,8 @@
 """Wallet, bitcoind and data loss faults in a world: the node holds, and the invariants notice one that does not."""
 
-from contextlib import contextmanager
-
 import pytest
 from msgspec.structs import replace
+from planting import planted
 
 from lnsim.commands.run.show import Quiet
 from lnsim.commands.world_run import run_world
@@ -47,17 +46,6 @@ def run(*workloads, **more):
 
 def violated(result):
     return [each.text for each in result.invariants if not each.holds]
-
-
-@contextmanager
-def planted(owner, name, wrong):
-    """A bug in the node, for the invariants to find."""
-    right = getattr(owner, name)
-    setattr(owner, name, wrong)
-    try:
-        yield
-    finally:
-        setattr(owner, name, right)
 
 
 def test_every_kind_of_invalid_htlc_is_rejected():

@@ -1,9 +1,8 @@
 """Peers with other nodes' habits: the node copes, and the liveness invariant notices one that does not."""
 
-from contextlib import contextmanager
-
 import pytest
 from msgspec.structs import replace
+from planting import planted
 
 from lnsim.commands.explore.draw import scenario_of, with_faults
 from lnsim.commands.run.show import Quiet
@@ -42,17 +41,6 @@ def run(*habits, peers=1):
 def unfinished(result) -> str:
     assert [each.holds for each in result.invariants if each.text == LIVENESS] == [False]
     return " ".join(result.complaints)
-
-
-@contextmanager
-def planted(owner, name, wrong):
-    """A bug in the node, for the invariant to find."""
-    right = vars(owner)[name]
-    setattr(owner, name, wrong)
-    try:
-        yield
-    finally:
-        setattr(owner, name, right)
 
 
 @pytest.fixture
