@@ -264,6 +264,7 @@ ROWS = {
     "learned": (2, b"key", b"\xffdata"),
     "offers": (b"id", 1_760_000_000_000_000, (1 << 63) - 1, b"\xffdata"),
     "refunds": (b"id", 1_760_000_000_000_000, 1_760_003_600, b"\xffdata"),
+    "closed_channels": (b"c" * 32, b"n" * 33),
     "labels": (b"txid", "rent"),
     "lsp_orders": (0x7FFFFE << 40, b"\xffdata"),
     "lsp_purchases": (b"hash", b"node", 1 << 40, 1_760_000_000),
