@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from node.backend.store import tables
 from node.backend.store.journal import VALUES_A_TURN, Journal
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import SCHEMA_VERSION, StoreAway
@@ -356,3 +357,18 @@ def test_a_foreign_file_and_a_newer_schema_are_refused(tmp_path: Path) -> None:
     db.close()
     with pytest.raises(Refused, match="start the newer release"):
         SqliteStore(newer)
+
+
+def test_labels_and_a_peers_closed_channels_are_read_by_their_keys(place) -> None:
+    store, ids = place.open(), [bytes([number]) * 32 for number in range(120)]
+    store.commit(
+        [
+            (tables.LABELS.put, [(each, each.hex()) for each in ids[::2]]),
+            (tables.CHANNELS.put, [(each, each[0], b"data", 1) for each in ids]),
+            (tables.CLOSED.add, [(each, b"odd" if each[0] % 2 else b"even") for each in ids]),
+        ]
+    )
+    assert tables.labels_of(ids[3:], store) == {each: each.hex() for each in ids[4::2]}
+    page = tables.CLOSED_WITH_PEER.read(store, b"odd", ids[1], 3)
+    assert [row.channel_id for row in page] == ids[3:9:2]
+    store.close()
