@@ -42,6 +42,7 @@ class Offers:
     ) -> None:
         keyring = Keyring(node_secret)
         self._channels = channels
+        self._graph = graph
         self.parts = Parts(
             runtime,
             journal,
@@ -73,7 +74,7 @@ class Offers:
         return self.refunding.restored()
 
     def reach(self) -> Reach:
-        return Reach(self._channels, self.parts.messenger.ways)
+        return Reach(self._channels, self.parts.messenger.ways, self._graph)
 
     def sweep(self) -> None:
         self.parts.door.sweep()

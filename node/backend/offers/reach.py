@@ -1,5 +1,6 @@
 """Why a published offer or refund does not work now. Its paths are fixed, and channels come and go."""
 
+from collections import Counter
 from functools import cached_property
 from typing import NamedTuple
 
@@ -8,6 +9,7 @@ from node.backend.offers.shelf import Needs
 from node.backend.peers.message_ways import MessageWays
 from node.channel.limits import receivable_msat
 from node.channel.model import SAT, Phase
+from node.gossip.graph import Graph
 
 REPLACE = "publish a new one, and disable this one"
 
@@ -20,9 +22,10 @@ class Problem(NamedTuple):
 class Reach:
     """As the node stands at one moment: make one for each look at the offers."""
 
-    def __init__(self, channels: Channels, ways: MessageWays) -> None:
+    def __init__(self, channels: Channels, ways: MessageWays, graph: Graph) -> None:
         self._channels = channels
         self._ways = ways
+        self._graph = graph
         self._of_paths: dict[tuple[bytes, ...], Problem | None] = {}
 
     def problem(self, needs: Needs | None, *, receives: bool) -> Problem | None:
@@ -31,11 +34,14 @@ class Reach:
         nodes = needs.introduction_nodes
         if nodes not in self._of_paths:
             self._of_paths[nodes] = self._path_problem(nodes)
-        if self._of_paths[nodes] or not receives or max(1, needs.inbound_msat) <= self._inbound_msat:
+        if self._of_paths[nodes] or not receives:
             return self._of_paths[nodes]
+        inbound_msat = sum(self._inbound_msat[each] for each in {None, *nodes})
+        if max(1, needs.inbound_msat) <= inbound_msat:
+            return None
         return Problem(
-            f"the channels with connected peers can receive only {self._inbound_msat // SAT:,} sat",
-            "reconnect to your peers, or get inbound liquidity: spend, or have a peer open a channel",
+            f"the channels with connected public peers can receive only {inbound_msat // SAT:,} sat",
+            "reconnect to your peers, or get inbound liquidity: spend, or have a public peer open a channel",
         )
 
     def _path_problem(self, nodes: tuple[bytes, ...]) -> Problem | None:
@@ -65,10 +71,12 @@ class Reach:
         return None
 
     @cached_property
-    def _inbound_msat(self) -> int:
-        return sum(
-            receivable_msat(record.channel)
-            for record in self._channels.by_id.values()
-            if record.channel.is_usable
-            or (record.channel.phase is Phase.NORMAL and self._ways.is_present(record.node_id))
-        )
+    def _inbound_msat(self) -> Counter[bytes | None]:
+        """By private peer, which an invoice names only if its offer does. None: of all public peers."""
+        found = Counter[bytes | None]()
+        for record in self._channels.by_id.values():
+            channel, peer = record.channel, record.node_id
+            if channel.is_usable or (channel.phase is Phase.NORMAL and self._ways.is_present(peer)):
+                is_public = channel.remote_announcement is not None or peer in self._graph.nodes
+                found[None if is_public else peer] += receivable_msat(channel)
+        return found

@@ -154,3 +154,17 @@ def test_a_long_refusal_keeps_its_reason(filler):
     shown = invoice_error.reason(invoice_error.write(Refused(f"Failed invreq {filler}: sold out")))
     assert shown.startswith('"Failed invreq ')
     assert (shown.endswith(': sold out"'), len(shown) < 420) == (True, True)
+
+
+def test_the_inbound_liquidity_of_a_private_customer_does_not_count_for_an_offer():
+    """No invoice names that peer, so no stranger can pay through it."""
+
+    async def story(line):
+        await open_channels(
+            line, ("dave", "bob"), ("erin", "dave")
+        )  # it can receive less than 500,000 sat by each
+        for amount_msat, has_problem in ((300_000_000, False), (600_000_000, True)):
+            offer = await line["dave"].createoffer(amount_msat=amount_msat, description="tea")
+            assert ("can receive only" in (offer["problem"] or "")) == has_problem
+
+    on_a_line(story)
