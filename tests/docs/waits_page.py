@@ -10,7 +10,8 @@ Every state in which a channel, payment, order, dial or sync waits for somebody 
 alarm. `lnnode waits` lists what is waiting now, and `status` in `lnnode channels --json` has a channel's line.
 
 - **Deadline:** when the node acts. A deadline marked * doubles with each reconnection, up to {MAX_BACKOFF} times its
-  value, since a reconnection also interrupts the peer's other channels.
+  value, since a reconnection also interrupts the peer's other channels. Unless HTLCs need that reconnection, it also
+  waits for an open with the same peer to end.
 - **Alarm:** when `lnnode alarms` names the subject, `wait_overdue` is logged, and `lnnode_waits_overdue` counts it. It
   names {MAX_ALARMS} of each kind, and `lnnode waits --overdue` lists all. Where the action ends the wait, the alarm shows a
   fault of this node.

@@ -11,7 +11,7 @@ from node.backend.link.session import Session
 from node.backend.wait_table import MAX_BACKOFF, Limit, Wait
 from node.backend.waits.current import Parts, current_waits
 from node.backend.waits.waiting import Waiting
-from node.channel.model import ENDED, Link
+from node.channel.model import ENDED, OPENING, Link
 from node.runtime import logs
 from node.wire.ids import ChannelId, NodeId
 
@@ -83,13 +83,27 @@ class WaitMonitor:
         await self.update()
         late: dict[NodeId, Timed] = {}
         for each in self.current:
-            if each.needs_reconnection and each.waiting.peer is not None:
+            if (
+                each.needs_reconnection
+                and each.waiting.peer is not None
+                and not self._yields_to_open(each.waiting)
+            ):
                 each.reconnections += 1
                 late[each.waiting.peer] = each
         for node_id, each in late.items():
             message = each.waiting.wait.label
             log.warning("peer_in_arrears", peer=node_id.hex(), message=message)
             self._node.switchboard.end_session(node_id, f"no {message} for {each.session_s:.0f} s")
+
+    def _yields_to_open(self, waiting: Waiting) -> bool:
+        """A reconnection ends an open with that peer. Unless HTLCs need it, it waits: an open has its own deadline."""
+        channels = self._node.channels
+        record = channels.by_id.get(ChannelId(waiting.id))
+        if record is None or not waiting.wait.row.backs_off:
+            return False
+        if waiting.wait is Wait.CHANNEL_REESTABLISH and (record.channel.offered or record.channel.received):
+            return False
+        return any(each.channel.phase in OPENING for each in channels.of_peer(record.node_id))
 
     async def update(self) -> None:
         """Changes nothing but the ages."""

@@ -245,3 +245,24 @@ async def test_a_graph_that_no_peer_will_sync_raises_an_alarm(bench):
     assert [each["wait"] for each in await road.ask("waits", overdue=True)] == ["gossip_sync"]
     await reconnect(bench, road.bob)
     assert not await road.ask("waits")
+
+
+async def test_a_reconnection_waits_for_an_open_with_the_same_peer(bench, road):
+    """It would end the open, and a hardware wallet needs longer than any pause between two of them."""
+    await lose_reestablish(road)
+    road.bob.open(bench.backend.node_id)
+    await bench.settle()
+    assert await pass_time(bench, 10 * 60, road.bob) == []
+    await road.bob.fund()
+    await bench.settle()
+    assert await pass_time(bench, STEP_S, road.bob) == [STEP_S]
+    assert road.channel(road.bob).phase is Phase.FUNDING_CONFIRMED
+
+
+async def test_no_open_delays_a_reconnection_that_htlcs_wait_for(bench, road):
+    await road.forward(b"at stake", 5_000_000, ahead=200)
+    await lose_reestablish(road)
+    road.bob.open(bench.backend.node_id)
+    await bench.settle()
+    deadline_s = Wait.CHANNEL_REESTABLISH.deadline.s
+    assert await pass_time(bench, deadline_s, road.bob) == [deadline_s]
