@@ -96,21 +96,24 @@ class PrepaidChannels:
             # one that is held no more was failed back, or settled just before we were killed
             if order.state is State.OPENED and (order.is_published or not self.is_held(order)):
                 await self._settle(order)
-            elif order.state is State.FAILED or self._give_up(order):
+            elif order.state is State.FAILED or await self._give_up(order):
                 await self._receiving.cancel(_terms(order).payment_hash)  # blip51.payment.refund
         except Refused as error:  # the next sweep tries again
             log.debug("lsp_not_settled", order=order.order_id, error=str(error))
         finally:
             del self._busy[order.alias]
 
-    def _give_up(self, order: Order) -> bool:
+    async def _give_up(self, order: Order) -> bool:
         """Fails an order whose funding is overdue, or whose channel is gone before that was published."""
         if not order.awaits_broadcast:
             return False
         record = self._orders.channel(order)
-        is_gone = record is None or record.channel.phase not in STEADY
-        if not is_gone and self._runtime.now() < order.opened_s + self.config.valid_s:
-            return False
+        if record is not None and record.channel.phase in STEADY:
+            is_overdue = self._runtime.now() >= order.opened_s + self.config.valid_s
+            if not (is_overdue and await self._supply.is_missing(record.channel)):
+                return False
+            if not (order := self._orders.current(order)).awaits_broadcast:
+                return False
         self._orders.fail(order, NOT_PUBLISHED, self._htlcs.height)
         return True
 

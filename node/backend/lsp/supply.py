@@ -147,6 +147,10 @@ class Supply:
         if is_published and order.awaits_broadcast:
             self._orders.put(replace(order, is_published=True))
 
+    async def is_missing(self, channel: Channel) -> bool:
+        """Whether bitcoind says that neither its mempool nor a block has the funding. No answer is no proof."""
+        return not await self._chain().has_funding(channel)
+
     def _follow_fundings(self) -> None:
         waiting = [each for each in self._orders.unpaid.values() if each.awaits_broadcast]
         self._look_s = {each.alias: self._look_s.get(each.alias, 0.0) for each in waiting}

@@ -1,10 +1,12 @@
 """LSPS1: Carol orders a channel of Bob, and Alice pays its invoice."""
 
+import pytest
 from lsp_line import with_an_lsp
 from msgspec.structs import replace
 from wallets import rpc
 from world_line import elapse
 
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.backend.lsp import supply
 
 ORDER = {
@@ -164,3 +166,19 @@ async def test_an_order_whose_funding_is_never_published_is_refunded_and_not_hel
     assert await states(line, order) == ("FAILED", "REFUNDED")
     assert (await line["bob"].lsp_orders())[0]["failure"] == supply.NOT_PUBLISHED
     assert (await ordered(line))[0]["order_state"] == "CREATED"
+
+
+@with_an_lsp(valid_s=10)
+async def test_a_published_funding_is_not_refunded_because_bitcoind_does_not_answer(line):
+    async def away(*_, **__):
+        raise ChainUnavailable("bitcoind is away")
+
+    (order, invoice), client = await ordered(line), line.lsp._supply._client
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(client, "mempool_entry", away)
+        paying = line.paying(invoice, timeout_s=1)
+        await line.until(line.mempool_fees)
+        patch.setattr(client, "txout", away)
+        await elapse(15)
+    assert (await paying)["status"] == "settled"
+    assert await states(line, order) == ("COMPLETED", "PAID")
