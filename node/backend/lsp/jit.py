@@ -133,7 +133,8 @@ class JitChannels:
                 return UnknownNextPeer()
         elif _total_msat(others) + decision.amount_msat > 2 * terms.payment_msat:  # as a payee would, BOLT 4
             return UnknownNextPeer()
-        if len(self) >= MAX_HELD:
+        # `stress.limit_htlcs` would otherwise refuse it only once its channel has been paid for
+        if len(self) >= MAX_HELD or not self._chain().can_claim(held.htlc.key):
             return UNAVAILABLE
         return Part(held, decision, others[0].until_s if others else self._runtime.monotonic() + PARTS_S)
 

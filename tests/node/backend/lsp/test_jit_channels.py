@@ -23,6 +23,7 @@ from node.errors import Refused
 from node.operations.lsp import orders
 from node.payment.invoice_fields import HintHop
 from node.payment.lsps.rpc import scid_text
+from node.runtime.config.stress import StressConfig
 
 
 async def bought(line, amount_msat, size_msat, *, agreed_msat=10**7, cltv_delta=80):
@@ -199,6 +200,19 @@ async def test_no_utxo_is_locked_for_a_client_while_a_force_close_lacks_fees(lin
     assert (await line.failures(), await line.sold()) == (["temporary_channel_failure"], [])
     sweeper.open = OpenClaims()
     assert await is_paid(line, await line.jit_invoice())
+
+
+@with_an_lsp()
+async def test_no_channel_is_opened_for_a_payment_that_the_htlc_limit_will_refuse(line):
+    stress = line.nodes["bob"].backend.chain.stress
+    stress.configure(StressConfig(limit_htlcs=True))
+    invoice = await line.jit_invoice()
+    await elapse(1)
+    stress.limit.admits = lambda *_: False  # as with many HTLCs in flight
+    assert not await is_paid(line, invoice)
+    assert (await line.sold(), await line.states()) == ([], ["waiting"])
+    del stress.limit.admits
+    assert await is_paid(line, invoice)
 
 
 @with_an_lsp()
