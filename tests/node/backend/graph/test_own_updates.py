@@ -106,6 +106,11 @@ async def test_what_a_peer_asks_for_its_end_goes_into_our_invoices(chain, tmp_pa
         56,
         77,
     )
+    await bench.open_from(peer, announce=True)
+    assert bench.record(peer).channel.is_usable
+    assert len(bench.backend.announcer.route_hints()) == 2, (
+        "no payer finds the new one before its sixth block"
+    )
     await bench.drop()
 
 
