@@ -7,7 +7,7 @@ import pytest
 import wallets
 from chain_rig import Rig
 from fee_bump_steps import texts_of_alarms, two_channels
-from full_blocks import full_blocks, withdraw_all
+from full_blocks import full_blocks, owed_soon, withdraw_all
 from ledgers import EmbeddedLedger
 from several_bitcoinds import CoreNetwork, EmbeddedNetwork
 
@@ -243,3 +243,27 @@ async def test_a_fallback_that_keeps_an_evicted_withdrawal_does_not_keep_its_utx
     await force_close(rig, rig.alice)
     await full_blocks(rig, 3)
     assert await rig.claims("htlc_delayed")
+
+
+async def test_a_close_is_bumped_while_bitcoind_has_estimates_for_long_targets_only(rig):
+    for server in (rig.ledger.first, rig.ledger.second):
+        server.lies["estimatesmartfee"] = lambda _, target, *__: {"feerate": 0.0002} if target >= 6 else {}
+    rig.ledger.ledger.sat_per_vbyte = 20
+    assert set((await rig.bench.backend.chain.sweeper._estimate()).values()) == {5_000}, (
+        "also the next block's"
+    )
+    await rig.owed_by_alice(1, HTLC_SAT)
+    await force_close(rig, rig.alice)
+    await full_blocks(rig, 2)
+    assert await rig.claims("htlc_delayed")
+
+
+async def test_a_child_that_only_the_fallback_relays_rises_with_each_block(rig):
+    """The one in use rejects it, and its estimate is too low."""
+    network = rig.ledger
+    expiry = await owed_soon(rig)
+    network.first.lies["getmempoolinfo"] = lambda found: found | {"mempoolminfee": 0.00001}
+    network.first.lies["estimatesmartfee"] = lambda *_: {"feerate": 0.00001}
+    network.first.chain.mempool.min_sat_per_kvb = 10**9
+    await rig.blocks(expiry - 4 - rig.height, empty=True)
+    assert max(entry.fee_sat for entry in network.second.chain.mempool) > 100_000

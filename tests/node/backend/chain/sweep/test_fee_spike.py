@@ -10,6 +10,7 @@ from wallets import ON_BOTH_WALLETS, ON_BUILTIN, ONLY_BITCOIND
 
 from node.channel import events as ev
 from node.channel.commitments import published
+from node.channel.onchain.claim_fees import STEP_FACTOR
 from node.crypto.hashes import sha256
 from node.errors import Refused
 
@@ -280,3 +281,47 @@ async def test_the_last_resort_works_after_a_migration_whose_old_wallet_is_gone(
     await full_blocks(rig, 3)
     assert await rig.claims("htlc_delayed")
     rig.ledger.fill_mempool(0)
+
+
+@EMBEDDED
+async def test_a_block_in_the_middle_of_a_round_makes_no_bid_for_a_timeout_that_was_not_due(rig):
+    await two_channels(rig, 1_000_000, 1_000_000)
+    for n, ahead in enumerate((20, 21)):
+        await rig.forward(sha256(bytes([n])), 100_000_000, ahead=ahead)
+    timeout_height = rig.height + 20
+    await rig.leave(rig.bob)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.bob))
+    await rig.blocks(1)
+    await rig.mine(timeout_height - rig.height)
+    await rig.seen()
+    sweeper = rig.bench.backend.chain.sweeper
+    wanted = sweeper._wanted
+
+    async def then_a_block(height):
+        found, sweeper._wanted = await wanted(height), wanted
+        rig.ledger.mine_only()
+        await rig.bench.until(lambda: sweeper._height > height)
+        return found
+
+    sweeper._wanted = then_a_block
+    with capture_logs() as lines:
+        sweeper.look()
+        await rig.bench.until(lambda: sweeper._wanted is wanted and not sweeper._is_running)
+    assert "internal_error" not in [each["event"] for each in lines]
+    assert sum(each["txid"] is not None for each in await rig.claims("htlc_timeout")) == 2
+
+
+@EMBEDDED
+@ONLY_BITCOIND
+async def test_blocks_in_which_the_wallet_could_not_sign_do_not_raise_the_first_child(rig):
+    await two_channels(rig, 5_000_000)
+    expiry = await owed_soon(rig)
+    rig.ledger.sat_per_vbyte = 4
+    rig.ledger.failing["signrawtransactionwithwallet"] = -13
+    await rig.blocks(expiry - 4 - rig.height, empty=True)
+    with capture_logs() as lines:
+        rig.ledger.failing.clear()
+        await rig.blocks(empty=True)
+    first, *_ = (each for each in lines if each["event"] == "pushed")
+    commitment_per_kw = rig.channel(rig.alice).local_commit.feerate_per_kw
+    assert first["feerate_per_kw"] <= commitment_per_kw * (STEP_FACTOR + 1), "one step above the commitment"
