@@ -136,8 +136,7 @@ def receive_error(ch: Channel, message: bolt1.Error, keys: ChannelKeys) -> tuple
         return ch, ()
     if ch.phase in OPENING:
         return forget(ch, reason, tell=False)
-    if (
-        ch.is_pending and ch.is_doubted and not ch.unproven
-    ):  # the rescan after a start may still find its funding
-        return replace(ch, to_close=reason), (Store(),)
+    if ch.is_doubted and not ch.unproven:
+        # a pending channel waits too: the rescan after a start may still find its funding
+        return replace(ch, to_close=reason, has_peer_error=True), (Store(),)
     return force_close(ch, keys, reason, tell=False)

@@ -302,6 +302,8 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     received_msat: int = 0
     withheld_msat: int = 0  # extra fees of offered HTLCs whose preimage we have
 
+    has_peer_error: bool = False  # `to_close` is for an error of the peer, who would only repeat it if asked
+
     @property
     def form(self) -> CommitmentFormat:
         """Of its commitments."""

@@ -102,6 +102,8 @@ def connected(ch: Channel, features: Negotiated, keys: ChannelKeys) -> tuple[Cha
         return ch, effects  # nothing is left to agree on, and Core Lightning would hang up as above
     # bolt2.channel_reestablish.go_on, bolt2.channel_reestablish.our_turn
     after = replace(ch, link=Link.SYNCING, features=features)
+    if ch.has_peer_error and not ch.unproven:
+        return after, effects  # Core Lightning would hang up as above. The peer's own message still counts.
     return after, (*effects, Send(_message(after, keys)))
 
 

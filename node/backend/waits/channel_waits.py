@@ -31,7 +31,7 @@ def channel_waits(ch: Channel, *, is_lsp: bool = False) -> Iterator[Waiting]:
             if ch.to_close:
                 yield waiting(Wait.DEFERRED_FORCE_CLOSE, due_height=ch.doubted_until)
             yield from _chain(ch)
-            if ch.spent is None:
+            if ch.spent is None and not ch.has_peer_error:
                 yield from _peer(ch, is_lsp=is_lsp)
             if ch.offered or ch.received:
                 yield from _htlcs(ch)

@@ -14,12 +14,15 @@ from neighbour import NEIGHBOURS, Neighbour
 from programs import bitcoind_version
 from scenes import CHANNEL_SAT, PUSH_MSAT, open_channel, seen_by_both, session_of
 
+from lnsim.peers.foreign.driver import PeerChannel
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import wait_until
 
 STEP_S = 180  # until a message is sent, and again until all is mended
 POLL_S = 0.3
 OPEN_TRIES, OPEN_PAUSE_S = 3, 3.0
+# Its default. After a restart it locks in only channels whose funding is in a block that it reads again.
+SETTINGS = {"core-lightning": ("rescan=15",)}
 
 
 class Pair:
@@ -27,10 +30,7 @@ class Pair:
         self.chain, self.node, self.friend, self.fault = chain, node, friend, fault
         self._begun: list[asyncio.Task] = []
         self.usable: dict[str, str] = {}  # the opener of each channel that both should have, by funding txid
-
-    @property
-    def restarts_core_lightning(self) -> bool:
-        return self.fault == "kill_them" and self.friend.program == "lightningd"
+        self.abandoned: set[str] = set()  # ids of channels that we signed, and that the peer never funds
 
     def begin(self, call: Coroutine) -> None:
         """Its answer may be lost with the fault: what counts is the state afterwards."""
@@ -104,26 +104,33 @@ class Pair:
         """By funding txid."""
         return {each["funding_txid"]: each for each in await self.node.channels()}
 
+    async def theirs(self) -> list[PeerChannel]:
+        try:
+            return await self.friend.channels()
+        except CallFailed:  # Eclair's call times out if a closed channel's actor stops meanwhile
+            return await self.friend.channels()
+
     async def agree(self) -> None:
         """Both have their channels usable and at rest, and we wait for nothing that could come."""
 
         async def at_rest() -> bool:
+            channels = await self.ours()
             ours = {
                 txid
-                for txid, each in (await self.ours()).items()
+                for txid, each in channels.items()
                 if each["usable"] and not each["offered"] + each["received"]
             }
             theirs = {
                 each.funding.partition(":")[0]
-                for each in await self.friend.channels()
+                for each in await self.theirs()
                 if each.usable and not each.offered + each.received
             }
-            # an opener that lost our funding_signed broadcasts nothing, and need not tell us
-            waits = {each["wait"] for each in await self.node.waits()} - {"their_funding"}
+            waits = [each for each in await self.node.waits() if each["id"] not in self.abandoned]
             return ours == theirs == set(self.usable) and not waits
 
         await self.until(at_rest, "both agree")
-        assert not [each for each in await self.node.channels() if each["failure"]]
+        channels = await self.node.channels()
+        assert not [each for each in channels if each["failure"] and each["channel_id"] not in self.abandoned]
 
     def begin_open(self, opener: str) -> None:
         self.node.lost.clear()
@@ -176,7 +183,7 @@ class Pair:
         if closer == US:
             self.begin(self.node.close(channel_id=(await self.ours())[txid]["channel_id"]))
         else:
-            (theirs,) = (each for each in await self.friend.channels() if each.funding.startswith(txid))
+            (theirs,) = (each for each in await self.theirs() if each.funding.startswith(txid))
             self.begin(self.friend.close(theirs.channel_id))
 
     async def closed(self, txid: str) -> None:
@@ -204,7 +211,7 @@ async def started_pair(peer: str, fault: str, *, embedded: bool = False) -> Asyn
     kind = NEIGHBOURS[peer]
     async with (
         Bitcoin(embedded=embedded or bitcoind_version() < kind.bitcoind) as chain,
-        Neighbour(kind, chain, peer) as friend,
+        Neighbour(kind, chain, peer, *SETTINGS.get(peer, ())) as friend,
     ):
         await friend.fund()
         print(f"{await friend.version()} on {chain.name}")

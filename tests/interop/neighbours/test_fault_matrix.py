@@ -137,7 +137,7 @@ async def outcome(pair: Pair, payer: str, payment_hash: str, before_msat: int) -
 
 async def is_orphaned(pair: Pair, payment_hash: str) -> bool:
     """Core Lightning stores a payment at once, and its HTLC only when it signs. No peer can end one without an HTLC."""
-    if not pair.restarts_core_lightning:
+    if pair.fault != "kill_them" or pair.friend.program != "lightningd":
         return False
     return payment_hash not in {
         htlc["payment_hash"] for htlc in (await pair.friend.call("listhtlcs"))["htlcs"]
@@ -153,6 +153,8 @@ async def test_open_before_funding(pair, opener, step):
     pair.begin_open(opener)
     await pair.strike()
     await pair.calls_answered()  # Core Lightning's clean-up after a failed open would end the next one
+    if step == Step(US, ("FundingSigned",)):  # we keep it for a while, and the opener need not tell us
+        pair.abandoned |= {each["channel_id"] for each in await pair.node.channels() if not each["depth"]}
     await pair.agree()
     assert not await pair.chain.rpc.call("getrawmempool")
 
@@ -171,8 +173,6 @@ async def test_open_after_funding(pair, opener, step):
     await pair.chain.mine(friend.confirmations, node, friend)
     if step is not None:
         await pair.strike()
-        if pair.restarts_core_lightning and step.names == ("ChannelReady",):
-            await pair.chain.mine(1, node, friend)  # it does not store the funding's depth
     pair.usable[txid] = opener
     await pair.agree()
     await pair.end_calls()
