@@ -15,7 +15,6 @@ from node.bitcoin.transaction import Input, Output
 from node.errors import Refused
 
 SEQUENCE_REPLACEABLE = 0xFFFFFFFD
-OUTPOINT_WEIGHT = 164  # an input without script and witness
 P2WPKH_INPUT_WEIGHT = 271  # with a 71-byte signature: R is ground low
 INPUT_WEIGHTS = {22: P2WPKH_INPUT_WEIGHT, 34: 230, 23: 363}  # by script size: also Taproot, nested P2WPKH
 WITNESS_MARKER_WEIGHT = 2

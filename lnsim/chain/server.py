@@ -27,7 +27,6 @@ HOST = "127.0.0.1"
 COOKIE_USER = "__cookie__"
 COOKIE_FILE = ".cookie"
 MAX_BODY = 32 * 1024 * 1024  # bitcoind's own limit
-MAX_START_ROUNDS = 1_000
 
 
 class ServerOptions(Struct, frozen=True, kw_only=True):

@@ -60,10 +60,6 @@ def p2wsh(script: bytes) -> bytes:
     return _P2WSH + sha256(script).digest()
 
 
-def is_p2wsh(script: bytes) -> bool:
-    return len(script) == 34 and script[:2] == _P2WSH
-
-
 def p2wpkh(point: bytes) -> bytes:
     return OP_0 + PUSH_20 + hash160(point)
 

@@ -56,10 +56,6 @@ class ExternalFunding:
         return self._ended.is_set()
 
     @property
-    def is_opened(self) -> bool:
-        return isinstance(self._outcome, dict)
-
-    @property
     def awaits_wallet(self) -> bool:
         return bool(self.wants) and all(record.channel.phase is Phase.FUNDING_TX for record, _ in self.wants)
 

@@ -12,7 +12,6 @@ from node.backend.store.journal import Journal
 from node.errors import ErrorCode, MalformedMessage, Refused
 from node.link import frames
 from node.link.messages import ONIONS
-from node.payment.blinded_path import unblind
 from node.payment.onion_messages import (
     Delivered,
     Onward,
@@ -93,10 +92,6 @@ class Messenger:
             path_over(self._runtime.entropy(32), list(dict.fromkeys((first, self._node_id))), path_id)
             for first in self.ways.introduction_nodes(count, lasting=lasting, hidden=hidden)
         )
-
-    def blinded_secret(self, path_key: bytes) -> bytes:
-        """The secret key of `Delivered.blinded_id`."""
-        return unblind(self._secret, path_key).onion_secret
 
     def sweep(self) -> None:
         for rates in (self._budget.peers, self._onward, self._echoes):

@@ -145,8 +145,3 @@ def input_weight(claim: Claim) -> int:
 def sweep_weight(claims: Sequence[Claim]) -> int:
     """Of a transaction that takes them to one P2WPKH output."""
     return BARE_WEIGHT + sum(map(input_weight, claims)) + 4 * 31
-
-
-def presigned_weight(claims: Sequence[Claim]) -> int:
-    """Of HTLC transactions joined into one, each with its P2WSH output."""
-    return BARE_WEIGHT + sum(input_weight(claim) + 4 * 43 for claim in claims)
