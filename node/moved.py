@@ -199,7 +199,7 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "node.gossip.topology": "node.pathfinding.topology",
     "node.operations.care": "node.operations.maintenance",
     "node.operations.doctor": "node.operations.doctor.checks",
-    "node.operations.doctor_backend": "node.operations.doctor.backend",
+    "node.operations.doctor_backend": ("node.operations.doctor.backend", "node.operations.doctor.database"),
     "node.operations.doctor_tor": "node.operations.doctor.tor",
     "node.operations.finding": "node.operations.doctor.finding",
     "node.runtime.admin": "node.runtime.http.admin",

@@ -11,6 +11,7 @@ from msgspec import Struct
 from node.errors import Refused
 from node.operations.doctor import backend as doctor_backend
 from node.operations.doctor import checks as doctor
+from node.operations.doctor import database as doctor_database
 from node.operations.doctor import link as doctor_link
 from node.operations.doctor import tor as doctor_tor
 from node.operations.doctor.finding import Finding, Level, bad
@@ -58,13 +59,16 @@ async def _of_standby(config: BackendConfig, now_s: float, has_api: bool) -> Rep
     from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - a frontend never needs it
 
     def blocking() -> Report:
-        found = [*doctor.credentials(config, Role.BACKEND, now_s), *doctor_backend.database(config, now_s)]
+        found = [*doctor.credentials(config, Role.BACKEND, now_s), *doctor_database.database(config, now_s)]
         for name, address in doctor.leaders_ports(config):
             if not (has_api and name == "api"):
                 found += doctor.port(name, address, must_be_free=True)
         if doctor.worst(found) is Level.BAD:
             return Report(tuple(found))
-        node_id, epoch = doctor_state.node_id_of(config).hex(), doctor_backend.contents(config).position.epoch
+        node_id, epoch = (
+            doctor_state.node_id_of(config).hex(),
+            doctor_database.contents(config).position.epoch,
+        )
         return Report(tuple(found), node_id, epoch)
 
     try:

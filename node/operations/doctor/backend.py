@@ -1,90 +1,21 @@
-"""The doctor's look at what a backend depends on: database, chain, clock, wallet, and the backend that runs."""
+"""The doctor's look at what a backend depends on: chain, clock, wallet, and the backend that runs."""
 
 import asyncio
-import sqlite3
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING
 
 from node.errors import Refused
 from node.operations.doctor.finding import Finding, Level, bad, good, warn
 from node.runtime.config.model import BackendConfig
-from node.runtime.extras import pip_install
 from node.runtime.release import release
 
 if TYPE_CHECKING:
     from node.backend.chain.bitcoind.chain_client import ChainClient
-    from node.operations.doctor.state import Contents
 
 MAX_CLOCK_AHEAD_S = 600  # of a block's time over ours: miners' clocks differ by less, on the whole
 MAX_TIP_AGE_S = 3 * 3_600  # without a block on a public chain: either it is not synced or our clock is ahead
 CHAIN_TIMEOUT_S = 5.0  # the client itself waits for as long as a bitcoind takes to load
-INSTALL_POSTGRES = pip_install("postgres")
 TIME_AT, TIME_SIZE = 68, 4  # of a block's header
-
-
-def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
-    if config.database:
-        yield from _postgres(config, now_s)
-        return
-    from node.backend.store.engine import MOVED  # noqa: PLC0415 - only here
-    from node.backend.store.sqlite_store import DATABASE  # noqa: PLC0415 - as above
-    from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - as above
-
-    yield from (problems := list(doctor_state.engine(config, is_empty=False)))
-    path = config.directory / DATABASE
-    if not path.exists():
-        yield warn(
-            f"database: {path} is not there", "expected before the first start; otherwise restore your backup"
-        )
-        return
-    try:
-        db = sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=1.0)
-        try:
-            (answer,) = db.execute("PRAGMA quick_check").fetchone()
-            epoch = db.execute("SELECT value FROM meta WHERE key = 'epoch'").fetchone()
-            moved = db.execute("SELECT value FROM meta WHERE key = ?", (MOVED,)).fetchone()
-        finally:
-            db.close()
-    except sqlite3.Error as error:
-        if "locked" in str(error):
-            yield good(f"database: {path} is held by a running backend; stop it to have its contents checked")
-        else:
-            yield bad(f"database: {path}: {error}", "restore your backup (docs/operate/backup-recovery.md)")
-        return
-    if moved and not problems:
-        yield from doctor_state.engine(config, is_empty=False, moved=moved[0])
-    elif answer == "ok":
-        yield good(f"database: {path} is sound, epoch {int.from_bytes(epoch[0], 'big') if epoch else 0}")
-    else:
-        yield bad(
-            f"database: {path}: {answer}",
-            "do not start on it: restore your backup (docs/operate/backup-recovery.md)",
-        )
-
-
-def _postgres(config: BackendConfig, now_s: float) -> Iterator[Finding]:
-    try:
-        from node.operations.doctor import postgres as doctor_postgres  # noqa: PLC0415 - needs an extra
-        from node.operations.doctor import state as doctor_state  # noqa: PLC0415 - likewise
-    except ImportError as error:
-        yield bad(f"database: {error}", INSTALL_POSTGRES)
-        return
-    found = list(doctor_postgres.examine(config.database, now_s))
-    yield from found
-    if all(each.level is not Level.BAD for each in found):
-        try:
-            yield from doctor_state.postgres(config, lambda: contents(config))
-        except Refused as error:
-            yield bad(str(error), "see docs/operate/database.md")
-
-
-def contents(config: BackendConfig) -> "Contents":
-    """Of its PostgreSQL database. Raises Refused."""
-    try:
-        from node.operations.doctor import postgres as doctor_postgres  # noqa: PLC0415 - needs an extra
-    except ImportError as error:
-        raise Refused(f"database: {error}; {INSTALL_POSTGRES}") from error
-    return doctor_postgres.contents(config.database)
 
 
 async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from node.errors import Refused
 from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor import database as doctor_database
 from node.operations.doctor import link as doctor_link
 from node.operations.doctor import tor as doctor_tor
 from node.operations.doctor.finding import Finding, Level, bad, good, warn
@@ -78,7 +79,7 @@ async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding
         *credentials(config, Role.BACKEND, now_s),
         *_secrets(config),
         *doctor_tor.address_file(config.tor),
-        *doctor_backend.database(config, now_s),
+        *doctor_database.database(config, now_s),
     ):
         yield finding
     async for finding in doctor_backend.chain(config, now_s):

@@ -1,6 +1,7 @@
 """The options and the output of `lnnode doctor`. It imports its checks when it runs."""
 
 import asyncio
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
 
@@ -12,6 +13,7 @@ from node.runtime.addresses import split_address
 from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, find_configs
 from node.runtime.config.loading import KINDS
 from node.runtime.config.model import BackendConfig, StandaloneConfig
+from node.runtime.config.section import Section
 from node.runtime.runtime import SystemRuntime
 
 SIGNS = {Level.GOOD: "ok  ", Level.WARNING: "WARN", Level.BAD: "BAD "}
@@ -52,20 +54,9 @@ def doctor(
         raise Refused("--through and --socks need --cluster")
     for address in (*(through or ()), *filter(None, [socks])):
         split_address(address)
-    paths = (
-        [config] if config else [path for each in ([kind] if kind else KINDS) for path in find_configs(each)]
-    )
-    named = [config] if config else [] if kind else find_configs("balancer")
-    balancers = [each for each in named if each.name == "balancer.yaml"]
-    paths = [each for each in paths if each not in balancers]
-    if not (paths or balancers):
-        raise Refused(
-            f"no configuration in {USER_DIRECTORY} or {SYSTEM_DIRECTORY}; name a file, or run `lnnode init`"
-        )
+    paths, balancers = _config_files(config, kind)
     patients = {path: patient(path, kind) for path in paths}
-    sections = (each.config for each in patients.values())
-    backends = [each.backend if isinstance(each, StandaloneConfig) else each for each in sections]
-    backend = next((each for each in backends if isinstance(each, BackendConfig)), None)
+    backend = _first_backend(each.config for each in patients.values())
     if cluster and backend is None:
         raise Refused("--cluster: needs a backend's configuration; run it on a backend's host")
     now = SystemRuntime(lambda *_: None).now
@@ -80,6 +71,27 @@ def doctor(
         found += _shown("cluster", _cluster(backend, through or [], socks, now()), quiet=quiet)
     if worst(found) is Level.BAD:
         raise typer.Exit(1)
+
+
+def _config_files(config: Path | None, kind: str | None) -> tuple[list[Path], list[Path]]:
+    """Those of the node's processes, and those of balancers. Raises Refused if there is none."""
+    if config:
+        return ([], [config]) if config.name == "balancer.yaml" else ([config], [])
+    named = [] if kind else find_configs("balancer")
+    balancers = [each for each in named if each.name == "balancer.yaml"]
+    paths = [
+        path for each in ([kind] if kind else KINDS) for path in find_configs(each) if path not in balancers
+    ]
+    if not (paths or balancers):
+        raise Refused(
+            f"no configuration in {USER_DIRECTORY} or {SYSTEM_DIRECTORY}; name a file, or run `lnnode init`"
+        )
+    return paths, balancers
+
+
+def _first_backend(configs: Iterable[Section]) -> BackendConfig | None:
+    sections = (each.backend if isinstance(each, StandaloneConfig) else each for each in configs)
+    return next((each for each in sections if isinstance(each, BackendConfig)), None)
 
 
 def _balancer(path: Path) -> list[Finding]:

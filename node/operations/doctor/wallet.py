@@ -10,7 +10,7 @@ from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.wallet import choice
 from node.backend.store.sqlite_store import DATABASE
 from node.errors import Refused
-from node.operations.doctor.backend import contents
+from node.operations.doctor.database import contents
 from node.operations.doctor.finding import Finding, bad, good, warn
 from node.operations.wallet_upkeep import migration_text, rescan_text
 from node.runtime.config.model import BackendConfig

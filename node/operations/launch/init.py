@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.errors import Refused
-from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor import database as doctor_database
 from node.operations.launch import bitcoin_conf, bitcoind, join, seed, words
 from node.operations.launch.host import Host, any_address, bindable, is_public, own_addresses
 from node.operations.launch.ports import ADMIN, JOIN, LINK, Allocation
@@ -293,5 +293,5 @@ def _obstacle(config: BackendConfig) -> str:
 
 
 def _other_leader(config: BackendConfig) -> str:
-    leader = doctor_backend.contents(config).leader.rpartition(":")[0] if config.database else ""
+    leader = doctor_database.contents(config).leader.rpartition(":")[0] if config.database else ""
     return "" if leader == socket.gethostname() else leader

@@ -12,7 +12,7 @@ from node.backend.store.sqlite_store import DATABASE
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.errors import Refused
-from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor import database as doctor_database
 from node.operations.launch import words
 from node.operations.launch.service import Service, say
 from node.runtime import seed_file
@@ -30,7 +30,7 @@ def plan(config: BackendConfig, given: bytes | None) -> bytes | None:
     present = read(path) if os.path.lexists(path) else None
     if present and given and present != given:
         raise Refused(f"{path} holds the seed of another node, and is never overwritten")
-    owner = doctor_backend.contents(config).node_id if config.database else None
+    owner = doctor_database.contents(config).node_id if config.database else None
     if seed := present or given:
         identity.check_owner(owner, NodeId(public_key(node_secret(seed))))
         return seed

@@ -24,7 +24,7 @@ from node.backend.store import lease as leases
 from node.backend.store.postgres_store import prepare
 from node.backend.store.store import SCHEMA_VERSION, StoreAway
 from node.errors import Refused
-from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor import database as doctor_database
 from node.operations.doctor.finding import Level
 from node.runtime import postgres as connections
 from node.runtime.config.model import BackendConfig
@@ -283,7 +283,7 @@ async def test_no_piece_of_a_password_with_special_characters_is_shown(tmp_path,
         hosts_of(url)
     with pytest.raises(Refused, match="percent-encode"):
         await standing_by(tmp_path, url)
-    found = list(doctor_backend.database(BackendConfig(database=url), 0))
+    found = list(doctor_database.database(BackendConfig(database=url), 0))
     assert "Zq81" not in f"{refusal.value} {refusal.value.__cause__} {found}"
 
 

@@ -15,7 +15,7 @@ from node.backend.store.store import Position
 from node.backend.store.tables import META
 from node.backend.store.watermark import Watermark
 from node.errors import Refused
-from node.operations.doctor import backend as doctor_backend
+from node.operations.doctor import database as doctor_database
 from node.operations.doctor import wallet as doctor_wallet
 from node.operations.doctor.finding import Level
 from node.operations.doctor.state import node_id_of
@@ -35,7 +35,7 @@ def use(store, config) -> None:
 
 def failures(config) -> str:
     return " ".join(
-        each.text for each in doctor_backend.database(config, time.time()) if each.level is Level.BAD
+        each.text for each in doctor_database.database(config, time.time()) if each.level is Level.BAD
     )
 
 
