@@ -6,13 +6,11 @@ from typing import Any
 from msgspec import Struct
 from rich.console import RenderableType
 
-from lnsim.commands.bench import (
+from lnsim.commands.bench import busy, crowd, forwards, relay, store
+from lnsim.commands.bench.internal import (
     attribution,
-    busy,
     closes,
-    crowd,
     fee_market,
-    forwards,
     frontend,
     link,
     lists,
@@ -20,10 +18,8 @@ from lnsim.commands.bench import (
     onion_replay,
     planner,
     primitives,
-    relay,
     route,
     scale,
-    store,
     wallet,
 )
 from lnsim.commands.bench.payments import comparison

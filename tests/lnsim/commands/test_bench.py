@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from rich.console import Console
 from typer.testing import CliRunner
 
-from lnsim.commands.bench import fee_market, onion_replay
 from lnsim.commands.bench.command import _show, app
+from lnsim.commands.bench.internal import fee_market, onion_replay
 from lnsim.commands.bench.measure import MIN_ROUNDS, Timed, compare, percentile
 from lnsim.commands.bench.plan import Load, Plan
 from lnsim.commands.bench.registry import BENCHMARKS, Goal
@@ -124,7 +124,7 @@ def test_forwards_and_what_replay_protection_adds_to_them(plan):
 
 @pytest.mark.e2e
 def test_what_attribution_adds_to_a_forward(plan, monkeypatch):
-    monkeypatch.setattr("lnsim.commands.bench.attribution.TURNS", 1)
+    monkeypatch.setattr("lnsim.commands.bench.internal.attribution.TURNS", 1)
     figures = BENCHMARKS["attribution"].run(replace(plan, seconds=0.6, active_channels=5))
     assert figures["attributed"] == figures["attributed_cpu_ms"] / figures["plain_cpu_ms"]
     assert figures["plain"] > 1
@@ -186,8 +186,8 @@ def test_tls_against_unix_sockets(plan, monkeypatch):
 
 @pytest.mark.e2e
 def test_forwards_under_a_flood_of_onion_messages(plan, monkeypatch):
-    monkeypatch.setattr("lnsim.commands.bench.onion_flood.TURNS", 1)
-    monkeypatch.setattr("lnsim.commands.bench.onion_flood.IN_FLIGHT", 3)
+    monkeypatch.setattr("lnsim.commands.bench.internal.onion_flood.TURNS", 1)
+    monkeypatch.setattr("lnsim.commands.bench.internal.onion_flood.IN_FLIGHT", 3)
     figures = BENCHMARKS["onion_flood"].run(replace(plan, seconds=1.0))
     assert figures["offered_per_s"] >= figures["relayed_per_s"] > 0
     assert figures["slowdown"] == pytest.approx(1 - figures["flooded_per_s"] / figures["quiet_per_s"])

@@ -11,7 +11,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from lnsim.commands.bench import forwards, scale
+from lnsim.commands.bench import forwards
+from lnsim.commands.bench.internal import scale
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.peers.hub import HUB
 from lnsim.run.context import Context
