@@ -2,12 +2,14 @@
 
 import ast
 import gc
+import graphlib
 import re
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+import grimp
 import pytest
 
 ROOT = Path(__file__).parents[1]
@@ -175,6 +177,16 @@ def shared_test_names() -> Iterator[str]:
             yield f"{relative(path)}: named like {relative(first[path.name])}"
 
 
+def import_cycles() -> Iterator[str]:
+    """Between modules, counting imports inside functions and under TYPE_CHECKING."""
+    graph = grimp.build_graph(*CODE, cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    try:
+        graphlib.TopologicalSorter(imports).prepare()
+    except graphlib.CycleError as error:
+        yield f"import cycle: {' -> '.join(reversed(error.args[1]))}; move what they share, or use a Protocol"
+
+
 def unnamed_sources() -> Iterator[str]:
     for path in sorted((ROOT / "tests" / "vectors").glob("*.json")):
         if not re.search(r'"(source|comment|about)"|bolt|BOLT', path.read_text()[:2_000]):
@@ -201,6 +213,7 @@ def stray_paths() -> Iterator[str]:
         vague_names,
         undescribed_files,
         shared_test_names,
+        import_cycles,
         unnamed_sources,
         stray_paths,
     ],

@@ -79,7 +79,12 @@ class PeerConnection(asyncio.Protocol):
     )
 
     def __init__(
-        self, frontend: FrontendParts, *, dial: int | None = None, first_act: bytes = b"", address: str = ""
+        self,
+        frontend: FrontendParts["PeerConnection"],
+        *,
+        dial: int | None = None,
+        first_act: bytes = b"",
+        address: str = "",
     ) -> None:
         self._frontend = frontend
         self.number = frontend.next_number()

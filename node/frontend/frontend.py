@@ -217,7 +217,7 @@ class Frontend:
             log.warning("handshakes_stay_at_the_backend", why="its configuration does not say otherwise")
 
     @property
-    def acts(self) -> Acts:
+    def acts(self) -> Acts[PeerConnection]:
         return self._local or self.uplink
 
     def shares(self, message: Shares) -> None:

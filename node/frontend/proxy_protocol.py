@@ -19,7 +19,9 @@ log = logs.get("door")
 class Door(asyncio.Protocol):
     """Gives way to a `PeerConnection` as soon as the peer's address is known."""
 
-    def __init__(self, frontend: FrontendParts, trusted: Networks, *, only_trusted: bool) -> None:
+    def __init__(
+        self, frontend: FrontendParts[PeerConnection], trusted: Networks, *, only_trusted: bool
+    ) -> None:
         """`only_trusted`: who is not a load balancer has no business here; otherwise it is a peer itself."""
         self._frontend = frontend
         self._trusted = trusted

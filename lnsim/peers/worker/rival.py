@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.backend.backend import Backend
+from node.backend.chain.bitcoind.bitcoind_wallet import wallet_of
 from node.backend.chain.bitcoind.chain_client import Outpoint, RpcError, UnspentOutput, WalletCoin
 from node.bitcoin.fees import script_dust_sat
 from node.bitcoin.scripts import p2wsh
@@ -200,7 +201,7 @@ class Rival:
             0,
         ).serialize()
         previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 1) for claim in spent}
-        tx = await self._client.bitcoind_wallet.sign(tx, previous)
+        tx = await wallet_of(self._client).sign(tx, previous)
         for index, prize in enumerate(prizes):
             tx = signed(prize.channel, prize.keys, prize.claim, tx, index)
         return tx
@@ -212,9 +213,7 @@ class Rival:
         script = await self._wallet_script()
         spent = Input(*outpoint, REPLACEABLE_SEQUENCE)
         tx = Transaction(VERSION, (spent,), _change(script, coin.sat - fee_sat, filling), 0).serialize()
-        return await self._client.bitcoind_wallet.sign(
-            tx, {outpoint: UnspentOutput(coin.sat, coin.script, 0)}
-        )
+        return await wallet_of(self._client).sign(tx, {outpoint: UnspentOutput(coin.sat, coin.script, 0)})
 
     async def _send(self, make: Callable[[int], Awaitable[bytes]]) -> bytes:
         """For twice as much each time, until the mempool has it; its txid. Raises Refused."""
@@ -228,16 +227,14 @@ class Rival:
 
     async def _coin(self) -> WalletCoin:
         """The largest that a block has: what replaces others may bring no other."""
-        coins = [
-            coin for coin in await self._client.bitcoind_wallet.wallet_coins() if coin.output.confirmations
-        ]
+        coins = [coin for coin in await wallet_of(self._client).wallet_coins() if coin.output.confirmations]
         if not coins:
             raise Refused("no coins")
         return max(coins, key=lambda coin: coin.output.sat)
 
     async def _wallet_script(self) -> bytes:
         if not self._script:
-            self._script = await self._client.bitcoind_wallet.new_script()
+            self._script = await wallet_of(self._client).new_script()
         return self._script
 
 

@@ -1,8 +1,8 @@
 """The BOLT 8 handshakes that one frontend carries to the backend, from the first act to the transport keys."""
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import Protocol
 
-from node.backend.link.handler import LinkHandler
 from node.backend.link.session import Session, SessionState
 from node.crypto.keys import is_valid_point
 from node.errors import MalformedMessage
@@ -12,25 +12,38 @@ from node.link.messages import (
     Established,
     HandshakeRefused,
 )
-from node.peer.handshake import HandshakeFailed
+from node.peer.handshake import HandshakeFailed, Initiator
 from node.runtime import logs
 from node.runtime.handshakes import Handshakes
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
-if TYPE_CHECKING:
-    from node.backend.link.links import FrontendLink
-
 log = logs.get("link")
+
+
+class HandshakeLink(Protocol):
+    """The part of `FrontendLink` that handshakes use."""
+
+    frontend_id: str
+    sessions: dict[int, Session]
+    dials: dict[int, Initiator]
+
+    def new_session(self, number: int, address: str) -> Session: ...
+    def write(self, frame: bytes) -> None: ...
+    def ended(self, session: Session, cause: str) -> None: ...
 
 
 class LinkHandshakes:
     def __init__(
-        self, runtime: Runtime, link: "FrontendLink", handler: LinkHandler, handshakes: Handshakes
+        self,
+        runtime: Runtime,
+        link: HandshakeLink,
+        established: Callable[[Session], None],
+        handshakes: Handshakes,
     ) -> None:
         self._runtime = runtime
         self._link = link
-        self._handler = handler
+        self._established = established
         self._handshakes = handshakes
 
     def started(self, number: int, address: str, act: bytes) -> None:
@@ -56,7 +69,7 @@ class LinkHandshakes:
         session = self._link.new_session(number, address)
         session.node_id = node_id
         session.state = SessionState.INIT
-        self._handler.established(session)
+        self._established(session)
 
     def act(self, number: int, act: bytes, dial: int | None) -> None:
         session = self._link.sessions.get(number)
@@ -91,7 +104,7 @@ class LinkHandshakes:
         session.state = SessionState.INIT
         keys = (result.send_key, result.receive_key, result.chaining_key)
         self._link.write(frames.control(Established(session.number, session.node_id, *keys, act=reply)))
-        self._handler.established(session)
+        self._established(session)
 
     def _refuse(self, session: Session, cause: str) -> None:
         self._link.write(frames.control(HandshakeRefused(session.number, cause)))

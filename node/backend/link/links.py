@@ -60,13 +60,17 @@ class FrontendLink(asyncio.Protocol):
     """One frontend's connection."""
 
     def __init__(
-        self, runtime: Runtime, handler: LinkHandler, identity: Identity, handshakes: Handshakes
+        self,
+        runtime: Runtime,
+        handler: LinkHandler["FrontendLink"],
+        identity: Identity,
+        handshakes: Handshakes,
     ) -> None:
         self._runtime = runtime
         self._handler = handler
         self._identity = identity
         self._handshakes = handshakes
-        self._handshaking = LinkHandshakes(runtime, self, handler, handshakes)
+        self._handshaking = LinkHandshakes(runtime, self, handler.established, handshakes)
         self._reader = frames.FrameReader()
         self._transport: asyncio.Transport | None = None
         self._out: list[bytes] = []  # frames that go with the next write

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, suppress
 from typing import Any
 
+from node.backend.chain.bitcoind.bitcoind_wallet import wallet_of
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.wallet import choice
 from node.backend.store.sqlite_store import DATABASE
@@ -33,8 +34,8 @@ async def examine(config: BackendConfig, client: ChainClient) -> AsyncIterator[F
         yield good("wallet: built in; the recovery words restore it")
     else:
         name = config.bitcoind.wallet
-        yield good(f'wallet: "{name}" is loaded, {await client.bitcoind_wallet.wallet_balance()} sat')
-        if await client.bitcoind_wallet.is_wallet_locked():
+        yield good(f'wallet: "{name}" is loaded, {await wallet_of(client).wallet_balance()} sat')
+        if await wallet_of(client).is_wallet_locked():
             yield warn(
                 f'wallet: "{name}" is locked, no channel can be opened',
                 "unlock it with bitcoin-cli walletpassphrase",

@@ -390,7 +390,7 @@ class BitcoindWallet:
 
 
 def wallet_of(client: ChainClient) -> BitcoindWallet:
-    """A client written for a release before 0.3.0 is its own wallet."""
+    """Its calls fail where bitcoind runs with -disablewallet. A client written before 0.3.0 is its own wallet."""
     found = getattr(client, "bitcoind_wallet", None)
     return found if isinstance(found, BitcoindWallet) else cast(BitcoindWallet, client)
 

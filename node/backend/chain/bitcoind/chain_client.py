@@ -2,14 +2,11 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Literal, Protocol
+from typing import Literal, Protocol
 
 from msgspec import Struct
 
 from node.errors import Refused
-
-if TYPE_CHECKING:
-    from node.backend.chain.bitcoind.bitcoind_wallet import BitcoindWallet
 
 Outpoint = tuple[bytes, int]
 AddressType = Literal["bech32", "bech32m", "p2sh-segwit"]  # bitcoind's names: P2WPKH, P2TR, nested P2WPKH
@@ -154,12 +151,10 @@ class FundedTransaction(Struct, frozen=True):
 
 
 class ChainClient(Protocol):
-    """Hashes are in internal order, feerates in sat per 1000 weight. Every method raises ChainUnavailable."""
+    """Hashes are in internal order, feerates in sat per 1000 weight. Every method raises ChainUnavailable.
 
-    @property
-    def bitcoind_wallet(self) -> "BitcoindWallet":
-        """Its calls fail where bitcoind runs with -disablewallet."""
-        ...
+    `bitcoind_wallet.wallet_of` gives a client's wallet.
+    """
 
     @property
     def is_trusted(self) -> bool:
