@@ -4,12 +4,15 @@ from collections.abc import Callable, Collection
 
 from node.backend.books.events import Events
 from node.backend.chain.channels_on_chain import ChannelsOnChain
+from node.backend.chain.wallet.choice import Wallets
 from node.backend.channels.channels import Channels, Record
 from node.backend.channels.openings import Openings
 from node.backend.channels.past import Past
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_keeper import GraphKeeper
+from node.backend.offers.offers import Offers
 from node.backend.peers.switchboard import Switchboard
+from node.backend.recovery.static_backups import StaticBackups
 from node.backend.relay.htlcs import Htlcs
 from node.channel import effects as fx
 from node.channel.model import Phase
@@ -26,9 +29,11 @@ class ChannelNews:
         openings: Openings,
         announcer: Announcer,
         past: Past,
-        chain: Callable[[], ChannelsOnChain],
+        chain: ChannelsOnChain,
+        wallets: Wallets,
+        offers: Offers,
+        backups: StaticBackups,
     ) -> None:
-        """`chain` is there once the backend has started."""
         self._channels = channels
         self._events = events
         self._switchboard = switchboard
@@ -36,6 +41,9 @@ class ChannelNews:
         self._announcer = announcer
         self._past = past
         self._chain = chain
+        self._wallets = wallets
+        self._offers = offers
+        self._backups = backups
         self.session_of = switchboard.session_of
         self.end_session = switchboard.end_session
 
@@ -43,13 +51,13 @@ class ChannelNews:
         self._openings.fund(record, effect)
 
     def release_funding(self, tx: bytes) -> None:
-        self._chain().release_funding(tx)
+        self._chain.release_funding(tx)
 
     def watch_funding(self, record: Record, effect: fx.WatchFunding) -> None:
-        self._chain().watches.watch_funding(record, effect)
+        self._chain.watches.watch_funding(record, effect)
 
     def publish(self, tx: bytes, why: str) -> None:
-        self._chain().publish(tx, why)
+        self._chain.publish(tx, why)
 
     def replied(self, reply: fx.Reply) -> None:
         self._openings.replied(reply)
@@ -61,10 +69,10 @@ class ChannelNews:
         self._announcer.phase_changed(record)
         funding = record.channel.funding
         if record.channel.phase is Phase.DATA_LOSS and funding is not None:
-            self._chain().publisher.forget((funding.txid, funding.output_index))  # it may be revoked
+            self._chain.publisher.forget((funding.txid, funding.output_index))  # it may be revoked
 
     def claimable(self) -> None:
-        self._chain().sweeper.look()
+        self._chain.sweeper.look()
 
     def ready(self, record: Record) -> None:
         self._switchboard.channel_ready(record)
@@ -78,14 +86,21 @@ class ChannelNews:
     def announced(self, record: Record, effect: fx.Announce) -> None:
         self._announcer.announced(record, effect)
         if record.channel.short_channel_id is not None:
-            self._chain().watch_public(record.channel.short_channel_id)
+            self._chain.watch_public(record.channel.short_channel_id)
 
     def closed(self, record: Record, reason: str) -> None:
         self._announcer.forget(record)
         if record.channel.channel_id not in self._channels.by_id:
-            self._chain().forget(record)
+            self._chain.forget(record)
             self._past.closed(record)
             self._switchboard.left(record.node_id)
+
+    def data_lost(self) -> None:
+        self._backups.pause()
+
+    def distrusted(self) -> None:
+        self._offers.refunding.distrust()
+        self._wallets.distrust()
 
 
 class ChainNews:

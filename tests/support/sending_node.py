@@ -3,6 +3,7 @@
 import asyncio
 
 from node.backend.books.books import Books
+from node.backend.payments.searches import Searches
 from node.backend.payments.sending import Sending
 from node.backend.relay.htlcs import HtlcKey
 from node.crypto.hashes import sha256
@@ -101,7 +102,14 @@ class Node:
         channel = self.channel
         books = Books(self.runtime.now, self.journal)
         self.sending = Sending(
-            self.runtime, self.journal, books, channel, channel, channel, lambda _: bytes(32)
+            self.runtime,
+            self.journal,
+            books,
+            channel,
+            channel,
+            channel,
+            Searches(self.runtime),
+            lambda _: bytes(32),
         )
 
     async def pay(self, number):

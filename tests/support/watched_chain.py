@@ -23,7 +23,8 @@ class Watch:
     """A watcher whose news a test reads one by one."""
 
     def __init__(self, node, start=None, hints=None, poll_s=POLL_S, client=None):
-        self.watcher = ChainWatcher(client or node.client(""), start or tip_of(node), poll_s, hints)
+        self.watcher = ChainWatcher(client or node.client(""), poll_s, hints)
+        self.watcher.start(start or tip_of(node))
         self.stream = self.watcher.events()
 
     async def next(self, kind=None):

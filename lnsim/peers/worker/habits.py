@@ -59,11 +59,11 @@ class Habits:
         """
         known = frozenset(self._backend.channels.by_id)
         self._rules.append(partial(self._unless_stalled, MESSAGES[message], connections, known))
-        _hook(self._backend.waits, "sweep", self._backend.waits.update)  # or it would reconnect by itself
+        _hook(self._backend.waits, "_reconnect_late", lambda: None)  # or it would reconnect by itself
 
     async def recover_from_stall(self) -> None:
         self._rules = [each for each in self._rules if each == self._unless_pending]
-        vars(self._backend.waits).pop("sweep", None)
+        vars(self._backend.waits).pop("_reconnect_late", None)
         stalled, self._stalled = self._stalled, {}
         for session in stalled:
             if self._session_of(session.node_id) is session:

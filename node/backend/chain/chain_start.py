@@ -14,15 +14,13 @@ from node.backend.chain.bitcoind.chain_client import (
     RpcError,
 )
 from node.backend.chain.bitcoind.rpc import NO_SUCH_WALLET
-from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S, Outlook, download_matters
+from node.backend.chain.outlook import MAX_BEHIND, MAX_BLOCK_GAP_S, download_matters
 from node.backend.chain.wallet.health import WHICH_WALLET
-from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.wait_table import Wait
 from node.errors import Misconfigured, Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
-from node.runtime.runtime import Runtime
 
 RETRY_S = Wait.BITCOIND_START.deadline.s
 SAY_EVERY = 60  # tries: what is waited for is said again, so that it is in the log of today
@@ -57,18 +55,9 @@ def max_gap_s(config: BackendConfig) -> float | None:
     return MAX_BLOCK_GAP_S if gap_s is None and config.network != "regtest" else gap_s
 
 
-def outlook_of(runtime: Runtime, config: BackendConfig, found: Found, watcher: ChainWatcher) -> Outlook:
+def tip_age_s(config: BackendConfig, found: Found, now_s: float) -> float:
     """At the start: the last block is as old as it says, except where blocks come on demand."""
-    age_s = 0.0 if config.network == "regtest" else runtime.now() - found.state.time_s
-    return Outlook(
-        runtime,
-        lambda: watcher.failure,
-        max_gap_s(config),
-        age_s,
-        sees_mempool=found.sees_mempool,
-        is_blocks_only=found.is_blocks_only,
-        lag=lambda: watcher.lag,
-    )
+    return 0.0 if config.network == "regtest" else now_s - found.state.time_s
 
 
 async def is_blocks_only(client: ChainClient) -> bool | None:

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from typing import Protocol
 
 from node.backend.chain.bitcoind.chain_client import AddressType, BlockId, ChainClient, FundedTransaction
-from node.backend.chain.chain_start import check_blocks_only
+from node.backend.chain.chain_start import Found, check_blocks_only, max_gap_s, tip_age_s
 from node.backend.chain.channel_lookup import ChannelLookup
 from node.backend.chain.commitment_fees import CommitmentFees
 from node.backend.chain.outlook import STALLED, Outlook
@@ -23,7 +23,7 @@ from node.backend.chain.wallet.manual_spends import ManualSpends
 from node.backend.chain.wallet.precedence import Precedence
 from node.backend.chain.wallet.reserve import Reserve
 from node.backend.chain.watch import trail
-from node.backend.chain.watch.chain_watcher import ChainWatcher, Searching
+from node.backend.chain.watch.chain_watcher import ChainWatcher, Hints, Searching
 from node.backend.chain.watch.channel_watches import ChannelWatches
 from node.backend.chain.watch.former_height import FormerHeight
 from node.backend.chain.watch.look_back import Unread
@@ -44,7 +44,7 @@ from node.errors import Refused
 from node.gossip.validation import FundingOutput
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
-from node.runtime.config.stress import StressConfig
+from node.runtime.config.model import BackendConfig
 from node.runtime.in_turns import in_turns
 from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
@@ -72,7 +72,12 @@ class ChainHandler(Protocol):
 
 
 class ChannelsOnChain:
-    """The chain's part of `channels.Delivery`, and `graph_keeper.Outputs`."""
+    """The chain's part of `channels.Delivery`, and `graph_keeper.Outputs`.
+
+    It is built before bitcoind has answered, and has a tip from `start` on.
+    """
+
+    _handler: ChainHandler
 
     def __init__(
         self,
@@ -80,30 +85,25 @@ class ChannelsOnChain:
         journal: Journal,
         channels: Channels,
         client: ChainClient,
-        watcher: ChainWatcher,
-        handler: ChainHandler,
-        outlook: Outlook,
+        hints: Hints | None,
         store: Store,
         wallets: Wallets,
-        shutdown_script: bytes,
-        default_feerate_per_kw: int,
         tied_to: Callable[[HtlcKey], HtlcKey | None],
-        stress: StressConfig,
+        config: BackendConfig,
     ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
         self._client = client
-        self._watcher = watcher
-        self._handler = handler
-        self.outlook = outlook
-        self._wallets = watcher.listener = wallets
+        self._config = config
+        self._wallets = wallets
+        watcher = self._watcher = ChainWatcher(client, config.bitcoind.poll_interval_s, hints, wallets)
+        self.outlook = Outlook(runtime, lambda: watcher.failure, max_gap_s(config), lambda: watcher.lag)
         self.reserve = Reserve(channels, client, wallets)
         self.precedence = Precedence()
-        wallets.reserve_sat = self.reserve.wanted_sat
         self.fundings = Fundings(runtime, journal, channels, client, self.reserve, wallets)
         self.publisher = Publisher(runtime, journal, channels, client, wallets)
-        self.wallet = WalletHealth(journal, channels, wallets, shutdown_script)
+        self.wallet = WalletHealth(journal, channels, wallets)
         self.sweeper = Sweeper(
             runtime,
             journal,
@@ -115,7 +115,6 @@ class ChannelsOnChain:
             wallets,
             self.wallet,
             tied_to,
-            watcher.tip.height,
         )
         self.conflicts = FundingConflicts(
             runtime, journal, channels, client, watcher, wallets, self.fundings, self.publisher
@@ -123,14 +122,17 @@ class ChannelsOnChain:
         self.manual = ManualSpends(channels, client, wallets, self.reserve, self.fundings, self.publisher)
         spending = self.reserve, self.precedence, self.fundings, self.publisher, self.manual
         self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, tied_to)
-        self.stress = Stress(runtime, stress, channels, client, wallets, self.reserve, self.fundings, tied_to)
+        self.stress = Stress(
+            runtime, config.stress, channels, client, wallets, self.reserve, self.fundings, tied_to
+        )
         self.unused_addresses: dict[AddressType, str] = {}  # of each type, the last asked for as unused
         self.watches = ChannelWatches(journal, channels, watcher, self.sweeper.look)
         self._looking = False
         self._unrefreshed_blocks = 0  # since the feerates and the wallet were last asked for
         self._lookup = ChannelLookup(client)
         self._trail = NOWHERE  # at the start
-        self._former_height = FormerHeight(journal, self._watcher.tip.height)
+        self._undone: list[tuple[Record, ev.Event]] = []
+        self._former_height = FormerHeight(journal)
         self._is_told = True  # all news; else the next life hears them again
         self.public = PublicChannels(
             runtime,
@@ -139,8 +141,19 @@ class ChannelsOnChain:
             watcher,
             lambda scid: self._handler.public_spent(scid, self.height),
         )
-        self.height = watcher.tip.height
-        self._commitment_fees = CommitmentFees(channels, client, default_feerate_per_kw)
+        self.height = 0
+        self._commitment_fees = CommitmentFees(channels, client, config.channels.feerate_per_kw)
+
+    def start(self, found: Found, handler: ChainHandler) -> None:
+        """Take bitcoind's first answer, before anything is loaded."""
+        self._handler = handler
+        self.height = found.state.tip.height
+        self._watcher.start(found.state.tip)
+        age_s = tip_age_s(self._config, found, self._runtime.now())
+        self.outlook.start(age_s, sees_mempool=found.sees_mempool, is_blocks_only=found.is_blocks_only)
+        self.wallet.start(found.wallet_script)
+        self.sweeper.start(self.height)
+        self.stress.start()
 
     @property
     def shutdown_script(self) -> bytes:
@@ -193,19 +206,26 @@ class ChannelsOnChain:
         self.wallet.load(store)
         self.public.load(store)
         self._trail = trail.load(store)
-        self._former_height.load(store, self._trail.height if self._channels.by_id else None)
+        self._former_height.load(store, self.height, self._trail.height if self._channels.by_id else None)
         self.outlook.lost_blocks = self._former_height.missing(self.height)
 
-    async def recall(self) -> list[tuple[Record, ev.Event]]:
-        """After the channels are loaded: what they believe of blocks that are no more."""
+    async def recall(self) -> None:
+        """After the channels are loaded: find what they believe of blocks that are no more."""
         while True:
             try:
                 self._trail = await self._trail.standing(self._client)
                 records = self._channels.by_id.values()
-                return [each async for each in undone(self._client, records, self._trail)]
+                self._undone = [each async for each in undone(self._client, records, self._trail)]
             except Refused as error:
                 log.warning("chain_unavailable", error=str(error))
                 await asyncio.sleep(RETRY_S)
+            else:
+                return
+
+    def take_undone(self) -> list[tuple[Record, ev.Event]]:
+        """What `recall` has found, once."""
+        found, self._undone = self._undone, []
+        return found
 
     def resume(self) -> None:
         """After a restart: every channel's outputs are watched again, from where all was told."""

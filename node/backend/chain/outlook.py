@@ -112,23 +112,25 @@ class Outlook:
         runtime: Runtime,
         failure: Callable[[], str | None],
         max_gap_s: float | None,
-        tip_age_s: float = 0.0,
-        *,
-        sees_mempool: bool = True,
-        is_blocks_only: bool = False,
         lag: Callable[[], Lag] = Lag,
     ) -> None:
-        """`failure`: why the chain can't be asked now; `tip_age_s`: of the last block, at the start."""
-        self.sees_mempool = sees_mempool  # as it changes: bitcoind tells of each transaction
-        self.is_blocks_only = is_blocks_only
+        """`failure`: why the chain can't be asked now."""
+        self.sees_mempool = True  # as it changes: bitcoind tells of each transaction
+        self.is_blocks_only = False
         self.lost_blocks = 0  # as in Sight
         self._runtime = runtime
         self._failure = failure
         self._lag = lag
         self._max_gap_s = max_gap_s
         now_s = runtime.monotonic()
-        self._sight = Sight(block_s=now_s - max(0.0, tip_age_s), answer_s=now_s)
+        self._sight = Sight(block_s=now_s, answer_s=now_s)
         self._said: str | None = None
+
+    def start(self, tip_age_s: float, *, sees_mempool: bool = True, is_blocks_only: bool = False) -> None:
+        """Bitcoind has answered for the first time."""
+        self.sees_mempool, self.is_blocks_only = sees_mempool, is_blocks_only
+        now_s = self._runtime.monotonic()
+        self._sight = Sight(block_s=now_s - max(0.0, tip_age_s), answer_s=now_s)
 
     def block_came(self) -> None:
         now_s = self._runtime.monotonic()

@@ -7,7 +7,7 @@ settled) is passed on only after its own effects are queued, so that answers nev
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from functools import cached_property, partial
+from functools import partial
 from itertools import islice
 from typing import Protocol, assert_never
 
@@ -117,6 +117,13 @@ class Delivery(Protocol):
 
     def announced(self, record: Record, effect: fx.Announce) -> None: ...
     def closed(self, record: Record, reason: str) -> None: ...
+    def data_lost(self) -> None:
+        """A peer or the chain has shown that the database is stale."""
+        ...
+
+    def distrusted(self) -> None:
+        """So has a peer, the chain or a static channel backup, and the channels have been told."""
+        ...
 
 
 class HtlcDecider(Protocol):
@@ -137,16 +144,10 @@ class HtlcDecider(Protocol):
 class Channels:
     """All channels, and the one way to change them."""
 
-    def __init__(
-        self,
-        journal: Journal,
-        seed: bytes,
-        node_secret: bytes,
-        policy: Policy,
-        delivery: Callable[[], Delivery],
-        decider: Callable[[], HtlcDecider],
-    ) -> None:
-        """`delivery` and `decider` are asked for once there is news: both are built of the channels."""
+    delivery: Delivery
+    decider: HtlcDecider
+
+    def __init__(self, journal: Journal, seed: bytes, node_secret: bytes, policy: Policy) -> None:
         self._journal = journal
         self._seed = seed
         self._node_secret = node_secret
@@ -158,24 +159,13 @@ class Channels:
         self.closing: dict[ChannelId, Record] = {}
         # for the static channel backup: those that have begun or ended, or met something on the chain
         self.moved: dict[ChannelId, None] = {}
-        self.on_data_loss: Callable[[], None] = (
-            _nothing  # a peer or the chain shows that the database is stale
-        )
-        self.on_distrust: Callable[[], None] = _nothing  # so does that, or a static channel backup
         self._to_sign: dict[Record, None] = {}
         self._news: deque[Callable[[], None]] = deque()
         self._telling = False
-        self._delivery = delivery
-        self._decider = decider
         journal.before_commit(self._sign)
 
-    @cached_property
-    def delivery(self) -> Delivery:
-        return self._delivery()
-
-    @cached_property
-    def decider(self) -> HtlcDecider:
-        return self._decider()
+    def set_handlers(self, delivery: Delivery, decider: HtlcDecider) -> None:
+        self.delivery, self.decider = delivery, decider
 
     # life
 
@@ -418,7 +408,7 @@ class Channels:
                 log.error("older_database", remedy="stop, and put the newest copy back if there is one")
                 if not was_known:
                     self.tell(self.distrust)
-                    self.on_data_loss()
+                    around.data_lost()
             case fx.Closed():
                 self._leave(record)
                 journal.store(record)
@@ -430,7 +420,7 @@ class Channels:
         """The database is stale: so is every channel whose peer has not confirmed it since our start, until it does."""
         unconfirmed = (r for r in self.by_id.values() if r.channel.is_unconfirmed and not r.channel.unproven)
         self.apply_all(unconfirmed, ev.Restored())
-        self.on_distrust()
+        self.delivery.distrusted()
 
     def _enter(self, record: Record) -> None:
         channel_id = record.channel.channel_id

@@ -1,7 +1,6 @@
 """New channels: those that peers ask for, bounded before any work is done, and our own."""
 
 import asyncio
-from collections.abc import Callable
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -101,9 +100,8 @@ class Openings:
         config: ChannelConfig,
         chain_hash: bytes,
         minimum_depth: int,
-        chain: Callable[[], Chain],
+        chain: Chain,
     ) -> None:
-        """`chain` is there once the backend has started."""
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
@@ -163,7 +161,7 @@ class Openings:
         # of any peer: permanent ids can be told from the chain, and nobody may take the place of another's channel
         if temporary_channel_id in self._channels.by_id:
             raise Refused("this temporary_channel_id is in use")
-        self._chain().outlook.check_channels()
+        self._chain.outlook.check_channels()
         self._places.check(session)
 
     # ours
@@ -181,7 +179,7 @@ class Openings:
         choices: Choices = AS_CONFIGURED,
     ) -> Record:
         """A channel of our own, its funding transaction published; `batch`: of all that share it. Raises Refused."""
-        self._chain().outlook.check_channels()
+        self._chain.outlook.check_channels()
         request = OpenRequest(
             command_id=self.new_command(),
             temporary_channel_id=ChannelId(self._runtime.entropy(32)),  # bolt2.open_channel.our_temporary_id
@@ -237,7 +235,7 @@ class Openings:
 
     def batch(self, count: int, purse: Purse) -> Batch:
         """For so many channels that one transaction is to fund."""
-        return Batch(self._channels, count, lambda wants: self._chain().fund(wants, _safe(purse, wants)))
+        return Batch(self._channels, count, lambda wants: self._chain.fund(wants, _safe(purse, wants)))
 
     def fund(self, record: Record, effect: fx.Fund) -> None:
         """The peer has accepted: the wallet is asked once that is so with all of the same transaction."""
@@ -285,14 +283,14 @@ class Openings:
             to_self_delay=caution.delay(funding_sat, config.to_self_delay),
             max_accepted_htlcs=config.max_accepted_htlcs,
             minimum_depth=caution.depth(funding_sat, self._minimum_depth),
-            shutdown_script=self._chain().shutdown_script,
+            shutdown_script=self._chain.shutdown_script,
         )
         return Terms(
             remote_node_id=session.node_id,
             params=params,
             features=negotiated(self._features, session.features),
             alias=self.new_alias(),
-            height=self._chain().height,
+            height=self._chain.height,
             allows_zero_conf=session.node_id in self._zero_conf_peers,
         )
 

@@ -7,7 +7,6 @@ channel that we have forgotten: so everybody has a while to show it, and until t
 
 import ipaddress
 from collections import Counter
-from collections.abc import Callable
 from math import inf
 from typing import Protocol
 
@@ -70,7 +69,7 @@ class Places:
         runtime: Runtime,
         channels: Channels,
         config: ChannelConfig,
-        chain: Callable[[], Chain],
+        chain: Chain,
     ) -> None:
         self._runtime = runtime
         self._channels = channels
@@ -135,7 +134,7 @@ class Places:
 
     async def look(self) -> None:
         for record, place in list(self.taken().items()):
-            place.is_funded = await self._chain().has_funding(record.channel)
+            place.is_funded = await self._chain.has_funding(record.channel)
             now_s = self._runtime.monotonic()
             if record.channel.funding is not None and not place.is_signed:
                 place.is_signed, place.since_s = True, now_s

@@ -1,7 +1,5 @@
 """Whether what a channel_announcement names is on the chain: looked up, or believed where the operator wants that."""
 
-from collections.abc import Callable
-
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.gossip.graph import ChannelRemoved, Delta, Graph
 from node.gossip.raw import ChannelFields, block_height
@@ -14,10 +12,7 @@ KEPT_BLOCKS = 288  # the newest ones, which every bitcoind has, pruned or not
 class PublicOutputs:
     """Implements `graph_keeper.Outputs` and `graph_keeper.Follower`."""
 
-    def __init__(
-        self, graph: Graph, node_id: NodeId, chain: Callable[[], ChannelsOnChain], *, assumes_valid: bool
-    ) -> None:
-        """`chain` is there once the backend has started."""
+    def __init__(self, graph: Graph, node_id: NodeId, chain: ChannelsOnChain, *, assumes_valid: bool) -> None:
         self._chain = chain
         self._graph = graph
         self._node_id = node_id
@@ -25,20 +20,20 @@ class PublicOutputs:
 
     @property
     def height(self) -> int:
-        return self._chain().height
+        return self._chain.height
 
     async def funding_output(self, channel: ChannelFields) -> FundingOutput | None:
         if self._assumes(channel):
             return assumed_funding(channel, len(self._graph.channels))
-        return await self._chain().funding_output(channel.short_channel_id)
+        return await self._chain.funding_output(channel.short_channel_id)
 
     def watch_public(self, channel: ChannelFields) -> None:
         if not self._assumes(channel):
-            self._chain().watch_public(channel.short_channel_id)
+            self._chain.watch_public(channel.short_channel_id)
 
     def apply(self, delta: Delta) -> None:
         if isinstance(delta, ChannelRemoved):
-            self._chain().public.forget(delta.short_channel_id)
+            self._chain.public.forget(delta.short_channel_id)
 
     def loaded(self) -> None:
         """Each stored channel has been handed to `watch_public`."""

@@ -3,7 +3,6 @@
 Until the fee is paid, the channel is reserved: no other HTLC enters it, and the order's parts take no other channel.
 """
 
-from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
@@ -57,7 +56,7 @@ class JitChannels:
         announcer: Announcer,
         orders: Orders,
         supply: Supply,
-        chain: Callable[[], ChannelsOnChain],
+        chain: ChannelsOnChain,
         config: LspConfig,
     ) -> None:
         self._runtime = runtime
@@ -188,7 +187,7 @@ class JitChannels:
             and held.is_open
             and held.record.channel.is_backed
             and self._htlcs.is_claimable(held.htlc.key)
-            and self._chain().htlc_refusal(held.htlc.key.channel_id) is None
+            and self._chain.htlc_refusal(held.htlc.key.channel_id) is None
         )
 
     def _payment(self, order: Order, channel: Channel | None) -> list[Part]:
@@ -309,7 +308,7 @@ class JitChannels:
     def _expire(self, order: Order) -> None:
         if order.state is not State.OPENED:
             return
-        record, height = self._orders.channel(order), self._chain().height
+        record, height = self._orders.channel(order), self._chain.height
         if record is None or record.channel.phase not in {Phase.FUNDING_CONFIRMED, Phase.NORMAL}:
             self._orders.fail(order, "its channel was closed before the fee was paid", height)
         elif record.channel.sent_msat and not record.channel.offered:

@@ -1,7 +1,5 @@
 """The LSP's parts, wired together. Plain forwards are looked at only while an order is unpaid."""
 
-from collections.abc import Callable
-
 from node.backend.books.events import Events
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.channels_on_chain import ChannelsOnChain
@@ -50,7 +48,7 @@ class Lsp:
         htlcs: Htlcs,
         receiving: Receiving,
         client: ChainClient,
-        chain: Callable[[], ChannelsOnChain],
+        chain: ChannelsOnChain,
     ) -> None:
         self._runtime = runtime
         self._channels = channels
@@ -67,7 +65,6 @@ class Lsp:
         self._methods = Methods(runtime, config, node_secret, openings, orders, self._prepaid, chain)
         self.transport = Transport(runtime, journal, session_of, self._methods.by_name)
         self._prune_s = 0.0
-        htlcs.provider = self
         switchboard.custom_messages.handlers[MESSAGE_TYPE] = self.transport.receive
 
     def configure(self, config: BackendConfig) -> None:

@@ -35,7 +35,7 @@ class Methods:
         openings: Openings,
         orders: Orders,
         prepaid: PrepaidChannels,
-        chain: Callable[[], ChannelsOnChain],
+        chain: ChannelsOnChain,
     ) -> None:
         self._runtime = runtime
         self.config = config.lsp
@@ -72,7 +72,7 @@ class Methods:
 
     def _least_fee_msat(self) -> int:
         config = self.config
-        return least_fee_msat(config.min_fee_msat, self._chain().feerate_per_kw, config.chain_fee_percent)
+        return least_fee_msat(config.min_fee_msat, self._chain.feerate_per_kw, config.chain_fee_percent)
 
     def _order(self, session: Session, terms: Jit | Prepaid, expires_s: float) -> Order:
         alias, now_s = self._openings.new_alias(), self._runtime.now()

@@ -46,7 +46,7 @@ class Supply:
         channels: Channels,
         openings: Openings,
         orders: Orders,
-        chain: Callable[[], ChannelsOnChain],
+        chain: ChannelsOnChain,
         config: LspConfig,
     ) -> None:
         self._runtime = runtime
@@ -73,14 +73,14 @@ class Supply:
     ) -> None:
         """`objection`: why not to fund it after all, once the client has said its limits. Raises Refused."""
         purse = Purse(max_fee_sat=max_funding_fee_sat(fee_msat, self.config.chain_fee_percent))
-        async with self._chain().precedence.sale():
+        async with self._chain.precedence.sale():
             opened = self._opened
             try:
                 await self._open(order, session, capacity_sat, choices, objection, purse, announce=announce)
             except Refused as error:
                 is_contended = self._opened != opened or self._funding - {order.alias}
                 self._funding.discard(order.alias)
-                await self._chain().fundings.unlock_released()
+                await self._chain.fundings.unlock_released()
                 # a timeout is final, or those that stall would keep each other going
                 if is_contended and not isinstance(error, Unanswered):
                     raise Contended(str(error)) from error
@@ -101,7 +101,7 @@ class Supply:
         *,
         announce: bool,
     ) -> None:
-        chain = self._chain()
+        chain = self._chain
 
         def fund(wants: Wants) -> None:
             ((record, _),) = wants
@@ -157,7 +157,7 @@ class Supply:
 
     def sweep(self) -> None:
         self._follow_fundings()
-        chain = self._chain()
+        chain = self._chain
         for order in list(self._orders.unpaid.values()):
             record = self._orders.channel(order) if order.state is State.FAILED else None
             if record is None or record.channel.phase in ENDED or record.channel.phase is Phase.CLOSING:

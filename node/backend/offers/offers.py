@@ -26,6 +26,8 @@ from node.wire.bolt12 import INVOICE, INVOICE_ERROR, INVOICE_REQUEST
 
 
 class Offers:
+    """Implements `receiving.Bolt12Handler`."""
+
     def __init__(
         self,
         runtime: Runtime,
@@ -62,8 +64,6 @@ class Offers:
         messenger.listen(INVOICE_REQUEST, self.issuing.answer)
         messenger.listen(INVOICE, self._invoice)
         messenger.listen(INVOICE_ERROR, self._error)
-        receiving.describe, receiving.on_paid = self._describe, self._paid
-        receiving.hides_us = self._hides_us
 
     def load(self, store: Store) -> None:
         self.issuing.shelf.load()
@@ -86,15 +86,15 @@ class Offers:
         if not self.parts.exchanges.take(message):
             raise Refused("nothing waits for this invoice_error")
 
-    def _describe(self, data: bytes) -> str | None:
+    def describe(self, data: bytes) -> str | None:
         found = origin.decode(data)
         return found.text if found.is_refund else self.issuing.description(found.id)
 
-    def _hides_us(self, data: bytes) -> bool:
+    def hides_us(self, data: bytes) -> bool:
         found = origin.decode(data)
         return not found.is_refund and self.issuing.is_blinded(found.id)
 
-    def _paid(self, row: Received) -> None:
+    def paid(self, row: Received) -> None:
         self.parts.door.attempts.paid(row.payment_hash)
         found = origin.decode(row.origin)
         if found.is_refund:

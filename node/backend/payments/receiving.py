@@ -110,8 +110,26 @@ class Hints(Protocol):
     def route_hints(self) -> tuple[tuple[HintHop, ...], ...]: ...
 
 
+class Bolt12Handler(Protocol):
+    """Owns the offers and refunds for which blinded invoices are made. `data` is an invoice's origin."""
+
+    def describe(self, data: bytes) -> str | None:
+        """The invoice's description, or None to refuse its payment."""
+        ...
+
+    def hides_us(self, data: bytes) -> bool:
+        """Whether the payer must not learn who we are."""
+        ...
+
+    def paid(self, row: Received) -> None:
+        """Called in the transaction that stores the invoice as paid."""
+        ...
+
+
 class Receiving:
     """Implements `htlcs.Payee`."""
+
+    _bolt12: Bolt12Handler
 
     def __init__(
         self,
@@ -124,6 +142,7 @@ class Receiving:
         node_id: NodeId,
         network: str,
         blinded: BlindedInvoices,
+        keep_expired_s: Callable[[], int],
     ) -> None:
         self._runtime = runtime
         self._journal = journal
@@ -134,13 +153,7 @@ class Receiving:
         self._network = network
         self._node_id = node_id
         self._blinded = blinded
-        # Set by whoever asks for blinded invoices: the description for an origin, or None to refuse its payment;
-        # and what to write in the transaction that stores one as paid.
-        self.describe: Callable[[bytes], str | None] = lambda _: ""
-        self.on_paid: Callable[[Received], None] = lambda _: None
-        # whether its payer must not learn who we are
-        self.hides_us: Callable[[bytes], bool] = lambda _: False
-        self.keep_expired_s: Callable[[], int] = lambda: 0
+        self._keep_expired_s = keep_expired_s
         self._rows: InvoiceRows
         self._expiry: InvoiceExpiry
         self._open: dict[bytes, Received] = {}  # those that may still be paid
@@ -149,11 +162,14 @@ class Receiving:
         # keysends and blinded payments whose hash is being looked up; the channels' HTLC limits bound them
         self._unchecked: dict[HtlcKey, tuple[relay.IncomingHtlc, relay.Final]] = {}
 
+    def set_handlers(self, bolt12: Bolt12Handler) -> None:
+        self._bolt12 = bolt12
+
     def load(self, store: Store) -> None:
         """Take up what may still be paid or is held; paid ones need nothing: a claim was stored with its HTLCs."""
         self._rows = InvoiceRows(self._runtime, self._journal, store)
         self._expiry = InvoiceExpiry(
-            self._runtime, self._journal, store, self._rows, self._expire, self.keep_expired_s
+            self._runtime, self._journal, store, self._rows, self._expire, self._keep_expired_s
         )
         now_s = int(self._runtime.now())
         for stored in OPEN_INVOICES.read(store, now_s):
@@ -415,7 +431,7 @@ class Receiving:
 
     def _is_hiding(self, stored: InvoiceRow) -> bool:
         origin = msgspec.msgpack.decode(stored.data, type=Received).origin
-        return bool(origin) and self.hides_us(origin)
+        return bool(origin) and self._bolt12.hides_us(origin)
 
     def _reject(self, htlc: relay.IncomingHtlc, final: relay.Final) -> None:
         failure = IncorrectOrUnknownPaymentDetails(htlc.amount_msat, self._htlcs.height)
@@ -455,7 +471,7 @@ class Receiving:
     def _new_row(self, htlc: relay.IncomingHtlc, final: relay.Final) -> Received:
         """The blinded invoice that the HTLC brings along, or else a blank."""
         payment_hash, ticket = htlc.payment_hash, self._ticket(htlc, final)
-        if ticket is None or (description := self.describe(ticket.origin)) is None:
+        if ticket is None or (description := self._bolt12.describe(ticket.origin)) is None:
             blank = receive.PaymentIn(payment_hash=payment_hash)
             return Received(payment_hash, blank, self._runtime.now(), custom_records=final.custom_records)
         state = receive.PaymentIn(payment_hash=payment_hash, promise=ticket.promise(self._blinded.key))
@@ -469,7 +485,12 @@ class Receiving:
         row = self._open.get(htlc.payment_hash) or self._new_row(htlc, final)
         if is_beside_invoice and row.state.is_blank:
             row = msgspec.structs.replace(row, is_beside_invoice=True)
-        if row.origin and row.is_unstored and not self.holds(htlc) and self.describe(row.origin) is None:
+        if (
+            row.origin
+            and row.is_unstored
+            and not self.holds(htlc)
+            and self._bolt12.describe(row.origin) is None
+        ):
             self._reject(htlc, final)  # refused since its first part, which times out
             return row
         event = receive.PartArrived(
@@ -580,7 +601,7 @@ class Receiving:
                     )
                     self._write(row)
                     if row.origin:
-                        self.on_paid(row)
+                        self._bolt12.paid(row)
                     if not is_ours:  # what comes back is no income
                         self._books.received(amount_msat)
                 case SettleHtlc():

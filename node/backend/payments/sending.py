@@ -124,6 +124,7 @@ class Sending:
         channels: Channels,
         htlcs: Htlcs,
         pathfinder: Pathfinder,
+        searches: Searches,
         channel_of: Callable[[int], ChannelId | None],
         short_channel_id: Callable[[int], int] = lambda alias: alias,
         with_usable_paths: Callable[[send.Payment], send.Payment] = lambda payment: payment,
@@ -147,7 +148,7 @@ class Sending:
         self._waiting: deque[tuple[Outgoing, send.FindRoutes]] = deque()
         self._is_retrying = False
         self.history = PairHistory()
-        self.searches = Searches(runtime)
+        self.searches = searches
         self.resting = False  # the backend stops: payments that run go on in its next life
         journal.after_commit(self._find_again)
 

@@ -11,7 +11,7 @@ from node.backend.channels.channels import Channels
 from node.backend.link.session import Session
 from node.backend.peers.checkpoints import Checkpoints
 from node.backend.peers.custom_messages import CustomMessages
-from node.backend.peers.handlers import Depot, GossipHandler, Opener
+from node.backend.peers.handlers import Handlers
 from node.backend.peers.link_resets import LinkResets
 from node.backend.peers.offers import ONE_OFFER, Offers
 from node.backend.peers.peer import Peer
@@ -39,6 +39,8 @@ class Peers(Protocol):
 
 
 class Dispatcher:
+    _handlers: Handlers
+
     def __init__(
         self,
         runtime: Runtime,
@@ -46,21 +48,18 @@ class Dispatcher:
         channels: Channels,
         checkpoints: Checkpoints,
         peers: Peers,
-        opener: Callable[[], Opener],
-        gossip: Callable[[], GossipHandler],
-        depot: Callable[[], Depot],
     ) -> None:
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
         self._checkpoints = checkpoints
         self._peers = peers
-        self._opener = opener
-        self._gossip = gossip
-        self._depot = depot
         self.custom_messages = CustomMessages()
         self.offers = Offers(runtime)
         self.link_resets = LinkResets()
+
+    def set_handlers(self, handlers: Handlers) -> None:
+        self._handlers = handlers
 
     def receive(self, session: Session, raw: bytes) -> None:
         self._guard(session, raw, partial(self._dispatch, session, raw))
@@ -96,7 +95,7 @@ class Dispatcher:
                 # bolt1.error.warning
                 log.warning("peer_warning", peer=session.node_id.hex(), text=notice(raw))
             case bolt1.PeerStorage() | bolt1.PeerStorageRetrieval():
-                self._depot().receive(session, message)
+                self._handlers.depot.receive(session, message)
             case bolt2.OpenChannel():
                 self._offer(session, message, raw)
             case bolt2.AcceptChannel() | bolt2.FundingCreated():
@@ -109,7 +108,7 @@ class Dispatcher:
     def _offer(self, session: Session, offer: bolt2.OpenChannel, raw: bytes) -> None:
         def answer() -> None:
             self._checkpoints.begin(session)
-            self._opener().open_channel(session, offer)
+            self._handlers.opener.open_channel(session, offer)
 
         if not self._peers.is_stranger(session.node_id) or self.offers.has_turn():
             answer()
@@ -122,7 +121,9 @@ class Dispatcher:
     def _to_channel(self, session: Session, channel_id: ChannelId, message: Message) -> None:
         record = self._channels.find(session.node_id, channel_id)
         if record is not None:
-            if not (isinstance(message, bolt2.FundingSigned) and self._opener().keeps(record, message)):
+            if not (
+                isinstance(message, bolt2.FundingSigned) and self._handlers.opener.keeps(record, message)
+            ):
                 self._channels.apply(record, ev.Received(message))
         elif not isinstance(message, bolt2.Shutdown | AnnouncementSignatures | bolt2.ClosingSigned):
             session.senseless += 1
@@ -158,4 +159,4 @@ class Dispatcher:
         for record in self._channels.of_peer(session.node_id):
             channel = record.channel
             if message.short_channel_id in (channel.short_channel_id, channel.alias, channel.remote_alias):
-                self._gossip().private_update(record, message, raw)
+                self._handlers.gossip.private_update(record, message, raw)

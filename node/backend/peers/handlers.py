@@ -2,6 +2,8 @@
 
 from typing import Protocol
 
+from msgspec import Struct
+
 from node.backend.channels.channels import Record
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session
@@ -42,3 +44,10 @@ class OnionHandler(Protocol):
     """Takes onion messages."""
 
     def receive(self, session: Session, raw: bytes) -> None: ...
+
+
+class Handlers(Struct, frozen=True):
+    opener: Opener
+    gossip: GossipHandler
+    depot: Depot
+    messenger: OnionHandler

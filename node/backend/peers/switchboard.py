@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from node.backend.books.events import Events
 from node.backend.channels.channels import Channels, Record
@@ -12,7 +12,7 @@ from node.backend.link.session import Session
 from node.backend.peers.checkpoints import Checkpoints, refusal
 from node.backend.peers.dials import Dials
 from node.backend.peers.dispatch import Dispatcher
-from node.backend.peers.handlers import Depot, GossipHandler, OnionHandler, Opener
+from node.backend.peers.handlers import Handlers
 from node.backend.peers.peer import Peer
 from node.backend.peers.placing import place
 from node.backend.store.journal import Journal
@@ -43,6 +43,8 @@ log = logs.get("switchboard")
 class Switchboard:
     """Implements `link.handler.LinkHandler` and the sessions' part of `channels.Delivery`."""
 
+    _handlers: Handlers
+
     def __init__(
         self,
         runtime: Runtime,
@@ -53,11 +55,7 @@ class Switchboard:
         features: Features,
         max_strangers: int,
         dialling: Dialling,
-        opener: Callable[[], Opener],
-        gossip: Callable[[], GossipHandler],
-        depot: Callable[[], Depot],
     ) -> None:
-        """`opener`, `gossip` and `depot` are asked for once there is something for them."""
         self._runtime = runtime
         self._journal = journal
         self._events = events
@@ -67,9 +65,8 @@ class Switchboard:
         self._max_strangers = max_strangers
         self.peers: dict[NodeId, Peer] = {}
         self.links: dict[str, FrontendLink] = {}
-        self._dispatcher = Dispatcher(runtime, journal, channels, checkpoints, self, opener, gossip, depot)
+        self._dispatcher = Dispatcher(runtime, journal, channels, checkpoints, self)
         self.custom_messages = self._dispatcher.custom_messages
-        self.messenger: OnionHandler | None = None  # needs the switchboard, so it is set afterwards
         self._started_s = runtime.monotonic()
         self._dials = Dials()
         self._offers = self._dispatcher.offers
@@ -79,10 +76,12 @@ class Switchboard:
         # peers whose session a frontend may hold, and for how long we believe it
         self._held_until_s: dict[NodeId, float] = {}
         self._is_resting = False  # before a stop: whoever leads next waits for them
-        self._gossip = gossip
-        self._depot = depot
         journal.before_commit(self._seal_acks)
         journal.after_commit(self._flush_acks)
+
+    def set_handlers(self, handlers: Handlers) -> None:
+        self._handlers = handlers
+        self._dispatcher.set_handlers(handlers)
 
     @property
     def strangers(self) -> int:
@@ -138,9 +137,9 @@ class Switchboard:
         records = self._up(peer, session)
         who, where = session.node_id.hex(), session.address
         log.info("peer_up", peer=who, session=session.name, address=where, channels=len(records))
-        self._depot().greet(session)
+        self._handlers.depot.greet(session)
         self._channels.apply_all(records, ev.Connected(negotiated(self._features, session.features)))
-        if self._gossip().peer_ready(session, has_channels=self._channels.has_real(session.node_id)):
+        if self._handlers.gossip.peer_ready(session, has_channels=self._channels.has_real(session.node_id)):
             session.link.write(frames.control(StartSync(session.number)))
 
     def _up(self, peer: Peer, session: Session) -> list[Record]:
@@ -327,8 +326,7 @@ class Switchboard:
             self._dispatcher.receive(session, raw)
 
     def onion_message(self, session: Session, raw: bytes) -> None:
-        if self.messenger is not None:
-            self.messenger.receive(session, raw)
+        self._handlers.messenger.receive(session, raw)
 
     def _seal_acks(self) -> None:
         for link in self.links.values():
@@ -362,17 +360,17 @@ class Switchboard:
         if self.links.get(link.frontend_id) is link:
             del self.links[link.frontend_id]
             log.warning("frontend_down", frontend=link.frontend_id)
-        self._gossip().link_down(link)
+        self._handlers.gossip.link_down(link)
         self._dials.lost(link)
 
     def offered(self, link: FrontendLink, number: int, raw: bytes) -> None:
-        self._gossip().offered(link, number, raw)
+        self._handlers.gossip.offered(link, number, raw)
 
     def graph_wanted(self, link: FrontendLink, after: int) -> None:
-        self._gossip().graph_wanted(link, after)
+        self._handlers.gossip.graph_wanted(link, after)
 
     def writable(self, link: FrontendLink) -> None:
-        self._gossip().writable(link)
+        self._handlers.gossip.writable(link)
 
     # dialling
 

@@ -32,7 +32,7 @@ class Depot:
     """Implements `handlers.Depot`."""
 
     def __init__(self, journal: Journal, channels: Channels, owner: Owner, height: Callable[[], int]) -> None:
-        """`height`: of the chain, once the backend has started."""
+        """`height`: of the chain."""
         self._journal = journal
         self._channels = channels
         self._owner = owner

@@ -43,13 +43,14 @@ class Recovery:
         store: Store,
         channels: Channels,
         dialler: Dialler,
-        chain: Callable[[], ChannelsOnChain],
+        chain: ChannelsOnChain,
         config: BackendConfig,
         secret: bytes,
         node_id: NodeId,
         chain_hash: bytes,
+        on_sealed: Callable[[bytes, bytes], None],
     ) -> None:
-        """`chain` is there once the backend has started; `secret` seals the backup."""
+        """`secret` seals the backup. `on_sealed`: as in `StaticBackups`."""
         self._runtime = runtime
         self._journal = journal
         self._store = store
@@ -60,7 +61,7 @@ class Recovery:
         self._node_id = node_id
         self._chain_hash = chain_hash
         self._heard: dict[NodeId, str] = {}  # sessions of peers that brought what we had them keep
-        self.depot = Depot(journal, channels, self, lambda: chain().height)
+        self.depot = Depot(journal, channels, self, lambda: chain.height)
         self.backups = StaticBackups(
             runtime,
             journal,
@@ -69,15 +70,10 @@ class Recovery:
             secret,
             config.channel_backup,
             config.directory,
-            lambda: chain().height,
+            lambda: chain.height,
             self._take_up,
+            on_sealed,
         )
-        channels.on_data_loss = self.backups.pause
-
-    def sweep(self) -> None:
-        """Twice a second."""
-        self.depot.sweep()
-        self.backups.sweep()
 
     async def begin(self) -> None:
         """At the start: the backup in its place is read before it is written."""
@@ -184,7 +180,7 @@ class Recovery:
         channel = lost_channel(kept, height, keys, self._node_id, self._chain_hash)
         log.warning("channel_recovered", channel=channel.channel_id.hex(), peer=kept.node_id.hex())
         record = self._channels.add(channel, keys, kept.key_index, (fx.Store(),))
-        self._chain().watches.search(record)
+        self._chain.watches.search(record)
         if kept.address:
             self._dialler.know(kept.node_id, kept.address)
 

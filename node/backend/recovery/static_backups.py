@@ -68,8 +68,12 @@ class StaticBackups:
         directory: Path,
         height: Callable[[], int],
         take_up: Callable[[StaticBackup], Awaitable[object]],
+        on_sealed: Callable[[bytes, bytes], None],
     ) -> None:
-        """`height`: of the chain, once the backend has started. `take_up`: recovers what the file alone knows."""
+        """`height`: of the chain. `take_up`: recovers what the file alone knows.
+
+        `on_sealed` is called with the digest of an edition's channels, and the edition.
+        """
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
@@ -78,8 +82,7 @@ class StaticBackups:
         self._directory = directory
         self._config = self._wanted = config
         self._has_begun = False
-        # called with the digest of an edition's channels, and the edition
-        self.on_sealed: Callable[[bytes, bytes], None] = lambda _digest, _sealed: None
+        self._on_sealed = on_sealed
         self._take_up = take_up
         self._in_file = b""  # digest of what we last read or wrote there
         self._delivered = b""  # digest of the command, and the channels that it last took
@@ -230,7 +233,7 @@ class StaticBackups:
                 self._written = self._edition
                 seal = partial(self._seal, self._remains_height, self._remains)
                 data, timeless = await self._runtime.run_blocking("static backup", seal)
-                self.on_sealed(sha256(timeless), data)  # first: the file or the command may fail
+                self._on_sealed(sha256(timeless), data)  # first: the file or the command may fail
                 keep = partial(self._keep, data, timeless)
                 if digest := await self._runtime.run_blocking("static backup", keep):
                     self._delivered = digest

@@ -1,6 +1,5 @@
 """Offers and resolves single HTLCs in whichever channel has them, and looks them up."""
 
-from collections.abc import Callable
 from typing import Protocol
 
 from node.backend.channels.channels import Channels
@@ -34,7 +33,7 @@ class ChainView(Protocol):
 
 
 class ChannelHtlcs:
-    def __init__(self, channels: Channels, chain: Callable[[], ChainView]) -> None:
+    def __init__(self, channels: Channels, chain: ChainView) -> None:
         self._channels = channels
         self._chain = chain
 
@@ -43,7 +42,7 @@ class ChannelHtlcs:
         record = self._channels.by_id.get(channel_id)
         if record is None:
             return "no such channel"
-        if (refusal := self._chain().htlc_refusal(channel_id)) is not None:
+        if (refusal := self._chain.htlc_refusal(channel_id)) is not None:
             return refusal
         for effect in self._channels.apply(record, event):
             if isinstance(effect, fx.Reply) and effect.command_id == event.command_id:
@@ -54,7 +53,7 @@ class ChannelHtlcs:
         raise AssertionError("a channel answers every Add")
 
     def forward(self, incoming: HtlcKey, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
-        if not self._chain().can_claim(incoming, channel_id):
+        if not self._chain.can_claim(incoming, channel_id):
             return "the wallet could not claim it at the stress feerate"
         return self.offer(channel_id, event)
 

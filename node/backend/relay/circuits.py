@@ -38,6 +38,13 @@ class Circuits:
     def downstream(self, upstream: HtlcKey) -> HtlcKey | None:
         return self._by_upstream.get(upstream)
 
+    def tied_to(self, key: HtlcKey) -> HtlcKey | None:
+        """The other HTLC of a forward."""
+        if key.offered:
+            circuit = self.get(key)
+            return None if circuit is None else circuit.upstream
+        return self.downstream(key)
+
     def add(self, downstream: HtlcKey, circuit: Forward) -> None:
         self._enter(downstream, circuit)
         self.write(downstream, circuit)

@@ -45,6 +45,7 @@ class Forwards:
         htlcs: ChannelHtlcs,
         answers: Answers,
         history: ForwardHistory,
+        circuits: Circuits,
     ) -> None:
         self._channels = channels
         self._journal = journal
@@ -52,7 +53,7 @@ class Forwards:
         self._htlcs = htlcs
         self._answers = answers
         self._history = history
-        self.circuits = Circuits(journal)
+        self.circuits = circuits
         self._taken: dict[Record, list[int]] = {}  # forwarded in the transaction that is being filled
         journal.before_commit(self._forget_onions)
 

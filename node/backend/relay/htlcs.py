@@ -1,7 +1,7 @@
 """Decides where each HTLC belongs: to a forward, to a payment to us, or to a payment of our own."""
 
 from collections.abc import Callable, Collection
-from functools import cached_property, partial
+from functools import partial
 from typing import Protocol, assert_never
 
 from msgspec.structs import replace
@@ -11,6 +11,7 @@ from node.backend.books.books import Books
 from node.backend.channels.channels import Channels, Record
 from node.backend.relay.answers import Answers
 from node.backend.relay.channel_htlcs import ChainView, ChannelHtlcs
+from node.backend.relay.circuits import Circuits
 from node.backend.relay.forward_history import EARNED_MSAT, ForwardHistory
 from node.backend.relay.forwards import Forwards
 from node.backend.relay.peeler import Peeler
@@ -104,6 +105,10 @@ Intercept = Callable[[Record, fx.HtlcReady, relay.IncomingHtlc, relay.Opened], b
 
 
 class Htlcs:
+    payee: Payee
+    payer: Payer
+    provider: Provider
+
     def __init__(
         self,
         channels: Channels,
@@ -112,13 +117,10 @@ class Htlcs:
         node_secret: bytes,
         lookup: relay.Lookup,
         is_expected: Callable[[NodeId], bool],
-        chain: Callable[[], ChainView],
-        payee: Callable[[], Payee],
-        payer: Callable[[], Payer],
+        chain: ChainView,
+        circuits: Circuits,
     ) -> None:
-        """`is_expected`: whether a peer that is away will be back at once. `chain`, `payee` and `payer`
-        are asked for once there is an HTLC for them.
-        """
+        """`is_expected`: whether a peer that is away will be back at once."""
         self._channels = channels
         self._events = books.events
         self._peeler = Peeler(node_secret, _incoming)
@@ -128,45 +130,30 @@ class Htlcs:
         self.settle, self.fail = answers.settle, answers.fail
         self.channel_of, self.is_claimable = htlcs.channel_of, htlcs.is_claimable
         self._history = ForwardHistory(channels, books, lookup)
-        self.forwards = Forwards(channels, journal, books, htlcs, answers, self._history)
-        self.circuits = self.forwards.circuits
+        self.forwards = Forwards(channels, journal, books, htlcs, answers, self._history, circuits)
+        self.circuits, self.tied_to = circuits, circuits.tied_to
         self.replay_log = ReplayLog(journal)
         # for a peer that is expected back
         self._waiting: dict[HtlcKey, tuple[Record, fx.HtlcReady, relay.Opened]] = {}
         # received before our start, until the peer has confirmed that they are still there
         self._unconfirmed: dict[Record, list[tuple[fx.HtlcReady, relay.Opened | None]]] = {}
         self.intercept: Intercept | None = None
-        self.provider: Provider | None = None
         self._is_expected = is_expected
-        self._payee = payee
-        self._payer = payer
         self.height = 0
         self._chain = chain
         self.resting = False  # the backend stops: nothing new is begun
 
-    @cached_property
-    def payee(self) -> Payee:
-        return self._payee()
-
-    @cached_property
-    def payer(self) -> Payer:
-        return self._payer()
+    def set_handlers(self, payee: Payee, payer: Payer, provider: Provider) -> None:
+        self.payee, self.payer, self.provider = payee, payer, provider
 
     @property
     def pending_forwards(self) -> int:
         return len(self.circuits)
 
-    def tied_to(self, key: HtlcKey) -> HtlcKey | None:
-        """The other HTLC of a forward."""
-        if key.offered:
-            circuit = self.circuits.get(key)
-            return None if circuit is None else circuit.upstream
-        return self.circuits.downstream(key)
-
     @property
     def late_height(self) -> int:
         """The chain's, as late as it may be: for what must not come too late."""
-        return self.height + self._chain().missed_blocks
+        return self.height + self._chain.missed_blocks
 
     def load(self, store: Store) -> None:
         self._answers.load(record.channel for record in self._channels.by_id.values())
@@ -230,15 +217,13 @@ class Htlcs:
         decision = relay.decide(htlc, opened, self.late_height, self._lookup)
         match decision:
             case relay.Forward():
-                if not (self.provider and self.provider.diverts(record, effect, htlc, opened, decision)):
+                if not self.provider.diverts(record, effect, htlc, opened, decision):
                     self.forwards.begin(htlc, decision)
-            case relay.Final() if not (self._chain().can_claim(htlc.key) or self.payee.holds(htlc)):
+            case relay.Final() if not (self._chain.can_claim(htlc.key) or self.payee.holds(htlc)):
                 self.fail(FailHtlc(htlc.key, relay.refuse(opened).reason))
             case relay.Final():
                 self.payee.part_arrived(htlc, decision)
-            case relay.Fail(_, why) if self.provider and self.provider.takes(
-                record, effect, htlc, opened, why
-            ):
+            case relay.Fail(_, why) if self.provider.takes(record, effect, htlc, opened, why):
                 pass
             case relay.Fail(_, TemporaryChannelFailure()) if self._can_wait(opened, htlc.key.channel_id):
                 self._waiting[htlc.key] = (record, effect, opened)
@@ -261,7 +246,9 @@ class Htlcs:
             records = self._channels.of_peer(NodeId(opened.blinded.next_node_id))
             # any will do, since the others with that peer are tried too; 0 names none
             channels = (r.channel for r in records if r.channel.phase is Phase.NORMAL)
-            alias = next((each.alias for each in channels if not self._is_reserved(each.channel_id)), 0)
+            alias = next(
+                (each.alias for each in channels if not self.provider.is_reserved(each.channel_id)), 0
+            )
             opened = replace(opened, payload=replace(opened.payload, short_channel_id=alias))
         return self.replay_log.screen(htlc, opened, self.height)
 
@@ -287,8 +274,7 @@ class Htlcs:
         """A peer is back: what waited for it, or for another, is decided anew."""
         self._decide_confirmed(record)
         self._decide_waiting()
-        if self.provider is not None:
-            self.provider.usable(record)
+        self.provider.usable(record)
 
     def sweep(self) -> None:
         """Now and then: a peer that did not come back is waited for no longer."""
@@ -316,7 +302,7 @@ class Htlcs:
     def _is_unsafe(self, htlc: relay.IncomingHtlc, opened: relay.Opened) -> bool:
         """Whether taking it would rest on a view of the chain that is out of date."""
         is_final = opened.next_onion is None
-        if self._chain().htlc_refusal(htlc.key.channel_id, is_final=is_final) is None:
+        if self._chain.htlc_refusal(htlc.key.channel_id, is_final=is_final) is None:
             return False
         return not (is_final and self.payee.holds(htlc))  # accepted before a restart
 
@@ -335,12 +321,9 @@ class Htlcs:
 
     def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
         """Add a part of a payment of ours; its key, or why the channel does not take it."""
-        if self._is_reserved(channel_id):
+        if self.provider.is_reserved(channel_id):
             return "the channel is reserved for the payment of its opening fee"
         return self._htlcs.offer(channel_id, event)
-
-    def _is_reserved(self, channel_id: ChannelId) -> bool:
-        return self.provider is not None and self.provider.is_reserved(channel_id)
 
     def htlc_fulfilled(self, record: Record, effect: fx.HtlcFulfilled) -> None:
         key = HtlcKey(record.channel.channel_id, True, effect.htlc_id)

@@ -81,6 +81,9 @@ class WaitMonitor:
 
     async def sweep(self) -> None:
         await self.update()
+        self._reconnect_late()
+
+    def _reconnect_late(self) -> None:
         late: dict[NodeId, Timed] = {}
         for each in self.current:
             if each.needs_reconnection and each.waiting.peer is not None:

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain, count
-from typing import Any, cast
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -14,8 +14,8 @@ from lnsim.stages.world.checks.rehearsal import Rehearsal
 from lnsim.stages.world.checks.sizes import place
 from lnsim.stages.world.loop import Turn
 from node.backend.backend import Backend
-from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.channels.channels import Record
+from node.backend.graph.graph_keeper import GraphKeeper
 from node.backend.payments.receiving import Received
 from node.backend.payments.sending import Outgoing
 from node.backend.store.store import StoreAway
@@ -24,6 +24,7 @@ from node.bitcoin.transaction import txid
 from node.channel import views
 from node.channel.model import ENDED, OPENING, UPDATING, Channel, Link, State, View, decode
 from node.channel.reestablish import disconnected
+from node.gossip.raw import ChannelFields
 from node.payment.forward import Forward
 from node.payment.htlc import HtlcKey
 from node.payment.receive import Phase
@@ -241,7 +242,7 @@ Known = dict[str, Mapping[Any, Any]]
 def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
     """In words; to be asked while nothing is on its way to the database."""
     other = Backend(runtime, live.config, live.client, live.store, live.version, accept_older=True)
-    other.chain = cast(ChannelsOnChain, _NoChain())
+    keeper = GraphKeeper(runtime, other.journal, other.graph, _NoChain(), other.node_id)
     for part in (
         other.books,
         other.allowance,
@@ -249,7 +250,7 @@ def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
         other.htlcs,
         other.receiving,
         other.sending,
-        other.keeper,
+        keeper,
         other.dialler,
         other.announcer,
     ):
@@ -276,7 +277,10 @@ class _NoChain:
 
     height = 0
 
-    def watch_public(self, short_channel_id: int) -> None:
+    async def funding_output(self, channel: ChannelFields) -> None:
+        pass
+
+    def watch_public(self, channel: ChannelFields) -> None:
         pass
 
 

@@ -1,6 +1,7 @@
 """Runs the forecast on the node's channels and UTXOs: when asked, and now and then at the configured feerate."""
 
 import asyncio
+import math
 from collections.abc import Sequence
 from functools import partial
 from typing import TypeVar
@@ -96,8 +97,11 @@ class Stress:
         # of all channels at that feerate; None while the wallet does not answer
         self.last: Result | None = None
         self._one = asyncio.Lock()
-        self.due_s = runtime.monotonic() + PAUSE_S
+        self.due_s = math.inf  # until `start`
         self._limited_for: tuple[int, int | None] | None = None  # height and balance
+
+    def start(self) -> None:
+        self.due_s = self._runtime.monotonic() + PAUSE_S
 
     def configure(self, config: StressConfig) -> None:
         """While the node runs."""

@@ -75,7 +75,6 @@ class Sweeper:
         wallets: Wallets,
         wallet: WalletHealth,
         tied_to: Callable[[HtlcKey], HtlcKey | None],
-        height: int,
     ) -> None:
         """`tied_to`: the incoming HTLC that an outgoing one was forwarded for."""
         self._runtime = runtime
@@ -85,7 +84,7 @@ class Sweeper:
         self._client = client
         self._fundings = fundings
         self._publisher = publisher
-        self._height = height
+        self._height = 0
         self._wallet = wallet
         self._tied_to = tied_to
         self._bids = Bids(client, publisher)
@@ -104,6 +103,9 @@ class Sweeper:
         self.cheated = 0  # revoked commitments seen in this life
         self._is_running = self._is_asked = False
         self._put_off = 0  # height at which what has no deadline began to wait for others
+
+    def start(self, height: int) -> None:
+        self._height = height
 
     def bump(self, record: Record, feerate_per_kw: int) -> None:
         """Pay at least this for what is to be had of a channel, and for its commitment where that waits."""

@@ -78,6 +78,7 @@ class Wallets:
         client: ChainClient,
         store: Store,
         seed: bytes,
+        reserve_sat: Callable[[], int],
         *,
         is_new_seed: bool,
     ) -> None:
@@ -91,7 +92,7 @@ class Wallets:
         self.bitcoind = wallet_of(client)
         self.builtin: BuiltinWallet | None = None
         self._task: asyncio.Task[None] | None = None
-        self.reserve_sat: Callable[[], int] = int
+        self._reserve_sat = reserve_sat
         self.kind = kind_of(config, stored_kind(store), is_named=names_wallet(client))
         self.was_moved = store.meta(KEY) == MOVED
         self.is_moving = False  # a migration has begun, and is not finished
@@ -194,13 +195,7 @@ class Wallets:
     def _open(self, state: State, known: list[Known]) -> BuiltinWallet:
         keys = Keychain(self._seed, self._config.network)
         self.builtin = BuiltinWallet(
-            self._runtime,
-            self._journal,
-            self._client,
-            keys,
-            state,
-            known,
-            lambda: self.reserve_sat(),  # noqa: PLW0108 - it is set later
+            self._runtime, self._journal, self._client, keys, state, known, self._reserve_sat
         )
         return self.builtin
 

@@ -43,8 +43,7 @@ class KnownAddress(Struct, frozen=True):
 
 
 class WalletHealth:
-    def __init__(self, journal: Journal, channels: Channels, wallets: Wallets, script: bytes) -> None:
-        """`script`: of the wallet; empty where it gave none at the start."""
+    def __init__(self, journal: Journal, channels: Channels, wallets: Wallets) -> None:
         self._journal = journal
         self._channels = channels
         self._wallets = wallets
@@ -56,6 +55,12 @@ class WalletHealth:
         self.trouble: Trouble | None = None
         self.replaced_height: int | None = None
         self.generation = 0  # counts the wallets
+        self.script = b""
+        self._may_be_lost = False
+        self._is_stale = True
+
+    def start(self, script: bytes) -> None:
+        """`script`: of the wallet; empty where it gave none at the start."""
         self._pay_to(script)
         self._is_stale = not script
 

@@ -9,7 +9,7 @@ point repeats a step at worst.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Literal
 
@@ -55,7 +55,7 @@ class Migration:
         channels: Channels,
         client: ChainClient,
         wallets: Wallets,
-        chain: Callable[[], ChannelsOnChain],
+        chain: ChannelsOnChain,
         network: str,
     ) -> None:
         self._journal = journal
@@ -63,7 +63,7 @@ class Migration:
         self._client = client
         self._wallets = wallets
         self._old = wallets.bitcoind
-        self._started_chain = chain
+        self._chain = chain
         self._network = network
         self._wish: Wish | None = None
         self._one = asyncio.Lock()
@@ -73,10 +73,6 @@ class Migration:
         self.on_way: list[bytes] = []  # txids of unconfirmed transfers
         self.left_sat = 0  # in bitcoind's wallet, when it last answered
         self.needed_by: list[str] = []  # what may still pay that
-
-    @property
-    def _chain(self) -> ChannelsOnChain:
-        return self._started_chain()
 
     def load(self, store: Store) -> None:
         if (data := store.meta(KEY)) is not None:

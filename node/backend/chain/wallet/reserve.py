@@ -28,6 +28,12 @@ def wanted_for(channels: int) -> int:
     return min(MAX_SAT, SAT_PER_CHANNEL * channels)
 
 
+def wanted_sat(channels: Channels, more: int = 0) -> int:
+    """The anchor reserve, with so many channels more than there are."""
+    needy = (1 for record in channels.by_id.values() if record.channel.form.has_anchors)
+    return wanted_for(more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1)))
+
+
 class Reserve:
     """Ours to keep, not to enforce: whoever has the wallet may spend it, and then an alarm says so."""
 
@@ -49,9 +55,7 @@ class Reserve:
 
     def wanted_sat(self, more: int = 0) -> int:
         """With so many channels more than there are."""
-        needy = (1 for record in self._channels.by_id.values() if record.channel.form.has_anchors)
-        count = more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1))
-        return wanted_for(count)
+        return wanted_sat(self._channels, more)
 
     def others_sat(self) -> int:
         """What the channels need besides one of them that has anchors."""

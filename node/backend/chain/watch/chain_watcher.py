@@ -37,6 +37,8 @@ from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.in_turns import in_turns
 
+NO_TIP = BlockId(0, bytes(32))  # until `start`
+
 log = logs.get("chain")
 
 
@@ -73,16 +75,16 @@ class ChainWatcher:
     def __init__(
         self,
         client: ChainClient,
-        start: BlockId,
         poll_interval_s: float,
         hints: Hints | None = None,
+        listener: Listener | None = None,
     ) -> None:
         self.failure: str | None = None  # why the chain could not be asked, for the health report
         self.mempool_failure: str | None = None  # why the mempool could not be asked the last time
-        self.listener: Listener | None = None
+        self._listener = listener
         self._client = client
-        self._follower = BlockFollower(client, start)
-        self._watches = Watches(start)
+        self._follower = BlockFollower(client, NO_TIP)
+        self._watches = Watches(NO_TIP)
         self._poll_interval_s = poll_interval_s
         self._hints = hints
         self._hint: asyncio.Task[bytes | None] | None = None
@@ -91,12 +93,17 @@ class ChainWatcher:
         self._skipped: tuple[int, BlockId] | None = (
             None  # the lowest height and the last block; not searched yet
         )
-        self._trail = NOWHERE.to(start)
+        self._trail = NOWHERE
         self._told: tuple[BlockId, Trail | Searching] | None = None
         self._ask_due = True  # whether the mempool may hold what no notice told us
         self._asked_s = 0.0
         self._turns = MempoolTurns()
         self._registered = asyncio.Event()
+
+    def start(self, tip: BlockId) -> None:
+        """Follow the chain from this block. Call it before anything is watched."""
+        self._follower.tip = self._watches.tip = tip
+        self._trail = NOWHERE.to(tip)
 
     @property
     def tip(self) -> BlockId:
@@ -231,8 +238,8 @@ class ChainWatcher:
                 self._skipped = (event.id.height if self._skipped is None else self._skipped[0], event.id)
             else:
                 self._search_skipped()
-            if isinstance(event, BlockConnected) and self.listener is not None:
-                self.listener.block(event.block)
+            if isinstance(event, BlockConnected) and self._listener is not None:
+                self._listener.block(event.block)
                 await asyncio.sleep(0)
             if isinstance(event, BlockDisconnected):
                 self._ask_due = True
@@ -324,8 +331,8 @@ class ChainWatcher:
             tx = parse_transaction(raw)
         except MalformedMessage:
             return []
-        if self.listener is not None:
-            self.listener.transaction(tx)
+        if self._listener is not None:
+            self._listener.transaction(tx)
         return self._step(TransactionSeen(tx))
 
     def _step(self, event: Event) -> list[News]:

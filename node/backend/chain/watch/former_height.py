@@ -11,15 +11,14 @@ KEY = "former_height"  # stored, since the trail follows bitcoind down and a sec
 
 
 class FormerHeight:
-    def __init__(self, journal: Journal, start_height: int) -> None:
+    def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._start_height = start_height
         self._height = 0
 
-    def load(self, store: Store, trail_height: int | None) -> None:
+    def load(self, store: Store, start_height: int, trail_height: int | None) -> None:
         """`trail_height`: where the last run ended; None where no channel depends on it."""
         self._height = int(store.meta(KEY) or 0)
-        if trail_height is not None and trail_height > max(self._height, self._start_height):
+        if trail_height is not None and trail_height > max(self._height, start_height):
             self._height = trail_height
             self._journal.write(META.put, KEY, b"%d" % trail_height)
 

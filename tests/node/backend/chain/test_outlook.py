@@ -99,7 +99,8 @@ class Alarm:
 
     def __init__(self, tip_age_s=0.0):
         self.clock = Clock()
-        self.outlook = Outlook(self.clock, lambda: self.failure, MAX_BLOCK_GAP_S, tip_age_s)
+        self.outlook = Outlook(self.clock, lambda: self.failure, MAX_BLOCK_GAP_S)
+        self.outlook.start(tip_age_s)
 
 
 def test_channels_are_refused_at_once_and_payments_once_the_height_may_be_wrong():

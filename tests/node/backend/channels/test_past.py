@@ -33,7 +33,7 @@ async def test_history_is_deleted_when_nothing_can_come_back(chain, tmp_path) ->
     assert kept(bench.backend.store) == before, "a reorganisation may bring it back"
     await mine(bench, IRREVOCABLE_BLOCKS)
     assert record.channel.phase is Phase.CLOSED
-    bench.backend._past.sweep()
+    bench.backend.past.sweep()
     await bench.settle()
     assert kept(bench.backend.store) == before // 2, "Bob's channel goes on"
     await bench.drop()

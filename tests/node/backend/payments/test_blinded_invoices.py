@@ -91,7 +91,7 @@ async def test_parts_over_two_paths_pay_once_also_across_restarts(road):  # bolt
     assert (kept(road), road.bench.backend.receiving.unsettled()) == ((0, 1), [])
     await road.restart()
     receiving, paid = road.bench.backend.receiving, []
-    receiving.on_paid = paid.append
+    road.bench.backend.offers.paid = paid.append
     await pay(road, issued, road.bob, 20_000_000)
 
     assert (outcomes(road.alice), outcomes(road.bob), kept(road)) == ((1, 0), (1, 0), (1, 0))
@@ -119,9 +119,10 @@ async def test_what_is_refused_leaves_nothing_behind(road):
     await pay(
         road, replace(issued, payment_hash=issue(road).payment_hash), road.alice
     )  # bolt4.blinded.path_id
-    receiving.describe, describe = lambda _: None, receiving.describe
+    offers = road.bench.backend.offers
+    offers.describe, describe = lambda _: None, offers.describe
     await pay(road, issued, road.alice)
-    receiving.describe = describe
+    offers.describe = describe
     assert (outcomes(road.alice), kept(road)) == ((0, 5), (0, 0))
 
     await pay(road, issued, road.alice, AMOUNT_MSAT // 2)
@@ -177,7 +178,7 @@ async def test_invoices_do_not_show_a_small_payment_in_a_balance(road):
 async def test_a_set_is_not_completed_once_its_origin_is_refused(road):
     issued = issue(road)
     await pay(road, issued, road.alice, 10_000_000)
-    road.bench.backend.receiving.describe = lambda _: None
+    road.bench.backend.offers.describe = lambda _: None
     await pay(road, issued, road.bob, 20_000_000)
     assert (outcomes(road.alice), outcomes(road.bob)) == ((0, 0), (0, 1))
 

@@ -18,8 +18,8 @@ AMOUNT_MSAT = 5_000_000
 
 def blinded_invoice(payee, amount_msat=AMOUNT_MSAT, *, hidden=True, via=(), broken=None, **terms):
     """As LND writes them. `via`: the only introduction nodes to be named. `broken`: one whose fee is understated."""
-    receiving = payee.node.backend.receiving
-    receiving.describe, receiving.on_paid = lambda _: "", lambda _: None  # it is for no offer
+    receiving, offers = payee.node.backend.receiving, payee.node.backend.offers
+    offers.describe, offers.paid = lambda _: "", lambda _: None  # it is for no offer
     issued = receiving.blinded_invoice(amount_msat, 3_600, b"", hidden=hidden)
     paths = [
         PaymentPath(path, replace(info, **terms))

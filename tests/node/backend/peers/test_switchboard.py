@@ -10,6 +10,7 @@ from node.backend.books.numbers import Numbers
 from node.backend.link.session import Session, SessionState
 from node.backend.peers.checkpoints import Checkpoints
 from node.backend.peers.dispatch import MAX_SENSELESS
+from node.backend.peers.handlers import Handlers
 from node.backend.peers.switchboard import Switchboard
 from node.channel import events as ev
 from node.crypto.keys import public_key
@@ -130,10 +131,8 @@ def board():
         *(FakeRuntime(), journal, Events(journal, Numbers(lambda: 0.0)), channels, checkpoints, Features()),
         max_strangers=2,
         dialling=Dialling(),
-        opener=lambda: None,
-        gossip=lambda: gossip,
-        depot=FakeDepot,
     )
+    board.set_handlers(Handlers(opener=None, gossip=gossip, depot=FakeDepot(), messenger=None))
     board.channels, board.heard_gossip = channels, gossip
     return board
 

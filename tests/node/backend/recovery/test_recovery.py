@@ -49,7 +49,8 @@ class Place:
     async def pass_time(self) -> None:
         for _ in range(2):
             self.bench.runtime.time_s += PERIOD_S
-            self.bench.backend.recovery.sweep()
+            self.bench.backend.recovery.depot.sweep()
+            self.bench.backend.recovery.backups.sweep()
             await self.bench.settle()
 
     def heard(self, kind: type) -> list:

@@ -139,12 +139,13 @@ async def test_a_replay_with_another_expiry_is_not_relayed(road, payer):
 async def test_the_introduction_node_delays_a_failure_and_never_loses_it(road, restarts):
     payer = Payer(road, is_inside=False)
     await payer.send()
-    road.bench.backend.htlcs.sweep, sweep = lambda: None, road.bench.backend.htlcs.sweep
+    answers = road.bench.backend.htlcs._answers
+    answers.sweep, sweep = lambda: None, answers.sweep
     road.bob.do(road.bob.half, ev.FailMalformed(0, bytes(32), InvalidOnionBlinding.number))
     await road.bench.settle()
     # bolt2.removal.our_blinded_delay
     assert not any(isinstance(message, bolt2.UpdateFailHtlc) for message in road.alice.heard)
-    road.bench.backend.htlcs.sweep = sweep
+    answers.sweep = sweep
     if restarts:
         await road.restart()
     await payer.assert_failed_blindly()
