@@ -6,7 +6,7 @@ tried again.
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, Protocol
 
 import msgspec
@@ -91,6 +91,10 @@ class Courier:
         self._apart: Counter[str] = Counter()  # for the totals, of what went by another road
         self._ways: dict[str, Way] = {}
         self._sent: dict[HtlcKey, tuple[str, Letter, asyncio.Future[Ending]]] = {}
+
+    @property
+    def in_flight(self) -> Collection[HtlcKey]:
+        return self._sent.keys()
 
     def leave_by(self, road: Road | None) -> None:
         """From now on; without one, by the node's own."""

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator, Mapping
 from lnsim.chain.model import Event, Outpoint, TransactionAdded
 from lnsim.scenario.workloads import HUB
 from lnsim.stages.world.chain import WorldChain
-from lnsim.stages.world.checks.sizes import place
 from node.backend.backend import Backend
 from node.bitcoin.block import ChainTransaction
 from node.channel.deadlines import MIN_DELTA_BLOCKS
@@ -137,7 +136,7 @@ def deadlines(hub: Backend, channel: Channel) -> Iterator[int]:
     """Heights at which the hub loses money by waiting. Timing out a payment of its own has none."""
     if channel.spent is not None and channel.spent.kind == "revoked":
         yield 0  # the cheater's HTLC transactions may come at any time
-    own = place(hub, "sending._parts")
+    own = hub.sending.parts
     for htlc in channel.offered.values():
         if htlc.resolution is None and HtlcKey(channel.channel_id, True, htlc.id) in own:
             continue

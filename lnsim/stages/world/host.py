@@ -16,10 +16,10 @@ from lnsim.stages.world.broadcasts import Broadcasts
 from lnsim.stages.world.chain import WorldChain
 from lnsim.stages.world.checks.chain_record import ChainRecord
 from lnsim.stages.world.checks.fee_caps import FeeCaps
-from lnsim.stages.world.checks.sizes import place
 from lnsim.stages.world.cluster import WorldCluster
 from lnsim.stages.world.runtime import WorldRuntime
 from node.backend.backend import Backend
+from node.backend.inspection import inspect
 from node.backend.recovery.static_backups import FILE as STATIC_BACKUP
 from node.backend.store.identity import SEED_FILE
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
@@ -168,7 +168,7 @@ class WorldHost:
         """An update_fail_htlc passes the hub's link; where its receiver is the payer, try it with the payer's secrets."""
         key = HtlcKey(ChannelId(channel_id), True, htlc_id)
         for name, backend in self._backends().items():
-            found = place(backend, "sending._parts").get(key) if (name != HUB) is by_hub else None
+            found = backend.sending.parts.get(key) if (name != HUB) is by_hub else None
             if found is None or self.has_lost_data:
                 continue
             for part in found[0].payment.parts:
@@ -198,7 +198,7 @@ class WorldHost:
         known = {coin.outpoint for coin in self._wallet.coins()}
         if self.builtin is not None:  # its balance is checked with the books
             backend, known = self._backends().get(HUB), set(self._utxos())
-            locked = () if backend is None else place(backend, "wallets.builtin._locked")
+            locked = () if backend is None else inspect(backend).locked_utxos
         for outpoint, sat in self._utxos().items():
             name = f"{HUB}: UTXO {outpoint[0][::-1].hex()[:8]}:{outpoint[1]} of {sat:,} sat"
             if outpoint in locked:

@@ -25,6 +25,11 @@ class Pacer:
         self._held_s: float | None = None  # since when
         self._timer: asyncio.TimerHandle | None = None
 
+    @property
+    def timer(self) -> asyncio.TimerHandle | None:
+        """That calls `ask_again`."""
+        return self._timer
+
     def holds(self, channel: Channel, now_s: float, ask_again: Callable[[], None]) -> bool:
         """Whether a channel that wants to sign is to wait, at most until `ask_again`. If not, it is taken to sign now."""
         if self._timer is not None:

@@ -2,7 +2,7 @@
 unannounced channel.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
@@ -92,6 +92,10 @@ class Announcer:
         self._onions = Onions(runtime, journal, config.tor)
         self._node = b""  # our latest node_announcement
         self._repeat_node_s = 0.0
+
+    @property
+    def terms_by_channel(self) -> Mapping[ChannelId, PeerTerms]:
+        return self._terms
 
     def load(self, store: Store) -> None:
         for row in TERMS.all.read(store):

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Protocol, assert_never
 
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
@@ -95,6 +95,16 @@ class GraphKeeper:
     def lookups(self) -> int:
         """Announcements whose funding output is being looked up."""
         return self._lookups
+
+    @property
+    def unsent(self) -> Mapping[str, int]:
+        """By frontend, the changes that it could take now and that no flush is due to send. Empty, but for a bug."""
+        feeds = () if self._flushing else self._feeds.items()
+        return {
+            link.frontend_id: missing
+            for link, feed in feeds
+            if (missing := self.graph.sequence - feed.position) and link.writable and feed.snapshot is None
+        }
 
     def load(self, store: Store) -> None:
         """Take up the stored graph; kinds are in an order in which everything finds what it belongs to."""

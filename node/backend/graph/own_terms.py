@@ -2,7 +2,7 @@
 change, so that a restart amid that time ends none of it.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from msgspec import msgpack
 
@@ -36,6 +36,15 @@ class OwnTerms:
     def configure(self, config: FeeConfig) -> None:
         """It holds for a channel once that is renewed."""
         self._configured = Setting(base_msat=config.base_msat, ppm=config.ppm, cltv_delta=config.cltv_delta)
+
+    @property
+    def settings(self) -> Mapping[bytes, Setting]:
+        """By scope."""
+        return self._set
+
+    @property
+    def histories(self) -> Mapping[ChannelId, History]:
+        return self._histories
 
     def load(self, store: Store) -> None:
         for row in FEES.all.read(store):

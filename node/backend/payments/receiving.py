@@ -1,6 +1,6 @@
 """Payments to us: invoices, the HTLCs that pay them, and keysend."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import islice
 from typing import Protocol, assert_never
 
@@ -161,6 +161,16 @@ class Receiving:
         self._on_chain: dict[HtlcKey, bytes] = {}  # stranded parts of claimed payments, and their hashes
         # keysends and blinded payments whose hash is being looked up; the channels' HTLC limits bound them
         self._unchecked: dict[HtlcKey, tuple[relay.IncomingHtlc, relay.Final]] = {}
+
+    @property
+    def open_invoices(self) -> Mapping[bytes, Received]:
+        """Those in memory, by payment hash."""
+        return self._open
+
+    @property
+    def unchecked(self) -> Collection[HtlcKey]:
+        """HTLCs whose payment hash is being looked up."""
+        return self._unchecked.keys()
 
     def set_handlers(self, bolt12: Bolt12Handler) -> None:
         self._bolt12 = bolt12

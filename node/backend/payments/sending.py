@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import NamedTuple, Protocol, assert_never
 
@@ -151,6 +151,16 @@ class Sending:
         self.searches = searches
         self.resting = False  # the backend stops: payments that run go on in its next life
         journal.after_commit(self._find_again)
+
+    @property
+    def by_hash(self) -> Mapping[bytes, Outgoing]:
+        """The payments in flight."""
+        return self._running
+
+    @property
+    def parts(self) -> Mapping[HtlcKey, tuple[Outgoing, int]]:
+        """The payment and the part id of each HTLC."""
+        return self._parts
 
     def load(self, store: Store) -> None:
         """Take up what was under way; `resume` goes on with it."""

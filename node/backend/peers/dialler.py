@@ -1,6 +1,6 @@
 """Connections that we make: those that a user asks for, and again and again to peers with whom we have channels."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import islice
 
 from node.backend.channels.channels import Channels
@@ -74,6 +74,10 @@ class Dialler:
         self._plans: dict[NodeId, _Plan] = {}
         self._running = 0  # dials of ours
         self._rounds = Rounds[NodeId](MAX_LOOKED_AT)
+
+    @property
+    def stored_addresses(self) -> Mapping[NodeId, str]:
+        return self._addresses
 
     def load(self, store: Store) -> None:
         self._addresses.update(PEERS.all.read(store))

@@ -1,6 +1,6 @@
 """Fulfills and fails received HTLCs. Every answer passes here, so none can leak from a blinded path or lack attribution."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
 from msgspec import Struct
@@ -39,6 +39,11 @@ class Answers:
         self._node_secret = node_secret
         self._arrivals: dict[HtlcKey, Arrival] = {}
         self._delayed: dict[HtlcKey, int] = {}  # sweeps until the failure is sent
+
+    @property
+    def delayed(self) -> Collection[HtlcKey]:
+        """HTLCs whose failure is held back, at the start of a blinded path."""
+        return self._delayed.keys()
 
     def load(self, channels: Iterable[Channel]) -> None:
         for channel in channels:

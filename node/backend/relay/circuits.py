@@ -1,6 +1,6 @@
 """What connects a received HTLC with the one that was offered for it: in memory, and in the transaction that offers it."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
@@ -25,6 +25,14 @@ class Circuits:
     def __iter__(self) -> Iterator[tuple[HtlcKey, Forward]]:
         """Those that there are now, whatever becomes of them meanwhile."""
         return iter(list(self._forwards.items()))
+
+    @property
+    def by_downstream(self) -> Mapping[HtlcKey, Forward]:
+        return self._forwards
+
+    @property
+    def upstream_keys(self) -> Collection[HtlcKey]:
+        return self._by_upstream.keys()
 
     def load(self, store: Store) -> None:
         for row in FORWARDS.all.read(store):

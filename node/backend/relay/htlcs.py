@@ -151,6 +151,23 @@ class Htlcs:
         return len(self.circuits)
 
     @property
+    def waiting_for_peer(self) -> Collection[HtlcKey]:
+        """Received HTLCs whose next peer is expected back."""
+        return self._waiting.keys()
+
+    @property
+    def waiting_for_reestablish(self) -> Collection[HtlcKey]:
+        return {
+            HtlcKey(record.channel.channel_id, False, effect.htlc.id)
+            for record, waiting in self._unconfirmed.items()
+            for effect, _ in waiting
+        }
+
+    @property
+    def delayed_failures(self) -> Collection[HtlcKey]:
+        return self._answers.delayed
+
+    @property
     def late_height(self) -> int:
         """The chain's, as late as it may be: for what must not come too late."""
         return self.height + self._chain.missed_blocks

@@ -5,17 +5,18 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain, count
-from typing import Any
+from typing import Any, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from lnsim.peers.worker.courier import Courier
 from lnsim.stages.world.checks.rehearsal import Rehearsal
-from lnsim.stages.world.checks.sizes import place
 from lnsim.stages.world.loop import Turn
 from node.backend.backend import Backend
 from node.backend.channels.channels import Record
 from node.backend.graph.graph_keeper import GraphKeeper
+from node.backend.inspection import Inspection, inspect
 from node.backend.payments.receiving import Received
 from node.backend.payments.sending import Outgoing
 from node.backend.store.store import StoreAway
@@ -117,7 +118,8 @@ class Audit:
 
 def contradictions(backend: Backend) -> Iterator[str]:
     """In words."""
-    ties, parts = place(backend, "htlcs.circuits._forwards"), place(backend, "sending._parts")
+    state = inspect(backend)
+    ties, parts = state.forwards, state.payment_parts
     channels = [record.channel for record in backend.channels.by_id.values()]
     for channel in channels:
         if (
@@ -129,7 +131,7 @@ def contradictions(backend: Backend) -> Iterator[str]:
             yield f"channel {channel.channel_id.hex()[:8]}: the talks about its close outlive their connection"
         if channel.phase in UPDATING:
             name = f"channel {channel.channel_id.hex()[:8]}"
-            said = chain(_sums(channel), _unsaid(backend, channel), _unowned(backend, channel))
+            said = chain(_sums(channel), _unsaid(backend, state, channel), _unowned(backend, state, channel))
             yield from (f"{name}: {complaint}" for complaint in said)
     # a stale channel drops its unsigned HTLCs, whose payments stay pending: they may have been signed after the copy
     numbers = {channel.channel_id: channel.next_offered_id for channel in channels if not channel.is_stale}
@@ -147,17 +149,8 @@ def contradictions(backend: Backend) -> Iterator[str]:
         yield "the graph has nodes with more channels than there are, or fewer"
     for key in ties.keys() & parts.keys():
         yield f"HTLC {key.htlc_id} of {key.channel_id.hex()[:8]} is a forward and a payment of ours"
-    yield from _untaught(backend)
-
-
-def _untaught(backend: Backend) -> Iterator[str]:
-    """Frontends that lag behind the graph until it happens to change again."""
-    if place(backend, "keeper._flushing"):
-        return
-    for link, feed in place(backend, "keeper._feeds").items():
-        missing = backend.graph.sequence - feed.position
-        if missing and link.writable and feed.snapshot is None:
-            yield f"{link.frontend_id} lacks {missing} changes of the graph, and nobody tells it"
+    for frontend_id, missing in state.unsent_graph_changes.items():
+        yield f"{frontend_id} lacks {missing} changes of the graph, and nobody tells it"
 
 
 def _sums(channel: Channel) -> Iterator[str]:
@@ -176,18 +169,16 @@ def _sums(channel: Channel) -> Iterator[str]:
             yield f"the HTLCs of {whose} next commitment are miscounted"
 
 
-def _unsaid(backend: Backend, channel: Channel) -> Iterator[str]:
+def _unsaid(backend: Backend, state: Inspection, channel: Channel) -> Iterator[str]:
     """What nobody will say any more, unless the peer happens to reconnect."""
     if channel.link is not Link.ONLINE:
         return
-    if channel.wants_to_sign and not _is_pending(
-        place(backend.channels.by_id[channel.channel_id], "pacer._timer")
-    ):
+    timer = cast(Turn | None, backend.channels.by_id[channel.channel_id].pacer.timer)  # of a world's loop
+    if channel.wants_to_sign and not _is_pending(timer):
         yield "there are changes, and nobody signs them"
-    delayed = place(backend, "htlcs._answers._delayed")  # failures at the start of a blinded path
     for htlc in channel.received.values():
         is_decided = htlc.state is State.COMMITTED and htlc.resolution is not None
-        if is_decided and HtlcKey(channel.channel_id, False, htlc.id) not in delayed:
+        if is_decided and HtlcKey(channel.channel_id, False, htlc.id) not in state.delayed_failures:
             yield f"HTLC {htlc.id} was decided, and its peer is not told"
 
 
@@ -198,34 +189,18 @@ def _is_pending(timer: Turn | None) -> bool:
     return timer.when_s >= timer.loop.time() or (timer.gate is not None and not timer.gate.is_open)
 
 
-def _unowned(backend: Backend, channel: Channel) -> Iterator[str]:
+def _unowned(backend: Backend, state: Inspection, channel: Channel) -> Iterator[str]:
     """Each HTLC is of interest to somebody until it is decided."""
-    ties, parts = place(backend, "htlcs.circuits._forwards"), place(backend, "sending._parts")
-    letters = getattr(
-        backend.htlcs.payer, "_sent", {}
-    )  # of a courier (lnsim.peers.worker.courier) in front of the node
-    owned = ties.keys() | parts.keys() | letters.keys()
+    payer = backend.htlcs.payer
+    owned = {*state.forwards, *state.payment_parts, *(payer.in_flight if isinstance(payer, Courier) else ())}
     for htlc in channel.offered.values():
         key = HtlcKey(channel.channel_id, True, htlc.id)
         if htlc.state <= State.COMMITTED and htlc.resolution is None and key not in owned:
             yield f"nobody knows what offered HTLC {htlc.id} is for"
-    kept = (
-        place(backend, name)
-        for name in (
-            "htlcs.circuits._by_upstream",
-            "htlcs._waiting",
-            "intercepting._held",
-            "receiving._unchecked",
-        )
-    )
-    deciding = set(chain(*kept, *place(backend, "lsp.jit._parts").values()))
-    deciding.update(held.htlc.key for held, _ in chain(*place(backend, "lsp.holds._held").values()))
-    for record, waiting in place(backend, "htlcs._unconfirmed").items():
-        # a channel that is closing never becomes usable, so the next sweep decides its HTLCs
-        if record.channel is channel and (channel.is_unconfirmed or channel.closing is not None):
-            deciding.update(HtlcKey(channel.channel_id, False, effect.htlc.id) for effect, _ in waiting)
-    invoices = place(backend, "receiving._open").values()
-    deciding.update(part.key for row in invoices for part in row.state.parts)
+    deciding = set(state.owned_received)
+    # a channel that is closing never becomes usable, so the next sweep decides its HTLCs
+    if channel.is_unconfirmed or channel.closing is not None:
+        deciding.update(state.waiting_for_reestablish)
     for htlc in channel.received.values():
         key = HtlcKey(channel.channel_id, False, htlc.id)
         if htlc.state is State.COMMITTED and htlc.resolution is None and key not in deciding:
@@ -286,7 +261,21 @@ class _NoChain:
 
 def _known(backend: Backend) -> Known:
     """All that has to outlive a kill, as far as it does."""
-    return {what: lasting(place(backend, where)) for what, (where, lasting) in LASTING.items()}
+    state = inspect(backend)
+    return {
+        "channel": _channels(backend.channels.by_id),
+        "forward": _forwards(state.forwards),
+        "invoice": _invoices(state.invoices),
+        "payment": _payments(state.payments),
+        "part of a payment": _parts(state.payment_parts),
+        "channel of the graph": backend.graph.channels,
+        "node of the graph": backend.graph.nodes,
+        "address": state.peer_addresses,
+        "peer's terms": state.peer_policies,
+        "own terms": state.own_policies,
+        "fees": state.fee_settings,
+        "total": {"": backend.books.totals.sum},
+    }
 
 
 def _channels(by_id: Mapping[ChannelId, Record]) -> Mapping[Any, Any]:
@@ -325,31 +314,6 @@ def _payments(running: Mapping[bytes, Outgoing]) -> Mapping[Any, Any]:
 
 def _parts(parts: Mapping[HtlcKey, tuple[Outgoing, int]]) -> Mapping[Any, Any]:
     return {key: (outgoing.payment.payment_hash, part) for key, (outgoing, part) in parts.items()}
-
-
-def _all(known: Mapping[Any, Any]) -> Mapping[Any, Any]:
-    return known
-
-
-def _one(total: Any) -> Mapping[Any, Any]:
-    return {"": total}
-
-
-# Where a backend has it, and what of it is the same after a kill.
-LASTING: dict[str, tuple[str, Callable[[Any], Mapping[Any, Any]]]] = {
-    "channel": ("channels.by_id", _channels),
-    "forward": ("htlcs.circuits._forwards", _forwards),
-    "invoice": ("receiving._open", _invoices),
-    "payment": ("sending._running", _payments),
-    "part of a payment": ("sending._parts", _parts),
-    "channel of the graph": ("graph.channels", _all),
-    "node of the graph": ("graph.nodes", _all),
-    "address": ("dialler._addresses", _all),
-    "peer's terms": ("announcer._terms", _all),
-    "own terms": ("announcer.own_terms._histories", _all),
-    "fees": ("announcer.own_terms._set", _all),
-    "total": ("books.totals.sum", _one),
-}
 
 
 def _differences(what: str, here: Mapping[Any, Any], there: Mapping[Any, Any]) -> Iterator[str]:

@@ -390,8 +390,12 @@ class BuiltinWallet:
             self.tracker.set_sent(each, is_sent=False)
         self.scanner.save()
 
-    async def locked(self) -> frozenset[Outpoint]:
+    @property
+    def locked_utxos(self) -> frozenset[Outpoint]:
         return frozenset(self._locked)
+
+    async def locked(self) -> frozenset[Outpoint]:
+        return self.locked_utxos
 
     async def lock_coins(self, outpoints: Iterable[Outpoint]) -> None:
         self._locked.update(outpoints)

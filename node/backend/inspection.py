@@ -1,0 +1,67 @@
+"""A read-only view of a backend's state in memory, for the simulator's audit."""
+
+from collections.abc import Collection, Mapping
+
+from msgspec import Struct
+
+from node.backend.chain.bitcoind.chain_client import Outpoint
+from node.backend.graph.announcer import PeerTerms
+from node.backend.node import Node
+from node.backend.payments.receiving import Received
+from node.backend.payments.sending import Outgoing
+from node.payment.forward import Forward
+from node.payment.htlc import HtlcKey
+from node.payment.terms import History, Setting
+from node.wire.ids import ChannelId, NodeId
+
+
+class Inspection(Struct, frozen=True, kw_only=True):
+    """Valid until the event loop runs again. Channels, peers and the graph are public attributes of `Node`."""
+
+    # who owns an offered HTLC
+    forwards: Mapping[HtlcKey, Forward]
+    payment_parts: Mapping[HtlcKey, tuple[Outgoing, int]]  # the payment, and the part's id
+
+    # received HTLCs
+    owned_received: Collection[HtlcKey]  # forwarded, in an invoice's set, or held by a part that will decide
+    waiting_for_reestablish: Collection[HtlcKey]
+    delayed_failures: Collection[HtlcKey]  # decided, and not sent yet: at the start of a blinded path
+
+    invoices: Mapping[bytes, Received]  # those that can still change, by payment hash
+    payments: Mapping[bytes, Outgoing]  # in flight, by payment hash
+    peer_addresses: Mapping[NodeId, str]
+    peer_policies: Mapping[ChannelId, PeerTerms]
+    own_policies: Mapping[ChannelId, History]
+    fee_settings: Mapping[bytes, Setting]
+    unsent_graph_changes: Mapping[str, int]  # by frontend, where no flush is due
+    locked_utxos: Collection[Outpoint]  # of the built-in wallet
+
+
+def inspect(node: Node) -> Inspection:
+    htlcs, builtin = node.htlcs, node.wallets.builtin
+    return Inspection(
+        forwards=node.circuits.by_downstream,
+        payment_parts=node.sending.parts,
+        owned_received=_owned_received(node),
+        waiting_for_reestablish=htlcs.waiting_for_reestablish,
+        delayed_failures=htlcs.delayed_failures,
+        invoices=node.receiving.open_invoices,
+        payments=node.sending.by_hash,
+        peer_addresses=node.dialler.stored_addresses,
+        peer_policies=node.announcer.terms_by_channel,
+        own_policies=node.announcer.own_terms.histories,
+        fee_settings=node.announcer.own_terms.settings,
+        unsent_graph_changes=node.keeper.unsent,
+        locked_utxos=() if builtin is None else builtin.locked_utxos,
+    )
+
+
+def _owned_received(node: Node) -> set[HtlcKey]:
+    held = (*node.intercepting.held, *node.lsp.jit.held, *(each for _, each, _ in node.lsp.holds.held))
+    return {
+        *node.circuits.upstream_keys,
+        *node.htlcs.waiting_for_peer,
+        *node.receiving.unchecked,
+        *(each.htlc.key for each in held),
+        *(part.key for row in node.receiving.open_invoices.values() for part in row.state.parts),
+    }
