@@ -1,11 +1,14 @@
 """The node's accounts: every change of what it owns, in the wallet and in channels, as one list."""
 
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from functools import partial
+from typing import NamedTuple, TypeVar
 
+from node.operations.asking import Node
 from node.operations.records import purpose
+from node.schema.accounting import DayTotals, LedgerEntry, LedgerInfo
 
-Ask = Callable[..., Any]  # a call of the API, by its name
+T = TypeVar("T")
 
 PAGE = 5_000  # entries asked for at once
 US_PER_S = 1_000_000  # no entry's number is below its time in microseconds since 1970
@@ -40,18 +43,18 @@ class Period(NamedTuple):
         return self.start_s <= time_s < self.end_s
 
 
-def activity(ask: Ask, period: Period, *, each_forward: bool) -> list[Row]:
+def activity(node: Node, period: Period, *, each_forward: bool) -> list[Row]:
     """The rows of this period, oldest first."""
-    ledger = ask("ledger", answer_s=LEDGER_ANSWER_S)
-    rows = _rows(ask, ledger, period, _number(period.start_s), each_forward=each_forward)
+    ledger = node.within(LEDGER_ANSWER_S).ledger()
+    rows = _rows(node, ledger, period, _number(period.start_s), each_forward=each_forward)
     return _in_order([row for row in rows if period.holds(row.time_s)])
 
 
-def statement(ask: Ask, period: Period, now_s: float, *, each_forward: bool) -> list[Row]:
+def statement(node: Node, period: Period, now_s: float, *, each_forward: bool) -> list[Row]:
     """As `activity`, after an opening balance, so that the rows add up to what the node owned at the period's end."""
-    ledger = ask("ledger", answer_s=LEDGER_ANSWER_S)
+    ledger = node.within(LEDGER_ANSWER_S).ledger()
     listed, wallet_msat, channels_msat = [], 0, 0
-    for row in _reconciled(_rows(ask, ledger, period, 0, each_forward=each_forward), ledger, now_s):
+    for row in _reconciled(_rows(node, ledger, period, 0, each_forward=each_forward), ledger, now_s):
         if period.holds(row.time_s):
             listed.append(row)
         elif row.time_s < period.start_s:
@@ -63,7 +66,7 @@ def statement(ask: Ask, period: Period, now_s: float, *, each_forward: bool) -> 
     return [opening] * bool(wallet_msat or channels_msat) + _in_order(listed)
 
 
-def _reconciled(rows: Iterator[Row], ledger: dict[str, Any], now_s: float) -> Iterator[Row]:
+def _reconciled(rows: Iterator[Row], ledger: LedgerInfo, now_s: float) -> Iterator[Row]:
     """With a last row for whatever the channels hold and no record explains, so that it is never hidden."""
     unexplained_msat = ledger["channels_msat"]
     for row in rows:
@@ -85,22 +88,28 @@ def _reconciled(rows: Iterator[Row], ledger: dict[str, Any], now_s: float) -> It
         )
 
 
-def _rows(
-    ask: Ask, ledger: dict[str, Any], period: Period, after: int, *, each_forward: bool
-) -> Iterator[Row]:
+def _rows(node: Node, ledger: LedgerInfo, period: Period, after: int, *, each_forward: bool) -> Iterator[Row]:
     """All that the node has, except payments and invoices numbered up to `after`."""
     yield from map(_on_chain, ledger["entries"])
-    yield from _payments(ask, after, ledger["number"])
+    yield from _payments(node, after, ledger["number"])
     for each in ledger["stranded"]:
         text = "; ".join(filter(None, (purpose(each), "its on-chain claim is pending")))
         amount_msat = each["received_msat"] + each["stranded_msat"]
         yield Row(each["created_s"], "received", text, amount_msat, payment_hash=each["payment_hash"])
     if each_forward:
-        for each in _pages(ask, "forwards", _number(period.start_s), ledger["number"]):
-            if period.holds(each["ended_s"]):
-                channels = f"{each['in_channel']} to {each['out_channel']}"
-                yield Row(each["ended_s"], "forward", "routing fee", each["fee_msat"], counterparty=channels)
-    for each in ledger["days"]:
+        yield from _forwards(node, period, ledger["number"])
+    yield from _days(ledger["days"], period, each_forward=each_forward)
+
+
+def _forwards(node: Node, period: Period, before: int) -> Iterator[Row]:
+    for each in _pages(node.forwards, lambda each: each["number"], _number(period.start_s), before):
+        if period.holds(each["ended_s"]):
+            channels = f"{each['in_channel']} to {each['out_channel']}"
+            yield Row(each["ended_s"], "forward", "routing fee", each["fee_msat"], counterparty=channels)
+
+
+def _days(days: list[DayTotals], period: Period, *, each_forward: bool) -> Iterator[Row]:
+    for each in days:
         end_s = (each["day"] + 1) * DAY_S - 1
         if each["forwarded"] and not (each_forward and period.holds(end_s)):
             count = "1 forward" if each["forwarded"] == 1 else f"{each['forwarded']} forwards"
@@ -110,7 +119,7 @@ def _rows(
             yield Row(end_s, "lost", text, -each["lost_sat"] * 1_000)
 
 
-def _on_chain(entry: dict[str, Any]) -> Row:
+def _on_chain(entry: LedgerEntry) -> Row:
     return Row(
         entry["time_s"],
         entry["what"],
@@ -124,9 +133,9 @@ def _on_chain(entry: dict[str, Any]) -> Row:
     )
 
 
-def _payments(ask: Ask, after: int, before: int) -> Iterator[Row]:
+def _payments(node: Node, after: int, before: int) -> Iterator[Row]:
     circular = set[str]()
-    for each in _pages(ask, "payments", after, before):
+    for each in _pages(node.payments, lambda each: each["number"], after, before):
         if each["status"] != "settled":
             continue
         if each["to_ourselves"]:
@@ -141,24 +150,23 @@ def _payments(ask: Ask, after: int, before: int) -> Iterator[Row]:
             payment_hash=each["payment_hash"],
             counterparty=each["destination"],
         )
-    for each in _pages(ask, "invoices", after, before, number="paid_number", state="settled"):
-        if each["payment_hash"] not in circular:  # paying our own invoice is no income
-            what = "keysend" if each["keysend"] else "received"
+    settled = partial(node.invoices, state="settled")
+    for paid in _pages(settled, lambda each: each["paid_number"], after, before):
+        if paid["payment_hash"] not in circular:  # paying our own invoice is no income
+            what = "keysend" if paid["keysend"] else "received"
             yield Row(
-                each["received_s"],
+                paid["received_s"],
                 what,
-                purpose(each),
-                each["received_msat"],
-                payment_hash=each["payment_hash"],
+                purpose(paid),
+                paid["received_msat"],
+                payment_hash=paid["payment_hash"],
             )
 
 
-def _pages(
-    ask: Ask, call: str, after: int, before: int, *, number: str = "number", **arguments: Any
-) -> Iterator[dict[str, Any]]:
-    while page := ask(call, after=after, before=before, count=PAGE, **arguments):
+def _pages(read: Callable[..., list[T]], number: Callable[[T], int], after: int, before: int) -> Iterator[T]:
+    while page := read(after=after, before=before, count=PAGE):
         yield from page
-        after = page[-1][number]
+        after = number(page[-1])
 
 
 def _number(time_s: float) -> int:

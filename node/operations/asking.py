@@ -2,15 +2,17 @@
 
 import inspect
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from typing import Annotated, Any, Concatenate, ParamSpec
 
 import typer
 
 from node.runtime.config.default_files import node_config
+from node.schema.api import BlockingApi
 
 DEFAULT_API = "unix:~/.lnnode/api.sock"
+ANSWER_S = 60.0
 
 P = ParamSpec("P")
 
@@ -48,27 +50,21 @@ OPTIONS: dict[str, tuple[Any, Any]] = {
 }
 
 
-class Node:
-    """A running node, as a command asks it."""
+class Node(BlockingApi):
+    """The API of a running node. Its calls raise Refused."""
 
-    def __init__(self, api: str, password: str = "", authority: str = "", config: Path | None = None) -> None:
+    @classmethod
+    def at(cls, api: str, password: str = "", authority: str = "", config: Path | None = None) -> "Node":
         """`config` gives what is left empty."""
-        from node.runtime.http.api_client import Api, api_in  # noqa: PLC0415 - a frontend never needs it
+        from node.runtime.http.api_client import Api, api_in, call  # noqa: PLC0415 - a frontend never needs it
 
         filed = Api("") if config is None else api_in(config)
-        self._place = Api(api or filed.address, password or filed.password, authority or filed.authority)
+        place = Api(api or filed.address, password or filed.password, authority or filed.authority)
+        return cls(partial(call, place, answer_s=ANSWER_S))
 
-    def __call__(self, name: str, /, *, answer_s: float = 60.0, **arguments: object) -> Any:
-        """One call of the API. Raises Refused."""
-        from node.runtime.http.api_client import call  # noqa: PLC0415 - as above
-
-        return call(self._place, name, answer_s=answer_s, **arguments)
-
-    def if_known(self, name: str) -> Any:
-        """None from a backend whose release lacks this call. Raises Refused."""
-        from node.runtime.http.api_client import call_if_known  # noqa: PLC0415 - as above
-
-        return call_if_known(self._place, name)
+    def within(self, answer_s: float) -> "Node":
+        """The same node, with another timeout for its answers."""
+        return Node(partial(self.call, answer_s=answer_s))
 
 
 def asks(command: Callable[Concatenate[Node, P], None]) -> Callable[..., None]:
@@ -85,7 +81,7 @@ def asks(command: Callable[Concatenate[Node, P], None]) -> Callable[..., None]:
             }
         elif _source(context, "api") == "DEFAULT" and (found := node_config()):
             place |= {"api": "", "config": found}
-        command(Node(**place), *args, **kwargs)
+        command(Node.at(**place), *args, **kwargs)
 
     _, *own = inspect.signature(command, eval_str=True).parameters.values()
     shared = [

@@ -1,7 +1,7 @@
 """Coin control: UTXOs, leases, labels, and fee bumps of the wallet's transactions."""
 
 from datetime import UTC, datetime
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -16,11 +16,13 @@ from node.operations.daily import (
     SatPerVbyte,
     Yes,
     ask_first,
+    given_per_kw,
     per_kw,
     print_json,
     print_table,
-    spending,
 )
+from node.schema.transactions import TransactionInfo
+from node.schema.wallet import CoinInfo
 
 HOLDER = "operator"  # of the leases that `freeze` takes
 FROZEN_S = 100 * 365 * 86_400
@@ -37,7 +39,7 @@ def register(app: typer.Typer) -> None:
 
 def coins(node: Node, as_json: AsJson = False) -> None:
     """List the wallet's UTXOs. `open` and `withdraw` spend chosen ones with --coin."""
-    seen = node("coins")
+    seen = node.coins()
     if as_json:
         print_json(seen)
         return
@@ -52,15 +54,15 @@ def coins(node: Node, as_json: AsJson = False) -> None:
     )
 
 
-def _note(coin: dict[str, Any]) -> str:
-    holder = coin["lease"] and coin["lease"]["holder"]
+def _note(coin: CoinInfo) -> str:
+    holder = coin["lease"]["holder"] if coin["lease"] else ""
     lease = "frozen" if holder == HOLDER else holder and f"leased by {holder[:16]}"
-    return printable("; ".join(filter(None, (lease, coin.get("label")))))
+    return printable("; ".join(filter(None, (lease, coin["label"]))))
 
 
 def transactions(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List the wallet's on-chain transactions."""
-    seen = node("transactions", count=LISTED_OUTPUTS)[:count]
+    seen = node.transactions(count=LISTED_OUTPUTS)[:count]
     if as_json:
         print_json(seen)
         return
@@ -82,7 +84,7 @@ def transactions(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> N
     )
 
 
-def _depth(entry: dict[str, Any]) -> str:
+def _depth(entry: TransactionInfo) -> str:
     """Only a confirmed conflict makes it safe to pay again."""
     if not entry["replaced"]:
         return str(entry["confirmations"])
@@ -93,19 +95,19 @@ def label(
     node: Node, txid: Txid, text: Annotated[str, typer.Argument(help="It replaces an earlier label.")]
 ) -> None:
     """Label a transaction of the wallet, and with it its UTXOs."""
-    node("label", txid=txid, label=text, overwrite=True)
+    node.label(txid=txid, label=text, overwrite=True)
     typer.echo("labelled")
 
 
 def freeze(node: Node, utxo: Utxo) -> None:
     """Keep a UTXO out of opens and withdrawals. A fee bump for a force close may still spend it."""
-    node("lease", coin=utxo, holder=HOLDER, for_s=FROZEN_S)
+    node.lease(coin=utxo, holder=HOLDER, for_s=FROZEN_S)
     typer.echo("frozen until `lnnode unfreeze`")
 
 
 def unfreeze(node: Node, utxo: Utxo) -> None:
     """Let the wallet spend a frozen UTXO again."""
-    node("release", coin=utxo, holder=HOLDER)
+    node.release(coin=utxo, holder=HOLDER)
     typer.echo("unfrozen")
 
 
@@ -123,18 +125,15 @@ def bump_tx(
     yes: Yes = False,
 ) -> None:
     """Speed up an unconfirmed transaction: a withdrawal by RBF, a channel funding or a deposit by CPFP."""
-    limits: dict[str, Any] = {
-        "feerate_per_kw": per_kw(sat_per_vbyte),
-        "max_fee_sat": None if max_fee is None else parse_sat(max_fee, "--max-fee"),
-    }
-    found = node("transactiondetails", txids=[txid])
+    rate, max_fee_sat = per_kw(sat_per_vbyte), None if max_fee is None else parse_sat(max_fee, "--max-fee")
+    found = node.transactiondetails(txids=[txid])
     if not found:
         raise Missing(f"txid: the wallet has no such transaction: {txid}; see `lnnode transactions`")
     name = found[0]["txid"]
-    is_funding = any(each["funding_txid"] == name for each in node("channels"))
+    is_funding = any(each["funding_txid"] == name for each in node.channels())
     if not (cpfp or is_funding) and all(each["ours"] for each in found[0]["inputs"]):
         ask_first(f"Replace {name} by one that pays {sat_per_vbyte:g} sat/vB?", yes=yes)
-        made = node("rbf", txid=name, less_fee=less_fee, **limits)
+        made = node.rbf(txid=name, less_fee=less_fee, feerate_per_kw=rate, max_fee_sat=max_fee_sat)
         typer.echo(f"replaced by {made['txid']}, with a fee of {made['fee_sat']:,} sat")
         return
     if less_fee:
@@ -143,19 +142,21 @@ def bump_tx(
     if not ours:
         raise Refused(f"txid: {name} has no output of the wallet, so no child can pay for it (CPFP)")
     ask_first(f"Add a child that raises {name} to {sat_per_vbyte:g} sat/vB?", yes=yes)
-    made = node("cpfp", coin=f"{name}:{max(ours, key=ours.__getitem__)}", **limits)
+    made = node.cpfp(
+        coin=f"{name}:{max(ours, key=ours.__getitem__)}", feerate_per_kw=rate, max_fee_sat=max_fee_sat
+    )
     typer.echo(f"its child {made['txid']} pays a fee of {made['fee_sat']:,} sat")
 
 
 def abandon(node: Node, txid: Txid, yes: Yes = False) -> None:
     """Free the UTXOs of a withdrawal that has left the mempool. It can still confirm, until one of them is spent."""
     ask_first(f"Abandon {txid}? If you pay again from other UTXOs, both may confirm.", yes=yes)
-    node("abandon", txid=txid)
+    node.abandon(txid=txid)
     typer.echo("abandoned")
 
 
 def split_reserve(node: Node, sat_per_vbyte: SatPerVbyte = None, yes: Yes = False) -> None:
     """Split the anchor reserve into several UTXOs, so that force closes can be bumped at the same time."""
     ask_first("Pay an on-chain fee to split the anchor reserve?", yes=yes)
-    made = node("splitreserve", **spending(sat_per_vbyte, None))
+    made = node.splitreserve(feerate_per_kw=given_per_kw(sat_per_vbyte))
     typer.echo(f"split by {made['txid']}, with a fee of {made['fee_sat']:,} sat")

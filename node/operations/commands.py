@@ -3,7 +3,7 @@
 import json
 import sys
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -33,6 +33,7 @@ from node.operations.doctor.command import doctor
 from node.operations.durations import seconds
 from node.operations.launch import commands as launch
 from node.operations.render import commands as render
+from node.schema.cluster import ClusterInfo
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
@@ -80,7 +81,7 @@ def beanstalk(out: Annotated[Path, typer.Argument(help="The zip file to write.")
 
 def cluster(node: Node, as_json: AsJson = False) -> None:
     """Show the state, sessions, traffic and version of each frontend."""
-    _show(node("cluster"), as_json=as_json)
+    _show(node.cluster(), as_json=as_json)
 
 
 def drain(
@@ -91,7 +92,7 @@ def drain(
     ] = "60s",
 ) -> None:
     """Move a frontend's peers to the other frontends, and accept no new ones."""
-    seen = node("drain", frontend=frontend, over_s=seconds(over))
+    seen = node.drain(frontend=frontend, over_s=seconds(over))
     typer.echo(f"{frontend}: draining, {seen['sessions']} sessions will be closed within {over}")
 
 
@@ -100,11 +101,11 @@ def undrain(
     frontend: Annotated[str, typer.Argument(help="Its id, as in `lnnode cluster`.")],
 ) -> None:
     """Let a drained frontend accept peers again."""
-    node("undrain", frontend=frontend)
+    node.undrain(frontend=frontend)
     typer.echo(f"{frontend}: serves again")
 
 
-def _show(view: dict[str, Any], *, as_json: bool) -> None:
+def _show(view: ClusterInfo, *, as_json: bool) -> None:
     if as_json:
         typer.echo(json.dumps(view))
         return
@@ -120,7 +121,7 @@ def _show(view: dict[str, Any], *, as_json: bool) -> None:
     )
     if node["chain_trouble"]:
         console.print(f"NO NEW CHANNELS: {node['chain_trouble']}", style="bold red")
-    for each in node.get("bitcoinds", ()):
+    for each in node["bitcoinds"]:
         text = f"bitcoind {each['url']}: {each['standing']}{', in use' if each['in_use'] else ''}"
         console.print(f"{text}: {each['why']}" if each["why"] else text, markup=False, highlight=False)
     console.print(frontends(view))

@@ -5,8 +5,8 @@ import math
 import sys
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
-from typing import Annotated, Any
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from typing import Annotated, TypedDict
 
 import typer
 
@@ -19,6 +19,11 @@ from node.operations.records import MESSAGE_TYPE, custom_records, purpose
 from node.payment.bolt12 import pasted
 from node.payment.bolt12.text import INVOICE, OFFER
 from node.payment.request import peer_text
+from node.schema.channels import ChannelInfo
+from node.schema.cluster import BitcoindInfo
+from node.schema.invoices import InvoiceInfo
+from node.schema.opening import ChannelRequest, OpenResult
+from node.schema.payments import PaymentOutcome
 
 PIPED_WIDTH = 160  # columns for who is no terminal: nothing is cut short in a log or a pipe
 SAT = 1_000  # msat
@@ -59,6 +64,13 @@ ChannelName = Annotated[
 ]
 
 
+class ChannelIds(TypedDict):
+    """The fields by which any result names a channel."""
+
+    channel_id: str
+    short_channel_id: str | None
+
+
 def register(app: typer.Typer) -> None:
     for command in (
         info,
@@ -80,20 +92,20 @@ def register(app: typer.Typer) -> None:
 
 def info(node: Node, as_json: AsJson = False) -> None:
     """Show the node's id, addresses, block height, balances and earnings."""
-    seen = node("getinfo")
+    seen = node.getinfo()
     if as_json:
         print_json(seen)
         return
     wallet_sat = seen["wallet"]["sat"]  # as of the last block
     if not seen["chain_trouble"]:
         with suppress(Refused):
-            wallet_sat = node("wallet")["confirmed_sat"]
+            wallet_sat = node.wallet()["confirmed_sat"]
     print_pairs(
         {
             "node": seen["node_id"],
             "alias": seen["alias"],
             "network": f"{seen['network']}, block {seen['block_height']}",
-            **_bitcoinds(seen.get("bitcoinds", [])),
+            **_bitcoinds(seen["bitcoinds"]),
             "addresses": ", ".join(seen["addresses"]) or "none announced",
             **_holdings(node),
             "wallet": f"{wallet_sat:,} sat, of which {seen['wallet']['kept_for_closes_sat']:,} is the anchor reserve",
@@ -104,7 +116,7 @@ def info(node: Node, as_json: AsJson = False) -> None:
         typer.secho(f"NO NEW CHANNELS: {trouble}", fg="red", err=True)
 
 
-def _bitcoinds(found: list[dict[str, Any]]) -> dict[str, str]:
+def _bitcoinds(found: list[BitcoindInfo]) -> dict[str, str]:
     return {
         f"bitcoind {n}": f"{each['url']}, {each['standing']}{', in use' if each['in_use'] else ''}"
         for n, each in enumerate(found, 1)
@@ -113,11 +125,11 @@ def _bitcoinds(found: list[dict[str, Any]]) -> dict[str, str]:
 
 def _holdings(node: Node) -> dict[str, str]:
     """Each satoshi once: what a close has paid is the wallet's."""
-    known = node("channels")
+    known = node.channels()
     live = [each for each in known if each["phase"] not in CLOSED_PHASES]
     live_msat = sum(each["balance_msat"] for each in live)
     closing_msat = [each["balance_msat"] for each in known if each["phase"] == "closing"]
-    closing_msat += [each["limbo_sat"] * SAT for each in node("closes")["closes"]]
+    closing_msat += [each["limbo_sat"] * SAT for each in node.closes()["closes"]]
     lines = {"channels": f"{len(live)}, with {shown_sat(live_msat)} sat of ours"}
     if count := sum(map(bool, closing_msat)):
         lines["closing"] = f"{count}, with {shown_sat(sum(closing_msat))} sat to come before fees"
@@ -126,7 +138,7 @@ def _holdings(node: Node) -> dict[str, str]:
 
 def peers(node: Node, as_json: AsJson = False) -> None:
     """List peers that are connected or have channels."""
-    seen = node("peers")
+    seen = node.peers()
     if as_json:
         print_json(seen)
         return
@@ -142,20 +154,20 @@ def connect(
 ) -> None:
     """Connect to a peer."""
     peer = peer_text(peer)
-    node("connect", node_id=peer)
+    node.connect(node_id=peer)
     typer.echo(f"connected to {peer.partition('@')[0]}")
 
 
 def disconnect(node: Node, peer: Annotated[str, typer.Argument(help="The peer's node id.")]) -> None:
     """Disconnect a peer, and stop dialling a persistent one. A peer with channels is reconnected."""
     node_id = peer_text(peer).partition("@")[0]
-    node("disconnect", node_id=node_id)
+    node.disconnect(node_id=node_id)
     typer.echo(f"disconnected from {node_id}")
 
 
 def channels(node: Node, as_json: AsJson = False) -> None:
     """List channels with their outbound and inbound liquidity."""
-    seen = node("channels")
+    seen = node.channels()
     if as_json:
         print_json(seen)
         return
@@ -193,26 +205,29 @@ def open_channel(
     many = "a channel" if len(wanted) == 1 else f"{len(wanted)} channels"
     names = " and ".join(f"{sat:,} sat with {peer.partition('@')[0]}" for peer, sat in wanted)
     ask_first(f"Open {many} of {names}?", yes=yes)
-    asked = connected(node, wanted, private=private)
-    if zero_conf:  # else not sent, which an older node would refuse
-        asked = [each | {"zero_conf": True} for each in asked]
-    made = node("openmany", answer_s=OPEN_ANSWER_S, channels=asked, **spending(sat_per_vbyte, coin))
+    made = node.within(OPEN_ANSWER_S).openmany(
+        channels=connected(node, wanted, private=private, zero_conf=zero_conf),
+        feerate_per_kw=given_per_kw(sat_per_vbyte),
+        coins=coin or None,
+    )
     print_opened(made, zero_conf=zero_conf)
 
 
-def connected(node: Node, wanted: list[tuple[str, int]], *, private: bool) -> list[dict[str, Any]]:
+def connected(
+    node: Node, wanted: list[tuple[str, int]], *, private: bool, zero_conf: bool = False
+) -> list[ChannelRequest]:
     """Connects to the peers; returns the channels as the API takes them."""
-    here = {each["node_id"] for each in node("peers") if each["connected"]}
+    here = {each["node_id"] for each in node.peers() if each["connected"]}
     for peer, _ in wanted:
         if peer.partition("@")[0] not in here:
-            node("connect", node_id=peer)
+            node.connect(node_id=peer)
     return [
-        {"node_id": peer.partition("@")[0], "funding_sat": sat, "announce": not private}
+        ChannelRequest(peer.partition("@")[0], sat, announce=not private, zero_conf=zero_conf)
         for peer, sat in wanted
     ]
 
 
-def print_opened(made: dict[str, Any], *, zero_conf: bool = False) -> None:
+def print_opened(made: OpenResult, *, zero_conf: bool = False) -> None:
     typer.echo("\n".join(f"channel {channel_id}" for channel_id in made["channel_ids"]))
     when = "now" if zero_conf else "once it has enough confirmations"
     typer.echo(f"funded by {made['funding_txid']}; usable {when}")
@@ -248,16 +263,18 @@ def close(
     """Close a channel cooperatively, or force-close it."""
     if force and to is not None:
         raise Refused("--to cannot be used with --force: a force close always pays the wallet")
-    found = find_channel(node("channels"), channel)
+    found = find_channel(node.channels(), channel)
     ours = f"{shown_sat(found['local_msat'])} sat of local balance"
     how = "FORCE CLOSE" if force else "Close"
     ask_first(f"{how} the channel with {found['node_id']}, {ours}?", yes=yes)
-    where: dict[str, Any] = {} if to is None else {"address": to}
-    node("forceclose" if force else "close", channel_id=found["channel_id"], **where)
-    typer.echo(_close_outcome(find_channel(node("channels"), found["channel_id"]), force=force))
+    if force:
+        node.forceclose(found["channel_id"])
+    else:
+        node.close(found["channel_id"], address=to)
+    typer.echo(_close_outcome(find_channel(node.channels(), found["channel_id"]), force=force))
 
 
-def _close_outcome(channel: dict[str, Any], *, force: bool) -> str:
+def _close_outcome(channel: ChannelInfo, *, force: bool) -> str:
     if force and channel["phase"] == "force_closed":
         return "force close started; `lnnode closes` shows the progress"
     if force:
@@ -295,40 +312,48 @@ def pay(
     note: Annotated[str, typer.Option(metavar="TEXT", help="A note for the issuer of an offer.")] = "",
 ) -> None:
     """Pay an invoice or an offer. An invoice is never paid twice; an offer is paid anew each time."""
-    limits = {} if max_fee_sat is None else {"max_fee_msat": parse_msat(max_fee_sat, "--max-fee-sat")}
-    amount = {} if sat is None else {"amount_msat": parse_msat(sat, "--sat")}
+    max_fee_msat = None if max_fee_sat is None else parse_msat(max_fee_sat, "--max-fee-sat")
+    amount_msat = None if sat is None else parse_msat(sat, "--sat")
     prefix = pasted.prefix_of(bolt11, "bolt11")
     if prefix != OFFER and (note or quantity is not None):
         raise Refused("--note and --quantity apply only to an offer; leave them out")
-    is_bolt12 = prefix in (OFFER, INVOICE)
-    wanted = node("decodebolt12", bolt12=bolt11) if is_bolt12 else node("decode", bolt11=bolt11)
-    way = {} if by is None else {"out_channel": find_channel(node("channels"), by)["channel_id"]}
-    if prefix == OFFER:
-        if wanted["currency"] is not None and yes and not amount:
+    bolt12 = node.decodebolt12(bolt11) if prefix in (OFFER, INVOICE) else None
+    wanted = bolt12 or node.decode(bolt11)
+    out_channel = None if by is None else find_channel(node.channels(), by)["channel_id"]
+    if bolt12 and prefix == OFFER:
+        if bolt12["currency"] is not None and yes and amount_msat is None:
             raise Refused(
-                f"the offer is in {quoted(wanted['currency'], 8)}, so its issuer would choose the amount; "
+                f"the offer is in {quoted(bolt12['currency'], 8)}, so its issuer would choose the amount; "
                 "pass --sat, or confirm the amount without --yes"
             )
-        terms: dict[str, Any] = {
-            "offer": bolt11,
-            "quantity": quantity,
-            "payer_note": note,
-            "timeout_s": min(timeout_s, FETCH_S),
-        }
         with waiting("requesting an invoice"):
-            wanted = node("fetchinvoice", **terms, **amount)
-        bolt11 = wanted["bolt12"]
-    asked_msat = amount.get("amount_msat", wanted["amount_msat"])
+            wanted = bolt12 = node.fetchinvoice(
+                bolt11,
+                amount_msat=amount_msat,
+                quantity=quantity,
+                payer_note=note,
+                timeout_s=min(timeout_s, FETCH_S),
+            )
+        bolt11 = bolt12["bolt12"]
+    asked_msat = wanted["amount_msat"] if amount_msat is None else amount_msat
     if asked_msat is None:
         raise Refused("the invoice has no amount; pass --sat")
-    items = f"{wanted['quantity']} of " if (wanted.get("quantity") or 1) > 1 else ""
+    items = f"{bolt12['quantity']} of " if bolt12 and (bolt12["quantity"] or 1) > 1 else ""
     text = f" for {items}{quoted(wanted['description'])}" if wanted["description"] else ""
-    issuer = f", who claims to be {quoted(wanted['issuer'], 60)}," if wanted.get("issuer") else ""
+    issuer = f", who claims to be {quoted(bolt12['issuer'], 60)}," if bolt12 and bolt12["issuer"] else ""
     ask_first(
         f"Pay {shown_sat(asked_msat)} sat to {wanted['node_id']}{issuer}{text}".rstrip(",") + "?", yes=yes
     )
-    with _unless_in_flight(node, wanted["payment_hash"]):
-        _pay(node, "pay", timeout_s, as_json=as_json, bolt11=bolt11, **amount, **limits, **way)
+    assert wanted["payment_hash"] is not None, "every invoice has one"
+    with _unless_in_flight(node, wanted["payment_hash"]), waiting("paying"):
+        result = node.within(timeout_s + ANSWER_MARGIN_S).pay(
+            bolt11,
+            amount_msat=amount_msat,
+            max_fee_msat=max_fee_msat,
+            timeout_s=timeout_s,
+            out_channel=out_channel,
+        )
+    _print_outcome(result, as_json=as_json)
 
 
 def send(
@@ -350,10 +375,13 @@ def send(
 ) -> None:
     """Pay a node without an invoice (keysend)."""
     amount_msat, records = parse_msat(sat, "amount"), custom_records(message, record or [])
-    more = {"custom_records": records} if records else {}
     to = peer_text(to).partition("@")[0]
     ask_first(f"Send {shown_sat(amount_msat)} sat to {to}?", yes=yes)
-    _pay(node, "keysend", timeout_s, as_json=as_json, node_id=to, amount_msat=amount_msat, **more)
+    with waiting("paying"):
+        result = node.within(timeout_s + ANSWER_MARGIN_S).keysend(
+            to, amount_msat, timeout_s=timeout_s, custom_records=records or None
+        )
+    _print_outcome(result, as_json=as_json)
 
 
 def invoice(
@@ -364,8 +392,7 @@ def invoice(
     as_json: AsJson = False,
 ) -> None:
     """Create an invoice."""
-    made = node(
-        "invoice",
+    made = node.invoice(
         amount_msat=None if sat is None else parse_msat(sat, "amount"),
         description=description,
         expiry_s=expiry_s,
@@ -378,7 +405,7 @@ def invoice(
 
 def payments(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List outgoing payments."""
-    seen = node("payments", count=count)
+    seen = node.payments(count=count)
     if as_json:
         print_json(seen)
         return
@@ -401,7 +428,7 @@ def payments(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
 
 def invoices(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List invoices."""
-    seen = node("invoices", count=count)
+    seen = node.invoices(count=count)
     if as_json:
         print_json(seen)
         return
@@ -422,7 +449,7 @@ def invoices(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
     )
 
 
-def _asked(received: dict[str, Any]) -> str:
+def _asked(received: InvoiceInfo) -> str:
     if received["amount_msat"] is None:
         return "-" if received["keysend"] else "any"
     return shown_sat(received["amount_msat"])
@@ -437,7 +464,7 @@ def _unless_in_flight(node: Node, payment_hash: str) -> Iterator[None]:
         is_in_flight = error.error_code is ErrorCode.PAYMENT_IN_FLIGHT
         if error.error_code is ErrorCode.OUTCOME_UNKNOWN:
             with suppress(Refused):
-                seen = node("payment", answer_s=LOOKUP_S, payment_hash=payment_hash)
+                seen = node.within(LOOKUP_S).payment(payment_hash=payment_hash)
                 is_in_flight = seen["status"] == "running"
         if not is_in_flight:
             raise
@@ -448,10 +475,8 @@ def _unless_in_flight(node: Node, payment_hash: str) -> Iterator[None]:
         ) from error
 
 
-def _pay(node: Node, how: str, timeout_s: float, *, as_json: bool, **arguments: object) -> None:
+def _print_outcome(result: PaymentOutcome, *, as_json: bool) -> None:
     """Exit status 1 where the payment failed: nothing left us then."""
-    with waiting("paying"):
-        result = node(how, answer_s=timeout_s + ANSWER_MARGIN_S, timeout_s=timeout_s, **arguments)
     if as_json:
         print_json(result)
     elif result["status"] == "settled":
@@ -465,12 +490,12 @@ def _pay(node: Node, how: str, timeout_s: float, *, as_json: bool, **arguments: 
         raise typer.Exit(1)
 
 
-def channel_name(channel: dict[str, Any]) -> str:
+def channel_name(channel: ChannelIds) -> str:
     """Until it has a short channel id: both ends of its id, since those of one funding transaction begin alike."""
-    return str(channel["short_channel_id"] or f"{channel['channel_id'][:10]}..{channel['channel_id'][-4:]}")
+    return channel["short_channel_id"] or f"{channel['channel_id'][:10]}..{channel['channel_id'][-4:]}"
 
 
-def is_named(channel: dict[str, Any], name: str) -> bool:
+def is_named(channel: ChannelIds, name: str) -> bool:
     start, _, end = name.lower().partition("..")
     is_its_id = (
         bool(start) and channel["channel_id"].startswith(start) and channel["channel_id"].endswith(end)
@@ -478,7 +503,7 @@ def is_named(channel: dict[str, Any], name: str) -> bool:
     return bool(is_its_id or name == channel["short_channel_id"])
 
 
-def find_channel(known: list[dict[str, Any]], name: str) -> dict[str, Any]:
+def find_channel(known: list[ChannelInfo], name: str) -> ChannelInfo:
     """Raises Refused where it names no channel, or several."""
     found = [c for c in known if is_named(c, name)]
     if len(found) != 1:
@@ -504,7 +529,7 @@ def shown_sat(msat: int) -> str:
     return f"{'-' if msat < 0 else ''}{whole:,}" + (f".{rest:03}" if rest else "")
 
 
-def waiting(what: str) -> Any:
+def waiting(what: str) -> AbstractContextManager[object]:
     if not sys.stderr.isatty():
         return nullcontext()
     from rich.console import Console  # noqa: PLC0415 - a frontend never needs it
@@ -523,10 +548,9 @@ def per_kw(sat_per_vbyte: float) -> int:
     return max(MIN_FEERATE_PER_KW, int(sat_per_vbyte * KW_PER_VBYTE))
 
 
-def spending(sat_per_vbyte: float | None, coins: list[str] | None) -> dict[str, Any]:
-    """Which coins and which fee, as the API takes them; what is not said is left to the node."""
-    rate = {} if sat_per_vbyte is None else {"feerate_per_kw": per_kw(sat_per_vbyte)}
-    return rate | ({"coins": coins} if coins else {})
+def given_per_kw(sat_per_vbyte: float | None) -> int | None:
+    """None leaves the feerate to the node."""
+    return None if sat_per_vbyte is None else per_kw(sat_per_vbyte)
 
 
 def print_pairs(pairs: dict[str, str]) -> None:

@@ -4,7 +4,7 @@ import csv
 import math
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import UTC, date, datetime
 from typing import Annotated, TextIO
 
@@ -15,6 +15,7 @@ from node.inputs.text import csv_cell
 from node.operations.accounts import DAY_S, Period, Row, activity, statement
 from node.operations.asking import Node, asks
 from node.operations.daily import SHOWN, AsJson, Count, print_json, print_table, shown_sat
+from node.schema.accounting import DayTotals
 
 MONTH_DAYS = 30
 NODE_ID = re.compile(r"\b([0-9a-f]{16})[0-9a-f]{50}\b")
@@ -22,6 +23,15 @@ CSV_COLUMNS = (
     *("time", "what", "sat", "fee_sat", "payment_hash", "with", "description"),
     *("wallet_sat", "channels_sat", "txid", "channel_id"),
 )
+EARNED: dict[str, Callable[[int], str]] = {  # the columns of `earned`, each with its format
+    "forwards": "{:,}".format,
+    "volume": shown_sat,
+    "earned": shown_sat,
+    "rebalance fees": shown_sat,
+    "sent": "{:,}".format,
+    "fees paid": shown_sat,
+    "received": "{:,}".format,
+}
 
 Since = Annotated[
     datetime | None, typer.Option(formats=["%Y-%m-%d"], help="First day (UTC). Default: 30 days back.")
@@ -43,7 +53,7 @@ def forwards(
     as_json: AsJson = False,
 ) -> None:
     """List forwarded payments."""
-    seen = node("forwards", failed=failed, count=count)
+    seen = node.forwards(failed=failed, count=count)
     if as_json:
         print_json(seen)
         return
@@ -73,32 +83,28 @@ def earned(
 ) -> None:
     """Show routing income and payment fees per day."""
     first, last = _span(since, until)
-    seen = [each for each in node("days") if first <= date.fromisoformat(each["date"]) <= last]
+    seen = [each for each in node.days() if first <= date.fromisoformat(each["date"]) <= last]
     if as_json:
         print_json(seen)
         return
-    columns = (
-        *("forwarded", "forwarded_msat", "forward_fees_msat", "rebalance_fees_msat"),
-        *("sent", "sent_fees_msat", "received"),
-    )
-    total = {name: sum(each[name] for each in seen) for name in columns}
+    figures = {each["date"]: _figures(each) for each in seen}
+    figures["total"] = tuple(sum(day[column] for day in figures.values()) for column in range(len(EARNED)))
     print_table(
-        ("day", "forwards", "volume", "earned", "rebalance fees", "sent", "fees paid", "received"),
+        ("day", *EARNED),
         (
-            (
-                each["date"],
-                f"{each['forwarded']:,}",
-                shown_sat(each["forwarded_msat"]),
-                shown_sat(each["forward_fees_msat"]),
-                shown_sat(each["rebalance_fees_msat"]),
-                f"{each['sent']:,}",
-                shown_sat(each["sent_fees_msat"]),
-                f"{each['received']:,}",
-            )
-            for each in (*seen, {"date": "total", **total})
+            (day, *(show(value) for show, value in zip(EARNED.values(), values, strict=True)))
+            for day, values in figures.items()
         ),
         "",
         aside=("received", "sent"),
+    )
+
+
+def _figures(day: DayTotals) -> tuple[int, ...]:
+    """In the order of EARNED."""
+    return (
+        *(day["forwarded"], day["forwarded_msat"], day["forward_fees_msat"], day["rebalance_fees_msat"]),
+        *(day["sent"], day["sent_fees_msat"], day["received"]),
     )
 
 

@@ -76,10 +76,10 @@ class HostService(NamedTuple):
 
 
 def _not_answering(config: BackendConfig) -> str:
-    from node.runtime.http.api_client import NobodyAnswers, api_of, call  # noqa: PLC0415 - a frontend never needs it
+    from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at  # noqa: PLC0415 - a frontend never needs it
 
     try:
-        return "" if call(api_of(config), "role")["leader"] else "it is taking over"
+        return "" if backend_at(api_of(config)).role()["leader"] else "it is taking over"
     except NobodyAnswers:
         # A standby that was set up by hand opens its API only under a leader of 0.4.0 or later.
         may_lack_api = config.database and not config.cluster.is_managed

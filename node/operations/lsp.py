@@ -1,12 +1,13 @@
 """`lnnode lsp`: the channels that wallets have ordered."""
 
 from datetime import UTC, datetime
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
 from node.operations.asking import Node, asks
 from node.operations.daily import SHOWN, AsJson, Count, print_json, print_table, shown_sat
+from node.schema.lsp import LspOrderInfo
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -23,7 +24,7 @@ def orders(
     as_json: AsJson = False,
 ) -> None:
     """List the orders of wallets, with their channels and fees in sat."""
-    found = node("lsp_orders", state=state)[:count]
+    found = node.lsp_orders(state=state)[:count]
     if as_json:
         print_json(found)
         return
@@ -34,7 +35,7 @@ def orders(
 app.command()(asks(orders))
 
 
-def _row(order: dict[str, Any]) -> tuple[str, ...]:
+def _row(order: LspOrderInfo) -> tuple[str, ...]:
     height = order["keep_until_height"]
     return (
         datetime.fromtimestamp(order["created_s"], UTC).strftime("%Y-%m-%d %H:%M"),

@@ -1,7 +1,7 @@
 """What a node needs of its operator: alarms, closes by force, copies of the database, payments that hang."""
 
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -19,6 +19,7 @@ from node.operations.daily import (
     shown_sat,
 )
 from node.runtime.config.loading import load_backend
+from node.schema.closing import ForceCloseInfo
 
 COPY_TIMEOUT_S = 3_600.0  # a large database on a slow disk
 
@@ -30,7 +31,7 @@ def register(app: typer.Typer) -> None:
 
 def alarms(node: Node, as_json: AsJson = False) -> None:
     """List conditions that need attention. Exits with 1 if one is urgent."""
-    seen = node("alarms")
+    seen = node.alarms()
     if as_json:
         print_json(seen)
     elif not seen:
@@ -49,7 +50,7 @@ def waits(
     as_json: AsJson = False,
 ) -> None:
     """List the channels, payments, orders, dials and syncs that are waiting for somebody else."""
-    seen = node("waits", overdue=overdue)
+    seen = node.waits(overdue=overdue)
     if as_json:
         print_json(seen)
         return
@@ -71,7 +72,7 @@ def waits(
 
 def closes(node: Node, as_json: AsJson = False) -> None:
     """List force closes with their unswept outputs and deadlines."""
-    seen = node("closes", mempool=True)["closes"]
+    seen = node.closes(mempool=True)["closes"]
     if as_json:
         print_json(seen)
         return
@@ -83,23 +84,18 @@ def closes(node: Node, as_json: AsJson = False) -> None:
     )
 
 
-def _claims(close: dict[str, Any]) -> list[tuple[str, ...]]:
+def _claims(close: ForceCloseInfo) -> list[tuple[str, ...]]:
     names = channel_name(close), close["node_id"][:16]
-    claims = [*close["claims"], *close["expected"]]
+    claims = [(each["what"], each["sat"], each["deadline_height"], each["state"]) for each in close["claims"]]
+    claims += [(each["what"], each["sat"], None, each["state"]) for each in close["expected"]]
     if not claims and close["commitment"] is None:
         return [(*names, "unknown", "", "", "waits for the peer's force close")]
     if not claims:
         depth = f"{close['depth']} confirmations" if close["depth"] else "commitment unconfirmed"
         return [(*names, "nothing to sweep", "", "", depth)]
     return [
-        (
-            *names,
-            each["what"].replace("_", " "),
-            f"{each['sat']:,}",
-            str(each.get("deadline_height") or "-"),
-            each["state"],
-        )
-        for each in claims
+        (*names, what.replace("_", " "), f"{sat:,}", str(deadline or "-"), state)
+        for what, sat, deadline, state in claims
     ]
 
 
@@ -109,8 +105,8 @@ def bump(
     sat_per_vbyte: Annotated[float, typer.Argument(min=1, help="Minimum feerate in sat/vB.")],
 ) -> None:
     """Raise the feerate of a force close: CPFP the unconfirmed commitment and RBF its sweeps."""
-    found = find_channel(node("channels"), channel)
-    node("bump", channel_id=found["channel_id"], feerate_per_kw=per_kw(sat_per_vbyte))
+    found = find_channel(node.channels(), channel)
+    node.bump(channel_id=found["channel_id"], feerate_per_kw=per_kw(sat_per_vbyte))
     typer.echo("feerate raised; `lnnode closes` shows the progress")
 
 
@@ -120,7 +116,7 @@ def htlcs(
     as_json: AsJson = False,
 ) -> None:
     """List pending HTLCs and what each is waiting for."""
-    seen = node("htlcs", payment_hash=payment_hash)["htlcs"]
+    seen = node.htlcs(payment_hash=payment_hash)["htlcs"]
     if as_json:
         print_json(seen)
         return
@@ -160,5 +156,5 @@ def backup(
 
         typer.echo(take(load_backend(configs[0]), target.absolute()))
         return
-    made = node("backup", answer_s=COPY_TIMEOUT_S, target=str(target.absolute()))
+    made = node.within(COPY_TIMEOUT_S).backup(target=str(target.absolute()))
     typer.echo(f"{made['target']}, {made['duration_ms'] / 1_000:.1f} s")

@@ -5,7 +5,7 @@ import json
 import sys
 import time
 from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated, TypedDict, get_args
 
 import typer
 
@@ -14,14 +14,23 @@ from node.errors import Ended, Invalid
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
 from node.operations.durations import seconds
+from node.schema.cluster import MembershipInfo, TokenRole
 
 POLL_S = 0.25
 SHOWN_DEPARTED = 5
-ROLES = ("frontend", "standby", "tor", "balancer")
+ROLES: tuple[TokenRole, ...] = get_args(TokenRole)
 SEED_WARNING = "Whoever uses this token gets the seed and the database's credentials, and so all funds."
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 Wait = Annotated[str, typer.Option(help="How long to wait for every member: 60s, 5m. With 0, do not wait.")]
+
+
+class _Scope(TypedDict, total=False):
+    """Arguments of `token` that 0.3.0 refuses, so they are sent only when given."""
+
+    max_members: int
+    subnet: str
+    remove_after_s: int
 
 
 def register(app: typer.Typer) -> None:
@@ -62,18 +71,20 @@ def token(
     if role not in ROLES:
         raise Invalid(f"--role: {role!r:.80} is not a role; use one of {', '.join(ROLES)}")
     ttl_s = None if ttl is None else seconds(ttl)
-    scope = {"max_members": max_members, "subnet": subnet or None}
-    scope["remove_after_s"] = None if remove_after is None else int(seconds(remove_after))
+    scope = _Scope()
+    if max_members is not None:
+        scope["max_members"] = max_members
+    if subnet:
+        scope["subnet"] = subnet
+    if remove_after is not None:
+        scope["remove_after_s"] = int(seconds(remove_after))
     if role == "standby" and not yes:
         if not sys.stdin.isatty():
             raise Invalid(f"{SEED_WARNING} Confirm with --yes.")
         typer.confirm(f"{SEED_WARNING} Create it?", abort=True, err=True)
     if balancer:
-        node("balancers", add=balancer)
-    given: dict[str, Any] = {
-        field: value for field, value in scope.items() if value is not None
-    }  # 0.3.0 knows none of them
-    made = node("token", role=role, ttl_s=ttl_s, confirm_seed=role == "standby", **given)
+        node.balancers(add=balancer)
+    made = node.token(role=role, ttl_s=ttl_s, confirm_seed=role == "standby", **scope)
     if as_json:
         typer.echo(json.dumps(made))
         return
@@ -91,13 +102,13 @@ def revoke_token(
     node: Node, token_id: Annotated[str, typer.Argument(help="Its id, as in `lnnode members`.")]
 ) -> None:
     """Revoke an unused or reusable join token. Members that have joined stay."""
-    revoked = node("revoketoken", token_id=token_id)
+    revoked = node.revoketoken(token_id=token_id)
     typer.echo(f"the {revoked['role']} token {revoked['id']} is revoked")
 
 
 def members(node: Node, as_json: AsJson = False) -> None:
     """List the cluster's members, their state and their certificates."""
-    view = node("members")
+    view = node.members()
     if as_json:
         typer.echo(json.dumps(view))
         return
@@ -118,7 +129,7 @@ def members(node: Node, as_json: AsJson = False) -> None:
         console.print(line)
 
 
-def _notes(view: dict[str, Any]) -> list[str]:
+def _notes(view: MembershipInfo) -> list[str]:
     notes = [f"{each['name']}: {each['trouble']!r}" for each in view["members"] if each["trouble"]]
     notes += [f"{each['name']}: {each['warning']!r}" for each in view["members"] if each.get("warning")]
     if any(each.get("has_backup") is not None for each in view["members"]):
@@ -156,10 +167,10 @@ def remove(
     node: Node, name: Annotated[str, typer.Argument(help="Its name, as in `lnnode members`.")]
 ) -> None:
     """Remove a member and revoke its certificates. Drain a frontend first to move its peers gradually."""
-    removed = node("remove", name=name)
+    removed = node.remove(name=name)
     role = removed["role"]
     typer.echo(f"{name}: removed, and its certificates are revoked")
-    if role == "frontend" and node("balancers")["balancers"]:
+    if role == "frontend" and node.balancers()["balancers"]:
         typer.echo("a balancer that has not joined needs a new file: `lnnode render haproxy`, then reload")
     if token_id := removed.get("token_id"):
         typer.echo(f"its reusable token can admit it again; `lnnode revoke-token {token_id}` ends that")
@@ -179,7 +190,7 @@ def balancers(
     ] = None,
 ) -> None:
     """List or change the load balancers whose PROXY headers the frontends trust."""
-    listed = node("balancers", add=add or [], remove=drop or [])["balancers"]
+    listed = node.balancers(add=add or [], remove=drop or [])["balancers"]
     typer.echo("\n".join(listed) or "no balancers; add one with --add ADDRESS")
 
 
@@ -190,9 +201,9 @@ def renew(
 ) -> None:
     """Renew the keys and certificates of joined members now. They also renew by themselves."""
     wait_s = seconds(wait)
-    names = node("renew", name=name)["members"]
+    names = node.renew(name=name)["members"]
 
-    def pending(view: dict[str, Any]) -> list[str]:
+    def pending(view: MembershipInfo) -> list[str]:
         return [each["name"] for each in view["members"] if each["renewing"] and each["name"] in names]
 
     typer.echo(f"{'renewed' if _await(node, pending, wait_s) else 'renewing'}: {', '.join(names)}")
@@ -201,29 +212,31 @@ def renew(
 def rotate(node: Node, wait: Wait = "60s") -> None:
     """Replace the cluster's CA and all certificates, without closing a link."""
     wait_s = seconds(wait)
-    node("rotate_ca")
-    if any(each.get("max_members") for each in node("members")["tokens"]):
+    node.rotate_ca()
+    if any(each.get("max_members") for each in node.members()["tokens"]):
         typer.echo("warning: reusable tokens name the old CA, and end with it; make new ones", err=True)
 
-    def pending(view: dict[str, Any]) -> list[str]:
+    def pending(view: MembershipInfo) -> list[str]:
         authority = view["authority"]
-        return (authority["waiting_for"] or ["the leader"]) if authority["rotation"] else []
+        return (authority["waiting_for"] or ["the leader"]) if authority and authority["rotation"] else []
 
     if _await(node, pending, wait_s):
-        typer.echo(f"CA rotated; its SHA-256 fingerprint is {node('members')['authority']['fingerprint']}")
+        authority = node.members()["authority"]
+        assert authority is not None, "`rotate_ca` is refused without a CA"
+        typer.echo(f"CA rotated; its SHA-256 fingerprint is {authority['fingerprint']}")
     else:
         typer.echo("CA rotation begun; `lnnode members` shows its progress")
 
 
-def _await(node: Node, pending: Callable[[dict[str, Any]], list[str]], wait_s: float) -> bool:
+def _await(node: Node, pending: Callable[[MembershipInfo], list[str]], wait_s: float) -> bool:
     """Whether it waited. Raises Ended if somebody is still missing then."""
     if not wait_s:
         return False
     for _ in range(int(wait_s / POLL_S)):
-        if not pending(node("members")):
+        if not pending(node.members()):
             return True
         time.sleep(POLL_S)
-    if missing := pending(node("members")):
+    if missing := pending(node.members()):
         raise Ended(
             f"still waiting for {', '.join(missing)} after {wait_s:g} s; it goes on by itself once each is "
             "running or removed"

@@ -3,8 +3,9 @@
 import shutil
 import sys
 import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, TypeVar
 
 import typer
 
@@ -29,6 +30,10 @@ from node.operations.daily import (
 )
 from node.operations.durations import seconds
 from node.payment.bolt12 import pasted
+from node.schema.invoices import Bolt11Info
+from node.schema.offers import Bolt12Info, OfferInfo, RefundInfo
+
+Listed = TypeVar("Listed", OfferInfo, RefundInfo)
 
 IMAGE_KINDS = ("png", "svg")
 SHOWN_ID_DIGITS = 16
@@ -83,8 +88,7 @@ def create_offer(
 ) -> None:
     """Create an offer, which can be paid any number of times."""
     _check_image_file(qr_file)
-    made = node(
-        "createoffer",
+    made = node.createoffer(
         amount_msat=None if sat is None else parse_msat(sat, "amount"),
         description=description,
         issuer=issuer,
@@ -96,14 +100,14 @@ def create_offer(
     _publish(made, qr=qr, qr_file=qr_file, as_json=as_json)
 
 
-def _warn_of_problem(offer: dict[str, Any]) -> None:
+def _warn_of_problem(offer: OfferInfo) -> None:
     if problem := offer.get("problem"):
         typer.secho(f"this offer may fail to be paid: {problem}", fg="yellow", err=True)
 
 
 def list_offers(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List offers with what they have received."""
-    seen = _newest(node, "offers", count)
+    seen = _newest(node.offers, count)
     if as_json:
         print_json(seen)
         return
@@ -128,7 +132,7 @@ def list_offers(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> No
 def show_offer(node: Node, name: Id, qr: Qr = False, qr_file: QrFile = None, as_json: AsJson = False) -> None:
     """Print an offer again, to publish it."""
     _check_image_file(qr_file)
-    found = _find(node, "offer", name)
+    found = _find_offer(node, name)
     if found["state"] != "active":
         typer.secho(f"this offer is {found['state']}, and cannot be paid", fg="yellow", err=True)
     _warn_of_problem(found)
@@ -137,10 +141,10 @@ def show_offer(node: Node, name: Id, qr: Qr = False, qr_file: QrFile = None, as_
 
 def disable_offer(node: Node, name: Id, yes: Yes = False) -> None:
     """Refuse all further payments of an offer. This cannot be undone."""
-    found = _find(node, "offer", name)
+    found = _find_offer(node, name)
     shown = found["offer_id"][:SHOWN_ID_DIGITS]
     ask_first(f"Disable offer {shown} for {quoted(found['description'])}, for good?", yes=yes)
-    node("disableoffer", offer_id=found["offer_id"])
+    node.disableoffer(offer_id=found["offer_id"])
     typer.echo(f"offer {shown} is disabled")
 
 
@@ -165,8 +169,7 @@ def create_refund(
     amount_msat, expiry_s = parse_msat(sat, "amount"), round(seconds(expiry))
     max_fee_msat = None if max_fee_sat is None else parse_msat(max_fee_sat, "--max-fee-sat")
     ask_first(f"Pay {shown_sat(amount_msat)} sat to whoever claims this refund first?", yes=yes)
-    made = node(
-        "createrefund",
+    made = node.createrefund(
         amount_msat=amount_msat,
         description=description,
         issuer=issuer,
@@ -180,7 +183,7 @@ def create_refund(
 
 def list_refunds(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> None:
     """List this node's refunds."""
-    seen = _newest(node, "refunds", count)
+    seen = _newest(node.refunds, count)
     if as_json:
         print_json(seen)
         return
@@ -205,7 +208,7 @@ def show_refund(
 ) -> None:
     """Print a refund again."""
     _check_image_file(qr_file)
-    found = _find(node, "refund", name)
+    found = _find_refund(node, name)
     if found["state"] != "open":
         typer.secho(f"this refund is {found['state']}, and cannot be claimed", fg="yellow", err=True)
     _publish(found, qr=qr, qr_file=qr_file, as_json=as_json)
@@ -213,7 +216,7 @@ def show_refund(
 
 def disable_refund(node: Node, name: Id) -> None:
     """Withdraw a refund that nobody has claimed."""
-    found = node("disablerefund", refund_id=_find(node, "refund", name)["refund_id"])
+    found = node.disablerefund(refund_id=_find_refund(node, name)["refund_id"])
     shown = found["refund_id"][:SHOWN_ID_DIGITS]
     if found["state"] != "disabled":
         raise Refused(
@@ -230,7 +233,7 @@ def claim_refund(
 ) -> None:
     """Claim a refund, and wait to be paid. Exits with 1 if no payment arrives in time."""
     with waiting("waiting for the payment"):
-        claim = node("claimrefund", answer_s=timeout_s + ANSWER_MARGIN_S, refund=refund, timeout_s=timeout_s)
+        claim = node.within(timeout_s + ANSWER_MARGIN_S).claimrefund(refund=refund, timeout_s=timeout_s)
     if as_json:
         print_json(claim)
     elif claim["paid"]:
@@ -250,20 +253,23 @@ def decode(
 ) -> None:
     """Show what an invoice, an offer or a refund says."""
     is_bolt12 = pasted.prefix_of(text, "text") is not None
-    seen = node("decodebolt12", bolt12=text) if is_bolt12 else node("decode", bolt11=text)
+    seen = node.decodebolt12(bolt12=text) if is_bolt12 else node.decode(bolt11=text)
     if as_json:
         print_json(seen)
         return
-    known = {name: value for name, value in seen.items() if value not in (None, "", []) and name != "bolt12"}
-    print_pairs(dict(_field(name, value) for name, value in known.items()))
+    print_pairs(dict(_fields(seen)))
 
 
-def _field(name: str, value: Any) -> tuple[str, str]:
-    if name == "amount_msat":
-        return "amount", f"{shown_sat(value)} sat"
-    if name == "expires_at_s":
-        return "expires", _time(value)
-    return name.replace("_", " "), ", ".join(value) if isinstance(value, list) else str(value)
+def _fields(decoded: Bolt11Info | Bolt12Info) -> Iterator[tuple[str, str]]:
+    """All that have a value, also those that a newer backend adds."""
+    amount_msat, expires_at_s = decoded["amount_msat"], decoded["expires_at_s"]
+    for name, value in decoded.items():
+        if name == "amount_msat" and amount_msat is not None:
+            yield "amount", f"{shown_sat(amount_msat)} sat"
+        elif name == "expires_at_s" and expires_at_s is not None:
+            yield "expires", _time(expires_at_s)
+        elif value not in (None, "", []) and name != "bolt12":
+            yield name.replace("_", " "), ", ".join(value) if isinstance(value, list) else str(value)
 
 
 def _time(at_s: float) -> str:
@@ -273,20 +279,24 @@ def _time(at_s: float) -> str:
         return f"{at_s} s after 1970"
 
 
-def _newest(node: Node, call: str, count: int) -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = []
-    while len(found) < count and (page := node(call, before=found[-1]["number"] if found else None)):
+def _newest(read: Callable[..., list[Listed]], count: int) -> list[Listed]:
+    found: list[Listed] = []
+    while len(found) < count and (page := read(before=found[-1]["number"] if found else None)):
         found += page
     return found[:count]
 
 
-def _find(node: Node, kind: str, name: str) -> dict[str, Any]:
+def _find_offer(node: Node, name: str) -> OfferInfo:
+    return _find({each["offer_id"]: each for each in _newest(node.offers, sys.maxsize)}, "offer", name)
+
+
+def _find_refund(node: Node, name: str) -> RefundInfo:
+    return _find({each["refund_id"]: each for each in _newest(node.refunds, sys.maxsize)}, "refund", name)
+
+
+def _find(by_id: dict[str, Listed], kind: str, name: str) -> Listed:
     start = name.strip().lower()
-    found = [
-        each
-        for each in _newest(node, f"{kind}s", sys.maxsize)
-        if start and each[f"{kind}_id"].startswith(start)
-    ]
+    found = [each for its_id, each in by_id.items() if start and its_id.startswith(start)]
     if len(found) != 1:
         raise Refused(f"{quoted(name)} matches {len(found) or 'no'} {kind}s; see `lnnode {kind} list`")
     return found[0]
@@ -300,7 +310,7 @@ def _check_image_file(path: Path | None) -> None:
         raise Invalid(f"--qr-file: {path} exists, or its directory does not; name a new file")
 
 
-def _publish(made: dict[str, Any], *, qr: bool, qr_file: Path | None, as_json: bool) -> None:
+def _publish(made: OfferInfo | RefundInfo, *, qr: bool, qr_file: Path | None, as_json: bool) -> None:
     """The string alone goes to the standard output, for scripts."""
     from node.runtime import qr as codes  # noqa: PLC0415 - a frontend never needs it
 

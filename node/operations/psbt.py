@@ -4,7 +4,7 @@ import base64
 import json
 import sys
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -24,6 +24,7 @@ from node.operations.daily import (
     print_table,
 )
 from node.operations.durations import seconds
+from node.schema.opening import PsbtOpen
 
 MAX_PSBT_BYTES = 700_000  # in base64, it fits into a request
 SAT_PER_BTC = 100_000_000
@@ -44,7 +45,7 @@ def open_channels(
     """Agree on channels with their peers, and print the outputs that the external wallet has to pay."""
     wanted, timeout_s = peers_and_amounts(channels), round(seconds(timeout))
     asked = connected(node, wanted, private=private)
-    made = node("openpsbt", answer_s=OPEN_ANSWER_S, channels=asked, timeout_s=timeout_s)
+    made = node.within(OPEN_ANSWER_S).openpsbt(channels=asked, timeout_s=timeout_s)
     if as_json:
         print_json(made)
         return
@@ -69,14 +70,14 @@ def fund(
     ],
 ) -> None:
     """Verify the signed PSBT, get the peers' signatures, and broadcast it."""
-    print_opened(node("fundpsbt", answer_s=OPEN_ANSWER_S, open_id=open_id, psbt=_read(file)))
+    print_opened(node.within(OPEN_ANSWER_S).fundpsbt(open_id=open_id, psbt=_read(file)))
 
 
 @app.command()
 @asks
 def cancel(node: Node, open_id: OpenId) -> None:
     """Give up an open that waits for its PSBT."""
-    node("cancelpsbt", open_id=open_id)
+    node.cancelpsbt(open_id=open_id)
     typer.echo("cancelled; never broadcast a transaction that was signed for it")
 
 
@@ -84,14 +85,14 @@ def cancel(node: Node, open_id: OpenId) -> None:
 @asks
 def list_opens(node: Node, as_json: AsJson = False) -> None:
     """List the opens that wait for a signed PSBT."""
-    (print_json if as_json else _print_outputs)(node("psbtopens"))
+    (print_json if as_json else _print_outputs)(node.psbtopens())
 
 
-def _print_outputs(opens: list[dict[str, Any]]) -> None:
+def _print_outputs(opens: list[PsbtOpen]) -> None:
     print_table(
         ("open", "peer", "sat", "address"),
         (
-            (waiting["open_id"], each["node_id"][:16], f"{each['sat']:,}", each["address"])
+            (waiting["open_id"], each["node_id"][:16], f"{each['sat']:,}", each["address"] or "-")
             for waiting in opens
             for each in waiting["outputs"]
         ),

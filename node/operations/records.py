@@ -1,11 +1,12 @@
 """Custom records of a keysend on the command line."""
 
 import re
-from collections.abc import Mapping
-from typing import Any
+from typing import cast
 
 from node.errors import Invalid
 from node.inputs.text import quoted
+from node.schema.invoices import InvoiceInfo
+from node.schema.payments import PaymentInfo
 
 MESSAGE_TYPE = "34349334"  # a chat message in UTF-8, by the convention that Whatsat began
 RECORD = re.compile(r"([0-9]{1,20})=((?:[0-9a-fA-F]{2})*)")
@@ -28,12 +29,13 @@ def custom_records(message: str | None, records: list[str]) -> dict[str, str]:
     return found
 
 
-def purpose(payment: Mapping[str, Any]) -> str:
+def purpose(payment: InvoiceInfo | PaymentInfo) -> str:
     """What an invoice or a payment of the API says of itself: its description, its message, its other records."""
-    records = dict(payment.get("custom_records") or {})
+    records = dict(payment["custom_records"])
     message = _readable(records.pop(MESSAGE_TYPE, ""))
     others = (f"{number}={_readable(value)}" for number, value in records.items())
-    return "; ".join(filter(None, (payment.get("description"), payment.get("payer_note"), message, *others)))
+    note = cast(InvoiceInfo, payment)["payer_note"] if "payer_note" in payment else ""
+    return "; ".join(filter(None, (payment["description"], note, message, *others)))
 
 
 def _readable(hexed: str) -> str:

@@ -21,6 +21,7 @@ from node.operations.launch import commands as launch
 from node.operations.wallet_upkeep import POLL_S, follow_rescan, for_core
 from node.runtime.config.default_files import find_node_configs
 from node.runtime.config.loading import load_backend
+from node.schema.backup import RecoveryProgress
 
 PEER_STORAGE_S = 10.0  # a peer brings it right after init
 NOT_FOR_RECOVERY = ("seed", "builtin_wallet")  # options of `init`
@@ -218,7 +219,7 @@ def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) 
     from node.operations.launch import seed  # noqa: PLC0415 - as above
     from node.runtime.http.api_client import NobodyAnswers  # noqa: PLC0415 - as above
 
-    settings, node = load_backend(config), Node("", config=config)
+    settings, node = load_backend(config), Node.at("", config=config)
     seed.plan(settings, secret)
     if not (path := settings.directory / seed.FILE).exists():
         settings.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -226,7 +227,7 @@ def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) 
         write_durably(path, secret.hex().encode() + b"\n")
         typer.echo(f"wrote {path}")
     try:
-        node("getinfo")
+        node.getinfo()
     except NobodyAnswers:
         if sealed:
             become_owner(settings.directory)
@@ -241,22 +242,22 @@ def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) 
 
 
 def _follow(config: Path, *, backups: Sequence[Path], peers: Sequence[str], birthday: int | None) -> None:
-    node = Node("", config=config)
-    status = node("walletstatus")
+    node = Node.at("", config=config)
+    status = node.walletstatus()
     if birthday is not None and (status["birthday_height"] is None or birthday < status["birthday_height"]):
-        node("rescan", from_height=birthday)
+        node.rescan(from_height=birthday)
     channels = _import_all(node, backups)
     failures = _connect(node, peers)
     for _ in range(int(PEER_STORAGE_S / POLL_S) if len(failures) < len(peers) else 0):
-        if channels := node("recover"):
+        if channels := node.recover():
             break
         time.sleep(POLL_S)
     if status["kind"] == "builtin":
         follow_rescan(node)
-        channels = node("recover")
+        channels = node.recover()
     for channel in channels:
         typer.echo(f"{channel['channel_id']}  with {channel['node_id']}: {channel['state']}")
-    done, seen = sum(channel["state"] == "done" for channel in channels), node("wallet")
+    done, seen = sum(channel["state"] == "done" for channel in channels), node.wallet()
     name = "built in" if status["kind"] == "builtin" else repr(status["name"])
     sat = seen["confirmed_sat"] + seen["unconfirmed_sat"]
     typer.echo(
@@ -264,13 +265,13 @@ def _follow(config: Path, *, backups: Sequence[Path], peers: Sequence[str], birt
     )
     if done < len(channels):
         typer.echo("Keep the node running, and repeat `lnnode recover` until every channel is done.")
-    elif not channels and not node("channels"):
+    elif not channels and not node.channels():
         typer.echo("If the node had channels, name their backup with --backup, or a former peer with --peer.")
     if failures:
         raise Refused("; ".join(failures))
 
 
-def _import_all(node: Node, backups: Sequence[Path]) -> list[dict[str, Any]]:
+def _import_all(node: Node, backups: Sequence[Path]) -> list[RecoveryProgress]:
     """The channels that are being recovered. Of several backups, one that can be read is enough."""
     failures = []
     for each in backups:
@@ -282,17 +283,17 @@ def _import_all(node: Node, backups: Sequence[Path]) -> list[dict[str, Any]]:
         raise failures[0][1]
     for path, failure in failures:
         typer.echo(printable(f"warning: {path} was not imported: {failure}"))
-    return list(node("recover"))
+    return node.recover()
 
 
 def _import(node: Node, backup: Path) -> None:
     try:
-        node("recover", source=str(backup.absolute()))
+        node.recover(source=str(backup.absolute()))
     except Refused:
         if not backup.is_file():
             raise
         # the backend's user, or its unit, may not see the file
-        node("restorebackup", backups=[backup.read_bytes().hex()])
+        node.restorebackup(backups=[backup.read_bytes().hex()])
 
 
 def _connect(node: Node, peers: Sequence[str]) -> list[str]:
@@ -300,7 +301,7 @@ def _connect(node: Node, peers: Sequence[str]) -> list[str]:
     failures = []
     for each in peers:
         try:
-            node("connect", node_id=each)
+            node.connect(node_id=each)
         except Refused as error:
             failures.append(printable(f"--peer {each}: {error}"))
     return failures

@@ -1,7 +1,8 @@
 """For a node that forwards: what it asks for that, and moving its balance to where it is needed."""
 
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Any
+from functools import partial
+from typing import Annotated, NamedTuple, NotRequired, TypedDict
 
 import typer
 
@@ -24,6 +25,7 @@ from node.operations.daily import (
     shown_sat,
     waiting,
 )
+from node.schema.forwards import ChannelPolicy, DefaultPolicy, FeePolicies, PeerPolicy
 
 DEFAULT = "default"
 NODE_ID_DIGITS = 66
@@ -35,6 +37,21 @@ SHORT = {
     "inbound_discount_base_msat": "discount",
     "inbound_discount_ppm": "discount",
 }
+
+
+class Scope(NamedTuple):
+    """Whose policy is meant: a channel's, a peer's, or with neither the default."""
+
+    channel_id: str | None = None
+    node_id: str | None = None
+
+
+class Policies(TypedDict):
+    """A part of what the call `fees` returns."""
+
+    default: NotRequired[DefaultPolicy]
+    peers: NotRequired[list[PeerPolicy]]
+    channels: list[ChannelPolicy]
 
 
 def register(app: typer.Typer) -> None:
@@ -74,29 +91,29 @@ def fees(
     A channel's setting overrides its peer's, which overrides the default. A change is announced at once, and
     the previous policy is still accepted for ten minutes.
     """
-    wanted = {
-        "ppm": ppm,
-        "cltv_delta": delta,
-        "inbound_discount_ppm": discount_ppm,
-        "base_msat": _msat(base_sat, "--base-sat"),
-        "htlc_minimum_msat": _msat(min_sat, "--min-sat"),
-        "htlc_maximum_msat": _msat(max_sat, "--max-sat"),
-        "inbound_discount_base_msat": _msat(discount_base_sat, "--discount-base-sat"),
-        "disabled": disabled,
-    }
-    changes = {name: value for name, value in wanted.items() if value is not None}
-    seen = node("fees")
-    if not changes and not reset:
-        shown = seen if of is None else _only(seen, _scope(seen, of))
+    set_fees = partial(
+        node.setfees,
+        ppm=ppm,
+        cltv_delta=delta,
+        inbound_discount_ppm=discount_ppm,
+        base_msat=_msat(base_sat, "--base-sat"),
+        htlc_minimum_msat=_msat(min_sat, "--min-sat"),
+        htlc_maximum_msat=_msat(max_sat, "--max-sat"),
+        inbound_discount_base_msat=_msat(discount_base_sat, "--discount-base-sat"),
+        disabled=disabled,
+    )
+    seen = node.fees()
+    if not reset and all(value is None for value in set_fees.keywords.values()):
+        shown = _all(seen) if of is None else _only(seen, _scope(seen, of))
         if as_json:
-            print_json(shown)
+            print_json(seen if of is None else shown)
         else:
             _print(node, shown)
         return
     if of is None:
         raise Refused("name a channel, a peer or `default` to set a policy for")
     scope = _scope(seen, of)
-    changed = node("setfees", **scope, **changes, reset=reset)["changed"]
+    changed = set_fees(channel_id=scope.channel_id, node_id=scope.node_id, reset=reset)["changed"]
     if as_json:
         print_json(changed)
     elif changed:
@@ -119,24 +136,21 @@ def rebalance(
 ) -> None:
     """Move balance from one channel to another with a circular payment."""
     amount_msat, max_fee_msat = parse_msat(sat, "amount"), _msat(max_fee_sat, "--max-fee-sat")
-    known = node("channels")
+    known = node.channels()
     first, last = find_channel(known, out), find_channel(known, into)
-    limit = {} if max_fee_msat is None else {"max_fee_msat": max_fee_msat}
     cost = "one percent" if max_fee_msat is None else f"{shown_sat(max_fee_msat)} sat"
     moved = f"{shown_sat(amount_msat)} sat"
     ask_first(
         f"Move {moved} from {channel_name(first)} to {channel_name(last)}, for fees of {cost} at most?",
         yes=yes,
     )
-    channels = {"out_channel": first["channel_id"], "in_channel": last["channel_id"]}
     with waiting("looking for a route"):
-        result = node(
-            "rebalance",
-            answer_s=timeout_s + ANSWER_MARGIN_S,
+        result = node.within(timeout_s + ANSWER_MARGIN_S).rebalance(
             timeout_s=timeout_s,
             amount_msat=amount_msat,
-            **channels,
-            **limit,
+            out_channel=first["channel_id"],
+            in_channel=last["channel_id"],
+            max_fee_msat=max_fee_msat,
         )
     if as_json:
         print_json(result)
@@ -148,31 +162,41 @@ def rebalance(
         raise typer.Exit(1)
 
 
-def _scope(seen: dict[str, Any], name: str) -> dict[str, Any]:
-    """The argument of `setfees` that a user's word stands for. Raises Refused where it could be several, or none."""
+def _scope(seen: FeePolicies, name: str) -> Scope:
+    """What a user's word stands for. Raises Refused where it could be several, or none."""
     if name == DEFAULT:
-        return {}
-    channels = [{"channel_id": each["channel_id"]} for each in seen["channels"] if is_named(each, name)]
-    peers = {each["node_id"] for each in (*seen["channels"], *seen["peers"])}
+        return Scope()
+    channels = [Scope(channel_id=each["channel_id"]) for each in seen["channels"] if is_named(each, name)]
+    peers = {each["node_id"] for each in seen["channels"]} | {each["node_id"] for each in seen["peers"]}
     if len(name) == NODE_ID_DIGITS:  # of whom there is no channel yet
         peers.add(name)
-    found = [*channels, *({"node_id": each} for each in peers if name and each.startswith(name))]
+    found = [*channels, *(Scope(node_id=each) for each in peers if name and each.startswith(name))]
     if len(found) != 1:
         raise Refused(f'"{name}" matches {len(found) or "no"} channels or peers; see `lnnode fees`')
     return found[0]
 
 
-def _only(seen: dict[str, Any], scope: dict[str, Any]) -> dict[str, Any]:
+def _all(seen: FeePolicies) -> Policies:
+    return {"default": seen["default"], "peers": seen["peers"], "channels": seen["channels"]}
+
+
+def _only(seen: FeePolicies, scope: Scope) -> Policies:
     """What concerns a channel, or a peer; the default, where neither is named."""
-    if not scope:
+    if not any(scope):
         return {"default": seen["default"], "channels": []}
-    ((name, value),) = scope.items()
-    return {kind: [each for each in seen[kind] if each.get(name) == value] for kind in ("peers", "channels")}
+    return {
+        "peers": [each for each in seen["peers"] if each["node_id"] == scope.node_id],
+        "channels": [
+            each
+            for each in seen["channels"]
+            if each["channel_id"] == scope.channel_id or each["node_id"] == scope.node_id
+        ],
+    }
 
 
-def _print(node: Node, seen: dict[str, Any]) -> None:
+def _print(node: Node, seen: Policies) -> None:
     """With how much of each channel is ours: what fees are to steer."""
-    ours = {c["channel_id"]: f"{c['local_msat'] // (c['capacity_sat'] * 10)} %" for c in node("channels")}
+    ours = {c["channel_id"]: f"{c['local_msat'] // (c['capacity_sat'] * 10)} %" for c in node.channels()}
     print_table(
         ("channel", "peer", "local", "base", "ppm", "delta", "min", "max", "discount", "set for"),
         _rows(seen, ours),
@@ -181,31 +205,32 @@ def _print(node: Node, seen: dict[str, Any]) -> None:
     )
 
 
-def _rows(seen: dict[str, Any], ours: dict[str, str]) -> Iterator[tuple[str, ...]]:
-    if "default" in seen:
-        yield DEFAULT, "", "", *_terms(seen["default"])
-    for each in seen.get("peers", ()):
-        yield "all with", each["node_id"][:16], "", *_terms(each)
+def _rows(seen: Policies, ours: dict[str, str]) -> Iterator[tuple[str, ...]]:
+    if default := seen.get("default"):
+        yield DEFAULT, "", "", *_terms(default, default["from"])
+    for peer in seen.get("peers", ()):
+        yield "all with", peer["node_id"][:16], "", *_terms(peer, {})
     for each in seen["channels"]:
-        yield channel_name(each), each["node_id"][:16], ours.get(each["channel_id"], "-"), *_terms(each)
+        local = ours.get(each["channel_id"], "-")
+        yield channel_name(each), each["node_id"][:16], local, *_terms(each, each["from"])
 
 
-def _terms(each: dict[str, Any]) -> Iterable[str]:
+def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: dict[str, str]) -> Iterable[str]:
     """In satoshis, and "-" for what is not said."""
-    off = [
-        f"{shown_sat(each.get('inbound_discount_base_msat') or 0)} sat"
-        if each.get("inbound_discount_base_msat")
-        else "",
-        f"{each.get('inbound_discount_ppm')} ppm" if each.get("inbound_discount_ppm") else "",
-    ]
+    off_msat: int = each.get("inbound_discount_base_msat", 0)
+    off_ppm: int = each.get("inbound_discount_ppm", 0)
+    ppm: int | str = each.get("ppm", "-")
+    delta: int | str = each.get("cltv_delta", "-")
+    is_disabled: bool = each.get("disabled", False)
+    off = [f"{shown_sat(off_msat)} sat" if off_msat else "", f"{off_ppm} ppm" if off_ppm else ""]
     return (
         _shown(each.get("base_msat")),
-        str(each.get("ppm", "-")),
-        str(each.get("cltv_delta", "-")),
+        str(ppm),
+        str(delta),
         _shown(each.get("htlc_minimum_msat")),
         _shown(each.get("htlc_maximum_msat")),
         " + ".join(filter(None, off)) or "-",
-        "; ".join(filter(None, ("disabled" if each.get("disabled") else "", _nearer(each.get("from", {}))))),
+        "; ".join(filter(None, ("disabled" if is_disabled else "", _nearer(sources)))),
     )
 
 

@@ -2,7 +2,7 @@
 
 import datetime as dt
 import json
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 import yaml
@@ -15,6 +15,7 @@ from node.operations.daily import AsJson, print_json, print_table
 from node.runtime.config import scope
 from node.runtime.config.scope import Values
 from node.runtime.editor import edited
+from node.schema.status import ChangedSettings
 
 EDIT_HEADER = (
     "# The node's settings, version {version}. A line that you remove returns to its default.\n"
@@ -30,7 +31,7 @@ def get(
     as_json: AsJson = False,
 ) -> None:
     """Show the node's settings."""
-    seen = node("getconfig")
+    seen = node.getconfig()
     values = {each: value for each, value in seen["values"].items() if not key or scope.is_within(each, key)}
     if not values:
         scope.check_key(key)
@@ -61,19 +62,19 @@ def set_values(
         if key in values:
             raise Invalid(f"{key}: is given twice; separate a list's entries by commas")
         values[key] = value
-    _report(node("setconfig", values=values))
+    _report(node.setconfig(values=values))
 
 
 def unset(
     node: Node, keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Such as fees.ppm.")]
 ) -> None:
     """Return settings to their defaults."""
-    _report(node("setconfig", unset=keys))
+    _report(node.setconfig(unset=keys))
 
 
 def edit(node: Node) -> None:
     """Change settings in $VISUAL or $EDITOR. If the result is refused, the edited file is kept."""
-    seen = node("getconfig")
+    seen = node.getconfig()
     before: Values = seen["values"]
     with edited(EDIT_HEADER.format(version=seen["version"]) + _as_yaml(before), ".yaml") as text:
         written = scope.flattened(parse_mapping(text, "the edited settings", "alias: mynode"))
@@ -89,14 +90,14 @@ def edit(node: Node) -> None:
         }
         removed = [key for key in before if key not in written and before[key] != scope.DEFAULTS.get(key)]
         if changed or removed:
-            _report(node("setconfig", values=changed, unset=removed, if_version=seen["version"]))
+            _report(node.setconfig(values=changed, unset=removed, if_version=seen["version"]))
         else:
             typer.echo("nothing was changed")
 
 
 def history(node: Node, as_json: AsJson = False) -> None:
     """List the last changes of the settings, newest first."""
-    changes = node("getconfig")["history"][::-1]
+    changes = node.getconfig()["history"][::-1]
     if as_json:
         print_json(changes)
         return
@@ -118,7 +119,7 @@ def _as_yaml(values: Values) -> str:
     return yaml.safe_dump(scope.nested(values), sort_keys=False, allow_unicode=True, width=1_000)
 
 
-def _report(answer: dict[str, Any]) -> None:
+def _report(answer: ChangedSettings) -> None:
     for key, value in answer["values"].items():
         typer.echo(printable(f"{key}: {json.dumps(value, ensure_ascii=False)}"))
     typer.echo(f"stored as version {answer['version']}")

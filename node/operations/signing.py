@@ -24,9 +24,9 @@ def sign(
 ) -> None:
     """Sign a message with the node key, or with a wallet address, as mining pools ask for."""
     if address is None:
-        typer.echo(node("signmessage", text=message)["signature"])
+        typer.echo(node.signmessage(text=message)["signature"])
     else:
-        typer.echo(node("signwithaddress", address=address, text=message)["signature"])
+        typer.echo(node.signwithaddress(address=address, text=message)["signature"])
 
 
 def verify(
@@ -39,12 +39,12 @@ def verify(
 ) -> None:
     """Check a message's signature by an address, or print the node that made it."""
     if address is None:
-        found = node("verifymessage", text=message, signature=signature)
+        found = node.verifymessage(text=message, signature=signature)
         doubt = (
             "" if found["known"] else ", which is not in the graph: an altered message yields such an id too"
         )
         typer.echo(f"signed by node {found['node_id']}{doubt}")
-    elif node("verifywithaddress", address=address, text=message, signature=signature)["valid"]:
+    elif node.verifywithaddress(address=address, text=message, signature=signature)["valid"]:
         typer.echo("the signature is valid")
     else:
         raise Refused("the signature is not that address's for this message; check both, also for spaces")

@@ -1,24 +1,15 @@
 """`lnnode stress`: what force closes would cost in a fee spike."""
 
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
 from node.errors import Refused
 from node.operations.asking import Node, asks
-from node.operations.daily import KW_PER_VBYTE, AsJson, channel_name, per_kw, print_json, print_table
+from node.operations.daily import KW_PER_VBYTE, AsJson, channel_name, given_per_kw, print_json, print_table
+from node.schema.closing import StressCosts, StressForecast
 
-ROWS = {
-    "fee_sat": "fees",
-    "commitment_fee_sat": "  commitments and anchors",
-    "cpfp_fee_sat": "  CPFP",
-    "htlc_fee_sat": "  HTLC claims",
-    "sweep_fee_sat": "  later sweeps",
-    "wallet_fee_sat": "fees paid by the wallet",
-    "lost_sat": "HTLCs lost",
-    "unavoidable_sat": "  even with a deposit",
-}
 MAX_SHOWN = 5  # channels
 ANSWER_S = 300.0  # thousands of HTLCs and a short wallet take hundreds of plans
 
@@ -47,8 +38,8 @@ def stress(
 ) -> None:
     """Forecast the fees and losses of force closes in a fee spike, and the deposit that prevents them. Closes nothing."""
     node_id = None if peer is None else _node_id(node, peer)
-    rate = None if sat_per_vbyte is None else per_kw(sat_per_vbyte)
-    seen = node("stress", answer_s=ANSWER_S, feerate_per_kw=rate, node_id=node_id)
+    rate = given_per_kw(sat_per_vbyte)
+    seen = node.within(ANSWER_S).stress(feerate_per_kw=rate, node_id=node_id)
     if as_json:
         print_json(seen)
         return
@@ -59,10 +50,11 @@ def stress(
         f"Force close of {_counted(seen['channels'], 'channel')} with {_counted(seen['htlcs'], 'HTLC')} at "
         f"{seen['feerate_per_kw'] / KW_PER_VBYTE:.4g} sat/vB. The wallet can pay {seen['wallet_sat']:,} sat.\n"
     )
-    width = max(map(len, ROWS.values()))
+    theirs, ours = _costs(seen["peers_close"]), _costs(seen["we_close"])
+    width = max(map(len, ours))
     typer.echo(f"{'sat':<{width}}  {'peers close':>13}  {'we close':>13}")
-    for field, name in ROWS.items():
-        typer.echo(f"{name:<{width}}  {seen['peers_close'][field]:>13,}  {seen['we_close'][field]:>13,}")
+    for name, sat in ours.items():
+        typer.echo(f"{name:<{width}}  {theirs[name]:>13,}  {sat:>13,}")
     if worst := [each for each in seen["worst_channels"] if each["htlcs"]][:MAX_SHOWN]:
         typer.echo()
         rows = (
@@ -73,19 +65,33 @@ def stress(
     typer.echo("\n" + "\n".join(_advice(seen)))
 
 
+def _costs(costs: StressCosts) -> dict[str, int]:
+    """By the titles of their rows."""
+    return {
+        "fees": costs["fee_sat"],
+        "  commitments and anchors": costs["commitment_fee_sat"],
+        "  CPFP": costs["cpfp_fee_sat"],
+        "  HTLC claims": costs["htlc_fee_sat"],
+        "  later sweeps": costs["sweep_fee_sat"],
+        "fees paid by the wallet": costs["wallet_fee_sat"],
+        "HTLCs lost": costs["lost_sat"],
+        "  even with a deposit": costs["unavoidable_sat"],
+    }
+
+
 def _node_id(node: Node, peer: str) -> str:
     start = peer.partition("@")[0].lower()
-    found = {each["node_id"] for each in node("channels") if each["node_id"].startswith(start)}
+    found = {each["node_id"] for each in node.channels() if each["node_id"].startswith(start)}
     if len(found) != 1 or not start:
         raise Refused(f'"{peer}" matches {len(found) or "no"} peers with channels; see `lnnode channels`')
-    return str(found.pop())
+    return found.pop()
 
 
 def _counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
-def _advice(seen: dict[str, Any]) -> Iterator[str]:
+def _advice(seen: StressForecast) -> Iterator[str]:
     outcomes = seen["peers_close"], seen["we_close"]
     if waiting := max(each["waiting_channels"] for each in outcomes):
         most_sat = max(each["waiting_fee_sat"] for each in outcomes)

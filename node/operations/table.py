@@ -1,24 +1,23 @@
 """The frontends of a cluster as a table."""
 
-from typing import Any
-
 from rich.text import Text
 
 from node.inputs.text import printable
 from node.operations.layout import Listing
+from node.schema.cluster import ClusterInfo, FrontendDetails
 
 COLUMNS = ("frontend", "state", "sessions", "in", "out", "version", "delay", "queue", "graph", "heard")
 STYLES = {"serving": "green", "syncing": "yellow", "draining": "yellow", "drained": "cyan"}
 
 
-def frontends(view: dict[str, Any]) -> Listing:
+def frontends(view: ClusterInfo) -> Listing:
     """One line each; a version that is not the backend's stands out."""
     here = sorted(view["frontends"], key=lambda each: str(each["id"]))
     away = [(each["id"], Text("away", "yellow"), f"{each['held']} held") for each in view["away"]]
     return Listing(COLUMNS, [*(_row(each, view["backend"]["version"]) for each in here), *away])
 
 
-def _row(each: dict[str, Any], backend_version: str) -> tuple[str | Text, ...]:
+def _row(each: FrontendDetails, backend_version: str) -> tuple[str | Text, ...]:
     state, version, behind = each["state"], each["version"], each["graph_behind"]
     return (
         each["id"],

@@ -1,7 +1,7 @@
 """`lnnode upgrade`: restart this host's services on the installed release, or say what is left to upgrade."""
 
 import re
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, NamedTuple
 
 import typer
 
@@ -10,6 +10,7 @@ from node.operations.asking import Node, asks
 from node.operations.daily import AsJson, print_json, print_table
 from node.runtime.extras import pip_command
 from node.runtime.release import release
+from node.schema.cluster import MemberInfo
 
 FIRST_TO_REPORT = "0.4.0"
 OLDER = f"before {FIRST_TO_REPORT}"  # a member that runs and names no release
@@ -79,22 +80,23 @@ def _number(version: str) -> list[int]:
 
 def _members(node: Node) -> tuple[list[Step], str]:
     """In the order of the upgrade, and what could not be seen."""
-    from node.runtime.http.api_client import NobodyAnswers  # noqa: PLC0415 - a frontend never needs it
+    from node.runtime.http.api_client import NobodyAnswers, if_known  # noqa: PLC0415 - a frontend never needs it
 
     try:
-        cluster = node("cluster")
+        cluster = node.cluster()
     except NobodyAnswers as error:
         if error.error_code is not ErrorCode.NOT_LEADER:
             return [], "the other members, since no backend answers here; run this on a backend's host"
-        own = node("role")
+        own = node.role()
         steps = [
             Step("this backend", "standby", "", own["version"]),
             Step(own["leader"], "leader", "", UNKNOWN),
         ]
         return steps, f"the other members: {error}"
-    members = {each["name"]: each for each in (node.if_known("members") or {"members": []})["members"]}
+    membership = if_known(node.members)
+    members = {each["name"]: each for each in (membership["members"] if membership else ())}
     versions = {each["id"]: ("frontend", each["version"]) for each in cluster["frontends"]}
-    backends = node.if_known("backends")
+    backends = if_known(node.backends)
     for each in backends or ():
         is_down = each["state"] == "down"
         versions[each["name"]] = ("standby", UNKNOWN) if is_down else (each["state"], each["version"])
@@ -103,13 +105,14 @@ def _members(node: Node) -> tuple[list[Step], str]:
     found |= {name: each for name, each in versions.items() if each[0] != "leader"}
     found[leaders[0] if leaders else "backend"] = ("leader", cluster["backend"]["version"])
     steps = [
-        Step(name, role, members.get(name, {}).get("host", ""), ver) for name, (role, ver) in found.items()
+        Step(name, role, members[name]["host"] if name in members else "", ver)
+        for name, (role, ver) in found.items()
     ]
     steps.sort(key=lambda each: (each.role in LAST_ROLES, each.role == "leader", each.role, each.name))
     return steps, ""
 
 
-def _of_member(member: dict[str, Any]) -> tuple[str, str]:
+def _of_member(member: MemberInfo) -> tuple[str, str]:
     """Its role and release. A leader of 0.3.0 does not note releases, but a standby's admin listener tells."""
     from node.operations import self_check  # noqa: PLC0415 - loads much
     from node.operations.probe import Unanswered  # noqa: PLC0415 - as above
@@ -117,8 +120,9 @@ def _of_member(member: dict[str, Any]) -> tuple[str, str]:
     role = "standby" if member["role"] == "backend" else member["role"]
     if member["state"] in ("down", "unknown"):
         return role, UNKNOWN
-    if "version" in member:
-        return role, member["version"] or OLDER
+    version: str | None = member.get("version")
+    if version is not None:
+        return role, version or OLDER
     try:
         return role, (self_check.ask(member["admin"]).version or OLDER) if role == "standby" else UNKNOWN
     except Unanswered:

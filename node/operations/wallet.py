@@ -1,7 +1,7 @@
 """The wallet on the chain: what is in it, where it is paid, and sending from it."""
 
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -15,12 +15,13 @@ from node.operations.daily import (
     SatPerVbyte,
     Yes,
     ask_first,
+    given_per_kw,
     print_json,
     print_pairs,
-    spending,
 )
 from node.operations.wallet_upkeep import USUAL_GAP, migration_text, rescan_text
 from node.payment.request import onchain_address
+from node.schema.wallet import WalletStatusInfo
 
 
 def register(app: typer.Typer) -> None:
@@ -37,7 +38,7 @@ def wallet(
     if coins:
         list_coins(node, as_json)
         return
-    seen = node("wallet")
+    seen = node.wallet()
     if as_json:
         print_json(seen)
         return
@@ -48,12 +49,12 @@ def wallet(
             "anchor reserve": f"{seen['kept_for_closes_sat']:,} sat",
             "free to spend": f"{seen['free_sat']:,} sat",
         }
-        | ({"immature": f"{seen['immature_sat']:,} sat"} if seen.get("immature_sat") else {})
-        | dict(_status(node("walletstatus")))
+        | ({"immature": f"{seen['immature_sat']:,} sat"} if seen["immature_sat"] else {})
+        | dict(_status(node.walletstatus()))
     )
 
 
-def _status(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _status(status: WalletStatusInfo) -> Iterator[tuple[str, str]]:
     if status["kind"] == "builtin":
         yield "wallet", f"built in, birthday at block {status['birthday_height']}"
     else:
@@ -76,7 +77,7 @@ def address(
     node: Node, taproot: Annotated[bool, typer.Option("--taproot", help="P2TR instead of P2WPKH.")] = False
 ) -> None:
     """Print a new on-chain address."""
-    made = node("newaddress", address_type="bech32m") if taproot else node("newaddress")
+    made = node.newaddress(address_type="bech32m") if taproot else node.newaddress()
     typer.echo(made["address"])
 
 
@@ -90,9 +91,11 @@ def withdraw(
     label: Annotated[str, typer.Option(help="A label for the transaction.")] = "",
 ) -> None:
     """Send on-chain funds to an address."""
-    amount = {} if sat.lower() == "all" else {"amount_sat": parse_sat(sat, "amount")}
-    to = onchain_address(to, amount.get("amount_sat"))
-    what = f"{amount['amount_sat']:,} sat" if amount else "everything but the anchor reserve"
+    amount_sat = None if sat.lower() == "all" else parse_sat(sat, "amount")
+    to = onchain_address(to, amount_sat)
+    what = "everything but the anchor reserve" if amount_sat is None else f"{amount_sat:,} sat"
     ask_first(f"Send {what} to {to}?", yes=yes)
-    more = amount | spending(sat_per_vbyte, coin) | ({"label": label} if label else {})
-    typer.echo(f"sent with {node('withdraw', address=to, **more)['txid']}")
+    sent = node.withdraw(
+        to, amount_sat, feerate_per_kw=given_per_kw(sat_per_vbyte), coins=coin or None, label=label
+    )
+    typer.echo(f"sent with {sent['txid']}")

@@ -4,13 +4,14 @@ import json
 import sys
 import time
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import typer
 
 from node.inputs.text import printable
 from node.operations.asking import Node, asks
-from node.operations.daily import AsJson, SatPerVbyte, Yes, ask_first, print_json, spending
+from node.operations.daily import AsJson, SatPerVbyte, Yes, ask_first, given_per_kw, print_json
+from node.schema.wallet import MigrationInfo, RescanProgress
 
 POLL_S = 0.5
 LINE_EVERY_PERCENT = 10  # of a rescan, where the output is no terminal
@@ -35,7 +36,7 @@ def descriptors(
     as_json: AsJson = False,
 ) -> None:
     """Print the wallet's public output descriptors, for a watch-only wallet. They reveal every address."""
-    seen = node("descriptors")
+    seen = node.descriptors()
     if core:
         requests = [
             for_core(each["descriptor"], each["next_index"], seen["birthday_s"], is_change=each["change"])
@@ -62,18 +63,18 @@ def rescan(
     wait: Wait = True,
 ) -> None:
     """Search the chain again for the built-in wallet's transactions. A restart resumes it."""
-    node("rescan", from_height=from_height)
+    node.rescan(from_height=from_height)
     if not wait:
         typer.echo("rescan begun; `lnnode wallet` shows its progress")
         return
     follow_rescan(node)
-    seen = node("wallet")
+    seen = node.wallet()
     typer.echo(
         f"the wallet has {seen['confirmed_sat']:,} sat, and {seen['unconfirmed_sat']:,} sat unconfirmed"
     )
 
 
-def rescan_text(rescan: dict[str, Any]) -> str:
+def rescan_text(rescan: RescanProgress) -> str:
     how = "by block filters" if rescan["uses_filters"] else "reading every block"
     stalled = f"; stalled: {printable(rescan['failure'])}" if rescan["failure"] else ""
     return f"{rescan['percent']}%, at block {rescan['height']:,} of {rescan['to_height']:,}, {how}{stalled}"
@@ -82,7 +83,7 @@ def rescan_text(rescan: dict[str, Any]) -> str:
 def follow_rescan(node: Node) -> None:
     """Until none runs."""
     is_terminal, shown = sys.stdout.isatty(), None
-    while (running := node("walletstatus")["rescan"]) is not None:
+    while (running := node.walletstatus()["rescan"]) is not None:
         step = running["percent"] // LINE_EVERY_PERCENT
         if is_terminal:
             typer.echo(f"\r\x1b[Krescan: {rescan_text(running)}", nl=False)
@@ -105,32 +106,33 @@ def migrate_wallet(
 ) -> None:
     """Move the node and its coins from bitcoind's wallet to the built-in one. Channels stay open. Safe to repeat."""
     if finish:
-        node("finishmigration")
+        node.finishmigration()
         typer.echo(
             "bitcoind's wallet is no longer used; keep its backup, in case somebody pays an old address"
         )
         return
-    status = node("walletstatus")
+    status = node.walletstatus()
     if status["migration"] is None and status["kind"] == "bitcoind":
-        sat = sum(each["sat"] for each in node("coins"))
+        sat = sum(each["sat"] for each in node.coins())
         ask_first(
             f'Send all of bitcoind\'s wallet "{status["name"]}" ({sat:,} sat), and whatever it receives later, to '
             "the wallet of this node's recovery words?",
             yes=yes,
         )
-    migration, shown = node("migratewallet", **spending(sat_per_vbyte, None)), ""
+    migration, shown = cast(MigrationInfo, node.migratewallet(feerate_per_kw=given_per_kw(sat_per_vbyte))), ""
     while True:
         if (text := migration_text(migration)) != shown:
             typer.echo(shown := text)
         if not wait or migration["state"] == "watching":
             break
         time.sleep(POLL_S)
-        if (migration := node("walletstatus")["migration"]) is None:
+        if (latest := node.walletstatus()["migration"]) is None:
             return  # somebody has finished it
+        migration = latest
     typer.echo("\n".join(_afterwards(migration)))
 
 
-def migration_text(migration: dict[str, Any]) -> str:
+def migration_text(migration: MigrationInfo) -> str:
     texts = {
         "funding_reserve": "moving the anchor reserve first; bitcoind's wallet is in use until that has confirmed",
         "sweeping": "the built-in wallet is in use; the rest of bitcoind's is on its way",
@@ -141,7 +143,7 @@ def migration_text(migration: dict[str, Any]) -> str:
     return texts[migration["state"]] + sent + obstacle
 
 
-def _afterwards(migration: dict[str, Any]) -> Iterator[str]:
+def _afterwards(migration: MigrationInfo) -> Iterator[str]:
     yield "The recovery words now protect these coins; if you have not written them down, run `lnnode words`."
     if migration["state"] == "watching" and migration["left_sat"]:
         yield f"{migration['left_sat']:,} sat stay in bitcoind's wallet for now: they are leased, or not worth their fee."

@@ -107,7 +107,7 @@ class MigrationInfo(TypedDict):
 class WalletStatusInfo(TypedDict):
     """The wallet in use: `kind` is builtin or bitcoind."""
 
-    kind: str
+    kind: Literal["builtin", "bitcoind"]
     name: str
     birthday_height: int | None
     rescan: RescanProgress | None

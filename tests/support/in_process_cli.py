@@ -8,6 +8,9 @@ from contextlib import redirect_stdout
 from datetime import datetime
 from decimal import Decimal
 
+import msgspec
+
+from node.operations.asking import Node
 from node.operations.history import history
 
 EPOCH = datetime.fromisoformat("1970-01-01")
@@ -34,11 +37,11 @@ async def lnnode(ask, command, *arguments, out=io.StringIO, **options) -> str:
         def node(name, answer_s=None, known=known, **given):
             for answer in known:
                 return json.loads(answer)
-            raise UnansweredError(name, given)
+            raise UnansweredError(name, msgspec.to_builtins(given))
 
         try:
             with redirect_stdout(out()) as printed:
-                command(node, *arguments, **options)
+                command(Node(node), *arguments, **options)
         except UnansweredError as call:
             name, given = call.args
             answers.append(json.dumps(await ask(name, **given)))

@@ -40,9 +40,11 @@ def from_node(node: Node, since_s: float, progress: Progress) -> list[Forward]:
 
     def pages() -> Iterator[list[Forward]]:
         after = int(since_s * US)  # forwards are numbered by when they ended
-        while page := node("forwards", after=after, count=PAGE):
+        while page := node.forwards(after=after, count=PAGE):
             yield [
-                Forward(each["ended_s"], each["in_channel"], each["out_channel"], each["out_msat"])
+                Forward(
+                    each["ended_s"], each["in_channel"] or "", each["out_channel"] or "", each["out_msat"]
+                )
                 for each in page
             ]
             after = page[-1]["number"]

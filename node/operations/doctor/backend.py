@@ -82,23 +82,27 @@ def _clock(ahead_s: float, network: str) -> Finding:
 
 def running(config: BackendConfig) -> Iterator[Finding]:
     """What a backend that runs here says, where one does."""
-    from node.runtime.http.api_client import NobodyAnswers, api_of, call, call_if_known  # noqa: PLC0415 - only here
+    from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at, if_known  # noqa: PLC0415 - only here
 
     try:
-        role = call_if_known(api_of(config), "role")
-        view = None if role and role["role"] == "standby" else call(api_of(config), "cluster")
+        api = backend_at(api_of(config))
+        role = if_known(api.role)
+        view = None if role and role["role"] == "standby" else api.cluster()
     except NobodyAnswers:
         yield good("no backend runs here now")
         return
     except Refused as error:
         yield bad(f"API: {error}", "does it run with this configuration?")
         return
-    theirs, ours = (view["backend"] if view else role)["version"], release()
+    backend = view["backend"] if view else role
+    assert backend is not None
+    theirs, ours = backend["version"], release()
     if theirs != ours:
         yield warn(
             f"versions: the backend that runs is {theirs}, installed is {ours}", "run `lnnode upgrade`"
         )
     if view is None:
+        assert role is not None
         yield good(f"a standby runs here; {role['leader'] or 'it'} leads")
         return
     if view["backend"]["chain_trouble"]:
@@ -115,19 +119,17 @@ def running(config: BackendConfig) -> Iterator[Finding]:
 def settings(config: BackendConfig) -> Iterator[Finding]:
     """The backends' files beside each other and beside the stored settings, as the leader sees them."""
     from node.backend.settings import differs, remedy_for  # noqa: PLC0415 - a frontend never needs it
-    from node.runtime.http.api_client import api_of, call_if_known  # noqa: PLC0415 - as above
+    from node.runtime.http.api_client import api_of, backend_at, if_known  # noqa: PLC0415 - as above
 
     try:
-        stored, backends = (
-            call_if_known(api_of(config), "getconfig"),
-            call_if_known(api_of(config), "backends"),
-        )
+        api = backend_at(api_of(config))
+        stored, backends = if_known(api.getconfig), if_known(api.backends)
     except Refused as error:
         yield warn(f"settings: were not compared: {error}", "run this again once the leader answers")
         return
     if stored is None:
         return
-    for each in backends:
+    for each in backends or ():
         if each["differs"]:
             yield warn(f"{each['name']}: {differs(each['differs'])}", remedy_for(each["differs"]))
     if stored["pending"]:

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
-from typing import Any
 
 from node.inputs.text import printable
 from node.operations import self_check
@@ -12,15 +11,16 @@ from node.operations.doctor.finding import Finding, Level, bad, good, warn
 from node.operations.probe import Unanswered
 from node.runtime.addresses import join_address, kind_of
 from node.runtime.socks import loopback_hint
+from node.schema.cluster import MemberInfo, MembershipInfo
+from node.schema.status import NodeInfo
 
 PEER_PORT = 9735
 DAY_S = 86_400
-View = dict[str, Any]
 FIREWALL = "check the process with `lnnode doctor` on its host, and the firewall between the hosts"
 
 
 async def examine(
-    info: View, members: View, through: Sequence[str], socks: str, now_s: float
+    info: NodeInfo, members: MembershipInfo, through: Sequence[str], socks: str, now_s: float
 ) -> list[Finding]:
     """`info`, `members`: the leader's answers to `getinfo` and `members`. `through`: the balancers' addresses."""
     node_id = bytes.fromhex(info["node_id"])
@@ -43,7 +43,7 @@ async def _all(findings: AsyncIterator[Finding]) -> list[Finding]:
     return [each async for each in findings]
 
 
-def _whole(info: View, members: View) -> Iterator[Finding]:
+def _whole(info: NodeInfo, members: MembershipInfo) -> Iterator[Finding]:
     if not info["frontends"]:
         yield bad("no frontend is connected, so no peer can be", "start one, or add one with `lnnode token`")
     if not members["managed"]:
@@ -58,7 +58,9 @@ def _whole(info: View, members: View) -> Iterator[Finding]:
         yield warn("there is no standby", "add one with `lnnode token --role standby`")
 
 
-async def _member(member: View, info: View, links: dict[str, str], now_s: float) -> AsyncIterator[Finding]:
+async def _member(
+    member: MemberInfo, info: NodeInfo, links: dict[str, str], now_s: float
+) -> AsyncIterator[Finding]:
     name = member["name"]
     if member["state"] == "down" and (after_s := member.get("remove_after_s")):
         remedy = f"expected after a scale-in; otherwise run `lnnode doctor` on {member['host']}"
@@ -89,7 +91,7 @@ async def _member(member: View, info: View, links: dict[str, str], now_s: float)
             yield finding
 
 
-async def _frontend(member: View, node_id: bytes, links: dict[str, str]) -> AsyncIterator[Finding]:
+async def _frontend(member: MemberInfo, node_id: bytes, links: dict[str, str]) -> AsyncIterator[Finding]:
     name, listen = member["name"], member["listen"]
     if member["state"] in ("draining", "drained"):
         yield warn(f"{name}: is drained, and accepts no peers", f"lnnode undrain {name}")
@@ -122,7 +124,7 @@ async def _frontend(member: View, node_id: bytes, links: dict[str, str]) -> Asyn
         yield good(f"{name}: reaches every backend")
 
 
-def _standby(member: View, info: View) -> list[Finding]:
+def _standby(member: MemberInfo, info: NodeInfo) -> list[Finding]:
     name = member["name"]
     try:
         report = self_check.ask(member["admin"])

@@ -103,11 +103,12 @@ def _balancer(path: Path) -> list[Finding]:
 def _cluster(config: BackendConfig, through: list[str], socks: str, now_s: float) -> list[Finding]:
     from node.operations.doctor import backend as doctor_backend  # noqa: PLC0415 - only here
     from node.operations.doctor import cluster as doctor_cluster  # noqa: PLC0415 - only here
-    from node.runtime.http.api_client import NobodyAnswers, api_of, call, call_if_known  # noqa: PLC0415 - as above
+    from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at, if_known  # noqa: PLC0415 - as above
 
     try:
-        info, members = (call(api_of(config), name) for name in ("getinfo", "members"))
-        stored, role = (call_if_known(api_of(config), name) for name in ("getconfig", "role"))
+        api = backend_at(api_of(config))
+        info, members = api.getinfo(), api.members()
+        stored, role = if_known(api.getconfig), if_known(api.role)
     except NobodyAnswers as error:
         why = f": {error}" if error.error_code in (ErrorCode.NOT_LEADER, ErrorCode.STARTING) else ""
         return [bad(f"no backend leads on this host{why}", "start it, or run this on the leader's host")]

@@ -4,7 +4,6 @@ import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, suppress
-from typing import Any
 
 from node.backend.chain.bitcoind.bitcoind_wallet import wallet_of
 from node.backend.chain.bitcoind.chain_client import ChainClient
@@ -15,7 +14,8 @@ from node.operations.doctor.database import contents
 from node.operations.doctor.finding import Finding, bad, good, warn
 from node.operations.wallet_upkeep import migration_text, rescan_text
 from node.runtime.config.model import BackendConfig
-from node.runtime.http.api_client import api_of, call
+from node.runtime.http.api_client import api_of, backend_at
+from node.schema.wallet import WalletStatusInfo
 
 ANSWER_S = 5.0
 
@@ -44,7 +44,7 @@ async def examine(config: BackendConfig, client: ChainClient) -> AsyncIterator[F
         yield each
 
 
-def under_way(status: dict[str, Any]) -> Iterator[Finding]:
+def under_way(status: WalletStatusInfo) -> Iterator[Finding]:
     if rescan := status["rescan"]:
         yield warn(
             f"wallet: rescanning, {rescan_text(rescan)}",
@@ -64,10 +64,10 @@ def under_way(status: dict[str, Any]) -> Iterator[Finding]:
         )
 
 
-def _status(config: BackendConfig) -> dict[str, Any] | None:
+def _status(config: BackendConfig) -> WalletStatusInfo | None:
     """None unless a backend of this release leads here."""
     try:
-        return dict(call(api_of(config), "walletstatus", answer_s=ANSWER_S))
+        return backend_at(api_of(config), ANSWER_S).walletstatus()
     except Refused:
         return None
 

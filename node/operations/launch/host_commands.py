@@ -52,7 +52,7 @@ def enable(
     host = Host()
     firewall.check_host(host)
     if subnet or monitoring or (host.config_directory / "backend.yaml").exists():
-        policy = node("firewall", subnet=subnet or None, monitoring=monitoring or None, on_join=True)
+        policy = node.firewall(subnet=subnet or None, monitoring=monitoring or None, on_join=True)
         typer.echo(f"new members may join from {', '.join(policy['subnet']) or 'anywhere; see --subnet'}")
         typer.echo(
             f"Prometheus may scrape from {', '.join(policy['monitoring']) or 'nowhere; see --monitoring'}"

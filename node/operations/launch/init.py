@@ -23,7 +23,7 @@ from node.runtime.addresses import join_address
 from node.runtime.config.bitcoind import normal_url
 from node.runtime.config.loading import checked, load
 from node.runtime.config.model import BackendConfig, BitcoindConfig
-from node.runtime.http.api_client import NobodyAnswers, api_of, call
+from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at
 from node.runtime.membership.join_protocol import parse_token
 
 
@@ -233,7 +233,7 @@ def _check_unchanged(config: BackendConfig, wishes: Wishes, path: Path) -> None:
 def _start(
     service: Service, config: BackendConfig, wishes: Wishes, restore: Restore | None, rescan_from: int | None
 ) -> None:
-    api = api_of(config)
+    api = backend_at(api_of(config))
     with ExitStack() as stack:
         stack.enter_context(service.running(config.admin))
         service.wait(lambda: _obstacle(config), wishes.wait_s)
@@ -242,13 +242,13 @@ def _start(
             say(f"this backend stands by; run `lnnode token` on {leader}, which leads")
             return
         if wishes.balancers:
-            call(api, "balancers", add=list(wishes.balancers))
-        members = call(api, "members")
+            api.balancers(add=list(wishes.balancers))
+        members = api.members()
         present = join.frontends_of(service.host)
         frontends = list(present)
         usual = 0 if members["balancers"] or members["removed"] or len(members["members"]) > 1 else 1
         for _ in range((usual if wishes.frontends is None else wishes.frontends) - len(frontends)):
-            token = parse_token(call(api, "token", role="frontend")["token"])
+            token = parse_token(api.token(role="frontend")["token"])
             is_private = is_public(config.cluster.host) and not members["balancers"]
             asked = join.Wishes(
                 address=config.cluster.host, listen=wishes.listen, port=wishes.port, is_admin_local=is_private
@@ -257,18 +257,18 @@ def _start(
         known = {each["name"] for each in members["members"]}
         for each in present if restore else ():
             if each.name not in known:  # of the lost cluster, whose CA is gone
-                token = parse_token(call(api, "token", role="frontend")["token"])
+                token = parse_token(api.token(role="frontend")["token"])
                 join.enrol_frontend(service.host, token, join.Wishes(name=each.name, port=wishes.port))
         for each in frontends:
             join.serve(each, stack, wishes.wait_s)
         if rescan_from is not None:
-            call(api, "rescan", from_height=rescan_from)
+            api.rescan(from_height=rescan_from)
             say(f"rescanning from block {rescan_from}; `lnnode wallet` shows the progress")
         if restore:
             restore.follow(service.config)
         examined(service)
-        is_builtin = call(api, "walletstatus")["kind"] == "builtin"
-        line = f"lnnode join {call(api, 'token', role='frontend')['token']}"
+        is_builtin = api.walletstatus()["kind"] == "builtin"
+        line = f"lnnode join {api.token(role='frontend')['token']}"
     say(f"\nnode {members['node_id']} on {config.network}")
     if not restore and not words.is_terminal():
         say("Run `lnnode words` at a terminal, and write the recovery words down.")
@@ -286,7 +286,7 @@ def _start(
 
 def _obstacle(config: BackendConfig) -> str:
     try:
-        call(api_of(config), "members")
+        backend_at(api_of(config)).members()
     except NobodyAnswers:
         return "" if _other_leader(config) else not_ready(config.admin) or "its API does not answer"
     return ""

@@ -99,8 +99,8 @@ def nftables(
     from node.operations.render.nftables import nftables as render
 
     base = EXAMPLE_FIREWALL if example else Firewall()
-    several = [] if example or members else node("cluster")["backend"].get("bitcoinds", [])
-    known = bitcoind_ports([each[field] for each in several for field in ("url", "zmq")], host)
+    several = [] if example or members else node.cluster()["backend"]["bitcoinds"]
+    known = bitcoind_ports([url for each in several for url in (each["url"], each["zmq"])], host)
     wall = Firewall(
         host=host,
         monitoring=monitoring or base.monitoring,
@@ -213,7 +213,7 @@ def _membership(node: Node, example: bool, members: Path | None, network: str = 
 
         return new_node(network)
     if members is None:
-        return checked(node("members"), "the backend's answer")
+        return checked(node.members(), "the backend's answer")
     try:
         return checked(json.loads(members.read_bytes()), str(members))
     except (OSError, ValueError, RecursionError) as error:

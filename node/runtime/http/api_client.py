@@ -1,9 +1,10 @@
 """The API as `lnnode`'s commands use it: found by a configuration, and with errors that name their options."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from node.errors import ErrorCode, Refused
 from node.inputs.yaml_files import read_yaml
@@ -15,8 +16,11 @@ from node.rpc.protocol import ANSWER_S, Api
 from node.runtime.config.loading import ENVIRONMENT_PREFIX, load_backend
 from node.runtime.config.model import BackendConfig
 from node.runtime.pulse import since_boot_s
+from node.schema.api import BlockingApi
 
-__all__ = ["Api", "NobodyAnswers", "api_in", "api_of", "call", "call_if_known"]
+__all__ = ["Api", "NobodyAnswers", "api_in", "api_of", "backend_at", "call", "if_known"]
+
+T = TypeVar("T")
 
 
 class NobodyAnswers(Refused):
@@ -72,10 +76,15 @@ def call(api: Api, name: str, /, *, answer_s: float = ANSWER_S, **arguments: obj
         raise OutcomeUnknown(f"{error}. If no call works: {_hint(api)}") from error
 
 
-def call_if_known(api: Api, name: str) -> Any:
-    """As `call`, but None from a backend whose release lacks it."""
+def backend_at(api: Api, answer_s: float = ANSWER_S) -> BlockingApi:
+    """The declared calls, which raise as `call` does."""
+    return BlockingApi(partial(call, api, answer_s=answer_s))
+
+
+def if_known(declared: Callable[[], T]) -> T | None:
+    """The result of a call, or None from a backend whose release lacks it."""
     try:
-        return call(api, name)
+        return declared()
     except Refused as error:
         if error.error_code is not ErrorCode.UNKNOWN_CALL:
             raise

@@ -3,6 +3,7 @@
 import pytest
 
 from node.errors import ErrorCode, Refused
+from node.operations.asking import Node
 from node.operations.daily import pay
 
 INVOICE = {"amount_msat": 1_000, "description": "", "node_id": "02", "payment_hash": "ab"}
@@ -23,4 +24,4 @@ def test_only_a_running_payment_is_said_to_be_under_way(code, status, says):
         return {"decode": INVOICE, "payment": {"status": status}}[name]
 
     with pytest.raises(Refused, match=says):
-        pay(node, "lnbcrt1", yes=True)
+        pay(Node(node), "lnbcrt1", yes=True)

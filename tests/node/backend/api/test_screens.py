@@ -129,7 +129,7 @@ async def test_a_keysends_records_are_shown_as_text(rig):
 
 def test_custom_records_are_given_and_shown_as_text_where_they_are_text():
     records = custom_records("grüß dich", ["7629169=7b7d", "65537=00FF"])
-    assert purpose({"custom_records": records}) == "grüß dich; 7629169={}; 65537=00ff"
+    assert purpose({"description": "", "custom_records": records}) == "grüß dich; 7629169={}; 65537=00ff"
     for wrong in ("65537", "65537=hello", "x=00", "65537=0", "34349334=00"):
         with pytest.raises(Invalid, match="--record"):
             custom_records("hi", [wrong])
