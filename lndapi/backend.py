@@ -12,8 +12,6 @@ from node.rpc.errors import ApiError, InvalidArgument, UnexpectedAnswer, Unreach
 from node.rpc.failover import Endpoints
 from node.rpc.protocol import Api
 
-View = dict[str, Any]
-
 ANSWER_S = 60.0
 MAX_STREAMS = 6  # of one name; all subscribers to events share one
 
@@ -35,7 +33,7 @@ ANSWER_LOST = "the node's answer was lost, and the call may have been carried ou
 
 
 class Backend:
-    """`async with` it; then call it by name."""
+    """The transport under `Node.api`. `async with` it."""
 
     def __init__(self, address: str, password: str = "", authority: str = "") -> None:
         """Raises Refused."""
@@ -61,7 +59,7 @@ class Backend:
         except ApiError as error:
             raise _failed(error, UNREACHABLE if isinstance(error, Unreachable) else ANSWER_LOST) from error
 
-    async def lines(self, name: str, **arguments: object) -> AsyncGenerator[View]:
+    async def lines(self, name: str, **arguments: object) -> AsyncGenerator[Any]:
         """What a call tells as it happens. Raises Failed."""
         if self._streaming[name] >= MAX_STREAMS:
             raise Failed(Code.RESOURCE_EXHAUSTED, f"{MAX_STREAMS} streams of this kind are open; end one")

@@ -25,6 +25,7 @@ from node.runtime.config.loading import load
 from node.runtime.extras import pip_install
 from node.runtime.files import raise_file_limit
 from node.runtime.http.server import HttpServer
+from node.schema.api import AsyncApi
 
 if TYPE_CHECKING:  # what it takes is an extra
     from lndapi.rpc import RpcServer
@@ -114,7 +115,7 @@ async def _network(backend: Backend, address: str, stop: asyncio.Event) -> str |
     waits = False
     while not stop.is_set():
         try:
-            info = await backend("getinfo")
+            info = await AsyncApi(backend).getinfo()
         except Failed as error:
             if error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
                 raise Refused(f"api: {error.text}; see api and api_password") from error

@@ -2,11 +2,16 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
+from typing import Generic, Literal, TypeVar, cast, overload
 
-from lndapi.backend import Backend, View
+from lndapi.backend import Backend
 from lndapi.errors import Code, Failed
+from node.schema.api import AsyncApi
+from node.schema.events import AttemptLine, ChannelLine, EventLine, HtlcLine, InvoiceLine, PeerLine
+
+Line_co = TypeVar("Line_co", bound=EventLine, covariant=True)
 
 KINDS = ("invoice", "channel", "peer", "block")
 DETAILED_KINDS = ("attempt", "htlc")  # they cost the node time, so each is read only while somebody listens
@@ -17,14 +22,14 @@ STOPPING = Failed(Code.UNAVAILABLE, "the server is stopping; subscribe again soo
 GAP = Failed(Code.UNAVAILABLE, "events were missed; subscribe again, from the last index that you saw")
 
 
-class Listener:
+class Listener(Generic[Line_co]):
     """Iterate over it. Raises Failed where an event is missing: a client then asks anew, from where it was."""
 
     def __init__(self, kinds: Collection[str]) -> None:
         self.kinds = kinds
-        self._events: asyncio.Queue[View | Failed] = asyncio.Queue()
+        self._events: asyncio.Queue[EventLine | Failed] = asyncio.Queue()
 
-    def tell(self, event: View) -> None:
+    def tell(self, event: EventLine) -> None:
         if event["kind"] in self.kinds:
             if self._events.qsize() >= MAX_UNREAD:
                 self.fail(GAP)
@@ -38,14 +43,17 @@ class Listener:
         self._events.put_nowait(why)
         self.kinds = ()
 
-    def __aiter__(self) -> "Listener":
+    def __aiter__(self) -> "Listener[Line_co]":
         return self
 
-    async def __anext__(self) -> View:
+    async def __anext__(self) -> Line_co:
         event = await self._events.get()
         if isinstance(event, Failed):
             raise event
-        return event
+        return cast(Line_co, event)  # `tell` took only its kinds
+
+
+Listening = AbstractAsyncContextManager[Listener[Line_co]]
 
 
 class News:
@@ -53,7 +61,23 @@ class News:
         self._usual = _Feed(node, KINDS)
         self._detailed = {kind: _Feed(node, (kind,)) for kind in DETAILED_KINDS}
 
-    def listen(self, *kinds: str, payment_hash: str | None = None) -> AbstractAsyncContextManager[Listener]:
+    @overload
+    def listen(
+        self, kind: Literal["invoice"], /, *, payment_hash: str | None = None
+    ) -> Listening[InvoiceLine]: ...
+    @overload
+    def listen(
+        self, kind: Literal["attempt"], /, *, payment_hash: str | None = None
+    ) -> Listening[AttemptLine]: ...
+    @overload
+    def listen(self, kind: Literal["channel"], /) -> Listening[ChannelLine]: ...
+    @overload
+    def listen(self, kind: Literal["peer"], /) -> Listening[PeerLine]: ...
+    @overload
+    def listen(self, kind: Literal["htlc"], /) -> Listening[HtlcLine]: ...
+    @overload
+    def listen(self, *kinds: str) -> Listening[EventLine]: ...
+    def listen(self, *kinds: str, payment_hash: str | None = None) -> Listening[EventLine]:
         """Whatever happens from now on, or only to this hash. A detailed kind comes alone. Raises Failed."""
         return self._detailed.get(kinds[0], self._usual).listen(kinds, payment_hash)
 
@@ -67,23 +91,27 @@ class News:
 class _Feed:
     """One stream from the node, open while it has listeners."""
 
-    def __init__(self, node: Backend, kinds: Collection[str]) -> None:
+    def __init__(self, node: Backend, kinds: Sequence[str]) -> None:
         self._node = node
         self._kinds = kinds
-        self._listeners: dict[str | None, dict[Listener, None]] = {}  # by the hash that they follow
+        self._listeners: dict[
+            str | None, dict[Listener[EventLine], None]
+        ] = {}  # by the hash that they follow
         self._taken = Counter[int]()  # places, by their limit
         self._reading: asyncio.Task[None] | None = None
         self._begun = asyncio.Event()
         self.is_stopping = False
 
     @asynccontextmanager
-    async def listen(self, kinds: Collection[str], payment_hash: str | None) -> AsyncIterator[Listener]:
+    async def listen(
+        self, kinds: Collection[str], payment_hash: str | None
+    ) -> AsyncIterator[Listener[EventLine]]:
         if self.is_stopping:
             raise STOPPING
         most = MAX_LISTENERS if payment_hash is None else MAX_FOLLOWERS
         if self._taken[most] >= most:
             raise Failed(Code.RESOURCE_EXHAUSTED, f"{most} streams are open already; close some")
-        listener = Listener(kinds)
+        listener = Listener[EventLine](kinds)
         self._taken[most] += 1
         self._listeners.setdefault(payment_hash, {})[listener] = None
         if self._reading is None or self._reading.done():
@@ -118,7 +146,7 @@ class _Feed:
     async def _read(self) -> None:
         why = GAP
         try:
-            async with aclosing(self._node.lines("events", kinds=self._kinds)) as events:
+            async with aclosing(AsyncApi(self._node, self._node.lines).events(kinds=self._kinds)) as events:
                 async for event in events:
                     self._begun.set()
                     if event["kind"] != "missed":
@@ -129,7 +157,10 @@ class _Feed:
             why = error
         self.fail(why)
 
-    def _tell(self, event: View) -> None:
-        for followed in {None, event.get("payment_hash")}:
+    def _tell(self, event: EventLine) -> None:
+        payment_hash = None
+        if event["kind"] == "invoice" or event["kind"] == "attempt":
+            payment_hash = event["payment_hash"]
+        for followed in {None, payment_hash}:
             for listener in self._listeners.get(followed, ()):
                 listener.tell(event)

@@ -1,25 +1,40 @@
 """What handlers have at hand."""
 
 import time
+from collections.abc import AsyncGenerator
+from functools import partial
 from typing import NamedTuple
 
-from lndapi.backend import Backend, View
+from lndapi.backend import Backend
 from lndapi.bakery import Bakery
 from lndapi.news import News
 from lndapi.permissions import ROLES
+from node.schema.api import AsyncApi
 
 SAT = 1_000  # msat
 NS = 1_000_000_000
 
-__all__ = ["NS", "SAT", "Node", "View", "now_s", "short_channel_id"]
+__all__ = ["NS", "SAT", "Node", "now_s", "short_channel_id"]
 
 
 class Node(NamedTuple):
-    ask: Backend  # calls of the node's own API
+    ask: Backend
     news: News
     bakery: Bakery | None = None
     client_host: str = ""  # the address that this call came from
     held: frozenset[str] = ROLES["admin"]  # the permissions of its macaroon
+
+    @property
+    def api(self) -> AsyncApi:
+        """The calls of the node's own API. They raise Failed."""
+        return AsyncApi(self.ask, self._lines)
+
+    def within(self, answer_s: float) -> AsyncApi:
+        """As `api`, with another timeout."""
+        return AsyncApi(partial(self.ask, answer_s=answer_s))
+
+    def _lines(self, name: str, **arguments: object) -> AsyncGenerator[object]:
+        return self.ask.lines(name, **arguments)
 
     def may(self, permission: str) -> bool:
         return permission in self.held

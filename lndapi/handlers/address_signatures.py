@@ -9,7 +9,7 @@ from lndapi.protos import walletkit_pb2 as kit
 async def sign_message_with_addr(
     node: Node, request: kit.SignMessageWithAddrRequest
 ) -> kit.SignMessageWithAddrResponse:
-    signed = await node.ask("signwithaddress", address=request.addr, text=request.msg.hex(), is_hex=True)
+    signed = await node.api.signwithaddress(address=request.addr, text=request.msg.hex(), is_hex=True)
     return kit.SignMessageWithAddrResponse(signature=signed["signature"])
 
 
@@ -17,8 +17,7 @@ async def sign_message_with_addr(
 async def verify_message_with_addr(
     node: Node, request: kit.VerifyMessageWithAddrRequest
 ) -> kit.VerifyMessageWithAddrResponse:
-    found = await node.ask(
-        "verifywithaddress",
+    found = await node.api.verifywithaddress(
         address=request.addr,
         text=request.msg.hex(),
         is_hex=True,

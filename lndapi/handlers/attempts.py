@@ -6,10 +6,12 @@ LND tells of a hop what its node sends on, the node's own API what arrives there
 from itertools import pairwise
 
 from lndapi.handlers.terms import shown_records
-from lndapi.node import NS, SAT, View, short_channel_id
+from lndapi.node import NS, SAT, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import ErrorCode, MalformedMessage
 from node.payment.attempts import UNREADABLE
+from node.schema.payments import AttemptInfo, PaymentDetails
+from node.schema.routes import HopInfo, RouteInfo
 from node.wire import bolt2, bolt4, bolt7
 from node.wire.codec import decode
 
@@ -36,12 +38,12 @@ FAILURE_CODES = {name.lower(): code for name, code in ln.Failure.FailureCode.ite
 }
 
 
-def status(view: View) -> str:
+def status(view: PaymentDetails) -> str:
     """To LND a payment is in flight until its last HTLC is resolved, also after the first preimage."""
-    return "running" if view["pending_parts"] else str(view["status"])
+    return "running" if view["pending_parts"] else view["status"]
 
 
-def shown_payment(view: View, *, is_live: bool = True) -> ln.Payment:
+def shown_payment(view: PaymentDetails, *, is_live: bool = True) -> ln.Payment:
     """Like LND, history lacks the failed attempts of an ended payment, unless the client chose its routes."""
     amount_msat, fee_msat, begun_s = view["total_msat"], view["settled_fee_msat"], view["begun_s"]
     has_failures = is_live or view["given_routes"] or status(view) == "running"
@@ -68,16 +70,34 @@ def shown_payment(view: View, *, is_live: bool = True) -> ln.Payment:
     )
 
 
-def _unrecorded(view: View) -> list[View]:
+def _unrecorded(view: PaymentDetails) -> list[AttemptInfo]:
     """Releases before 0.3.0 stored no routes. Clients look here for the payee, so what arrived is shown as one HTLC."""
     if view["status"] != "settled":
         return []
-    payee = {"node_id": view["destination"], "short_channel_id": None, "cltv_expiry": 0}
-    hops = [{**payee, "amount_msat": view["amount_msat"]}]
-    return [{**view, "number": view["index"], "ended_s": view["begun_s"], "hops": hops}]
+    payee = HopInfo(
+        node_id=view["destination"],
+        short_channel_id=None,
+        amount_msat=view["amount_msat"],
+        cltv_expiry=0,
+        fee_msat=0,
+    )
+    attempt = AttemptInfo(
+        number=view["index"],
+        status="settled",
+        begun_s=view["begun_s"],
+        ended_s=view["begun_s"],
+        amount_msat=view["amount_msat"],
+        fee_msat=view["fee_msat"],
+        hops=[payee],
+        onion_failure=None,
+        failed_hop=None,
+        failure_message=None,
+        hold_times_ms=[],
+    )
+    return [attempt]
 
 
-def shown_attempt(attempt: View, payment: View) -> ln.HTLCAttempt:
+def shown_attempt(attempt: AttemptInfo, payment: PaymentDetails) -> ln.HTLCAttempt:
     route = shown_route(attempt)
     route.first_hop_amount_msat = route.total_amt_msat
     last = route.hops[-1]
@@ -88,7 +108,7 @@ def shown_attempt(attempt: View, payment: View) -> ln.HTLCAttempt:
         last.total_amt_msat = payment["total_msat"]
     last.metadata = bytes.fromhex(payment["payment_metadata"] or "")
     last.custom_records.update(
-        shown_records(payment["custom_records"], payment["keysend"] and payment["preimage"])
+        shown_records(payment["custom_records"], payment["preimage"] if payment["keysend"] else None)
     )
     return ln.HTLCAttempt(
         attempt_id=attempt["number"],
@@ -97,11 +117,11 @@ def shown_attempt(attempt: View, payment: View) -> ln.HTLCAttempt:
         attempt_time_ns=int(attempt["begun_s"] * NS),
         resolve_time_ns=int((attempt["ended_s"] or 0) * NS),
         failure=_failure(attempt) if attempt["status"] == "failed" else None,
-        preimage=bytes.fromhex(payment["preimage"]) if attempt["status"] == "settled" else b"",
+        preimage=bytes.fromhex(payment["preimage"] or "") if attempt["status"] == "settled" else b"",
     )
 
 
-def shown_route(view: View) -> ln.Route:
+def shown_route(view: RouteInfo) -> ln.Route:
     hops, total_msat = view["hops"], view["amount_msat"] + view["fee_msat"]
     return ln.Route(
         total_time_lock=hops[0]["cltv_expiry"],
@@ -113,7 +133,7 @@ def shown_route(view: View) -> ln.Route:
     )
 
 
-def _hop(here: View, after: View) -> ln.Hop:
+def _hop(here: HopInfo, after: HopInfo) -> ln.Hop:
     """`after`: what the node of this hop sends on; the last one keeps it."""
     fee_msat = here["amount_msat"] - after["amount_msat"]
     return ln.Hop(
@@ -129,17 +149,17 @@ def _hop(here: View, after: View) -> ln.Hop:
     )
 
 
-def _failure(attempt: View) -> ln.Failure:
+def _failure(attempt: AttemptInfo) -> ln.Failure:
     """A stranger wrote the message: what cannot be read of it is left out."""
-    code = FAILURE_CODES.get(attempt["onion_failure"], ln.Failure.UNKNOWN_FAILURE)
+    code = FAILURE_CODES.get(attempt["onion_failure"] or "", ln.Failure.UNKNOWN_FAILURE)
     try:
-        said: object = bolt4.decode_failure(bytes.fromhex(attempt["failure_message"]))
+        said: object = bolt4.decode_failure(bytes.fromhex(attempt["failure_message"] or ""))
     except MalformedMessage:
         said = None
     is_unknown_payment = isinstance(said, bolt4.IncorrectOrUnknownPaymentDetails)
     return ln.Failure(
         code=code,
-        failure_source_index=attempt["failed_hop"],
+        failure_source_index=attempt["failed_hop"] or 0,
         channel_update=_channel_update(getattr(said, "channel_update", b"")),
         htlc_msat=0
         if is_unknown_payment

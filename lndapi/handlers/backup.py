@@ -17,7 +17,7 @@ LINK_EVENTS = (ln.ChannelEventUpdate.ACTIVE_CHANNEL, ln.ChannelEventUpdate.INACT
 
 @serve("lnrpc.Lightning.ExportAllChannelBackups")
 async def export_all_channel_backups(node: Node, _: ln.ChanBackupExportRequest) -> ln.ChanBackupSnapshot:
-    made = await node.ask("exportbackup")
+    made = await node.api.exportbackup()
     singles = [
         ln.ChannelBackup(
             chan_point=point_of(each["funding_outpoint"]), chan_backup=bytes.fromhex(each["backup"])
@@ -35,7 +35,7 @@ async def export_all_channel_backups(node: Node, _: ln.ChanBackupExportRequest) 
 @serve("lnrpc.Lightning.ExportChannelBackup", reads="chan_point")
 async def export_channel_backup(node: Node, request: ln.ExportChannelBackupRequest) -> ln.ChannelBackup:
     wanted = point_name(request.chan_point)
-    for each in (await node.ask("exportbackup"))["channels"]:
+    for each in (await node.api.exportbackup())["channels"]:
         if each["funding_outpoint"] == wanted:
             return ln.ChannelBackup(chan_point=request.chan_point, chan_backup=bytes.fromhex(each["backup"]))
     raise wrong("unable to find target channel")
@@ -59,7 +59,7 @@ async def verify_chan_backup(node: Node, request: ln.ChanBackupSnapshot) -> ln.V
         raise wrong("only one Single is accepted at a time")
     sealed = singles[0].chan_backup if is_single else request.multi_chan_backup.multi_chan_backup
     try:
-        found = await node.ask("verifybackup", backup=sealed.hex())
+        found = await node.api.verifybackup(backup=sealed.hex())
     except NodeRefused as error:
         raise wrong(
             f"invalid {'single' if is_single else 'multi'} channel backup: {_cause(error)}"
@@ -83,7 +83,7 @@ async def restore_channel_backups(
         else [each.chan_backup for each in request.chan_backups.chan_backups]
     )
     try:
-        found = await node.ask("restorebackup", backups=[each.hex() for each in sealed])
+        found = await node.api.restorebackup(backups=[each.hex() for each in sealed])
     except NodeRefused as error:
         raise wrong(
             f"unable to unpack {'chan backup' if is_multi else 'single backups'}: {_cause(error)}"

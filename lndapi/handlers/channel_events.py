@@ -11,8 +11,10 @@ from lndapi.handlers import channel_stages as stages
 from lndapi.handlers.channel_stages import Stage
 from lndapi.handlers.channels import shown
 from lndapi.handlers.pending import summary
-from lndapi.node import Node, View
+from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
+from node.schema.channels import ChannelDetails
+from node.schema.events import EventLine
 
 Update = ln.ChannelEventUpdate
 
@@ -39,7 +41,7 @@ async def subscribe_channel_events(node: Node, _: ln.ChannelEventSubscription) -
 async def channel_events(node: Node) -> AsyncGenerator[Update]:
     async with node.news.listen("channel", "peer", "block") as events:
         known: dict[str, dict[str, Seen]] = {}  # by peer and channel
-        for view in await node.ask("channeldetails"):
+        for view in await node.api.channeldetails():
             known.setdefault(view["node_id"], {})[view["channel_id"]] = _seen(view)
         watched: dict[str, float] = {}  # peers, and until when
         look_s = 0.0
@@ -62,13 +64,15 @@ async def channel_events(node: Node) -> AsyncGenerator[Update]:
                 look_s = time.monotonic() + LOOK_S
 
 
-def _seen(view: View) -> Seen:
-    return Seen(view["funding_outpoint"], stages.stage(view), view["usable"])
+def _seen(view: ChannelDetails) -> Seen:
+    return Seen(view["funding_outpoint"] or "", stages.stage(view), view["usable"])
 
 
-def _concerned(event: View, known: dict[str, dict[str, Seen]]) -> list[str]:
-    if event["kind"] != "block":
-        return [event["node_id"]] if event["kind"] == "channel" or event["channels"] else []
+def _concerned(event: EventLine, known: dict[str, dict[str, Seen]]) -> list[str]:
+    if event["kind"] == "channel":
+        return [event["node_id"]]
+    if event["kind"] == "peer":
+        return [event["node_id"]] if event["channels"] else []
     closing = (Stage.WAITING_CLOSE, Stage.FORCE_CLOSING)
     return [
         peer for peer, channels in known.items() if any(each.stage in closing for each in channels.values())
@@ -84,12 +88,12 @@ def _disconnected(channels: dict[str, Seen]) -> Iterator[Update]:
 
 async def _look(node: Node, node_id: str, known: dict[str, dict[str, Seen]]) -> AsyncIterator[Update]:
     before = known.pop(node_id, {})
-    views = await node.ask("channeldetails", node_id=node_id)
+    views = await node.api.channeldetails(node_id=node_id)
     if views:
         known[node_id] = {view["channel_id"]: _seen(view) for view in views}
     for channel_id in before.keys() - known.get(node_id, {}).keys():
         if Stage.UNFUNDED < before[channel_id].stage < Stage.CLOSED:
-            views += (resolved := await node.ask("channeldetails", channel_id=channel_id))
+            views += (resolved := await node.api.channeldetails(channel_id=channel_id))
             if not resolved:
                 point = stages.point_of(before[channel_id].point)
                 yield Update(type=Update.CHANNEL_FUNDING_TIMEOUT, channel_funding_timeout=point)
@@ -98,7 +102,7 @@ async def _look(node: Node, node_id: str, known: dict[str, dict[str, Seen]]) -> 
             yield update
 
 
-def _changes(before: Seen, view: View) -> Iterator[Update]:
+def _changes(before: Seen, view: ChannelDetails) -> Iterator[Update]:
     """Also of the stages that it passed between two looks."""
     now = _seen(view)
     if now.stage is Stage.UNFUNDED:

@@ -3,8 +3,9 @@
 from enum import IntEnum
 
 from lndapi.errors import wrong
-from lndapi.node import Node, View, short_channel_id
+from lndapi.node import Node, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
+from node.schema.channels import ChannelDetails, CloseDetails, CommitmentInfo
 
 UNFUNDED = ("accept_channel", "funding_tx", "funding_created", "funding_signed", "forgotten")
 UNRESOLVED = ("unspent", "no_preimage")
@@ -25,7 +26,7 @@ class Stage(IntEnum):
     CLOSED = 5
 
 
-def stage(view: View) -> Stage:
+def stage(view: ChannelDetails) -> Stage:
     phase, close = view["phase"], view["close"]
     if phase in UNFUNDED:
         return Stage.UNFUNDED
@@ -43,29 +44,29 @@ def stage(view: View) -> Stage:
     return Stage.OPEN if is_backed and phase != "funding_confirmed" else Stage.PENDING_OPEN
 
 
-def close_depth(view: View) -> int:
-    scaled: int = MAX_CLOSE_DEPTH * view["capacity_sat"] // MAX_DEPTH_FROM_SAT
+def close_depth(view: ChannelDetails) -> int:
+    scaled = MAX_CLOSE_DEPTH * view["capacity_sat"] // MAX_DEPTH_FROM_SAT
     return max(MIN_CLOSE_DEPTH, min(MAX_CLOSE_DEPTH, scaled))
 
 
-async def at_stage(node: Node, wanted: Stage, node_id: str | None = None) -> list[View]:
+async def at_stage(node: Node, wanted: Stage, node_id: str | None = None) -> list[ChannelDetails]:
     """In LND's order: by peer, then by funding output."""
-    views = await node.ask("channeldetails", node_id=node_id, closed=wanted is Stage.CLOSED)
+    views = await node.api.channeldetails(node_id=node_id, closed=wanted is Stage.CLOSED)
     return in_order(views, wanted)
 
 
-def in_order(views: list[View], wanted: Stage) -> list[View]:
+def in_order(views: list[ChannelDetails], wanted: Stage) -> list[ChannelDetails]:
     found = (view for view in views if stage(view) is wanted)
     return sorted(found, key=lambda view: (view["node_id"], view["channel_id"]))
 
 
-async def channel_at(node: Node, point: ln.ChannelPoint) -> View | None:
+async def channel_at(node: Node, point: ln.ChannelPoint) -> ChannelDetails | None:
     """Of any age. Raises Failed where the point is malformed."""
     txid = bytes.fromhex(txid_of(point))[::-1]
     if point.output_index > 0xFFFF:
         return None
     tail = int.from_bytes(txid[-2:], "big") ^ point.output_index  # BOLT 2, channel_id
-    views: list[View] = await node.ask("channeldetails", channel_id=f"{txid[:-2].hex()}{tail:04x}")
+    views = await node.api.channeldetails(channel_id=f"{txid[:-2].hex()}{tail:04x}")
     return next((view for view in views if view["funding_outpoint"] == point_name(point)), None)
 
 
@@ -87,24 +88,39 @@ def point_of(name: str) -> ln.ChannelPoint:
     return ln.ChannelPoint(funding_txid_bytes=bytes.fromhex(txid)[::-1], output_index=int(index))
 
 
-def chan_id(view: View) -> int:
+def chan_id(view: ChannelDetails) -> int:
     return short_channel_id(view["short_channel_id"] or view["alias"])
 
 
-def alias_scids(view: View) -> list[int]:
+def alias_scids(view: ChannelDetails) -> list[int]:
     """The node draws an alias for every channel; LND has one only where both sides use them."""
     return [short_channel_id(view["alias"])] if view["alias"] and view["aliases_negotiated"] else []
 
 
-def commitment_type(view: View) -> ln.CommitmentType.ValueType:
+def commitment_type(view: ChannelDetails) -> ln.CommitmentType.ValueType:
     return COMMITMENTS.get(view["type"], ln.UNKNOWN_COMMITMENT_TYPE)
 
 
-def balance_msat(view: View, side: str) -> int:
+def local_msat(view: ChannelDetails) -> int:
     """As in the commitment: the opener's is without the fee and the anchors. A recovered channel has none."""
-    found: int = view["commitment"][f"{side}_msat"] if view["commitment"] else 0
-    return found
+    return view["commitment"]["local_msat"] if view["commitment"] else 0
 
 
-def opener(view: View) -> ln.Initiator.ValueType:
+def remote_msat(view: ChannelDetails) -> int:
+    return view["commitment"]["remote_msat"] if view["commitment"] else 0
+
+
+def commitment_of(view: ChannelDetails) -> CommitmentInfo:
+    """Of a channel at the stage PENDING_OPEN or OPEN."""
+    assert view["commitment"] is not None, view["phase"]
+    return view["commitment"]
+
+
+def close_of(view: ChannelDetails) -> CloseDetails:
+    """Of a channel at the stage WAITING_CLOSE or FORCE_CLOSING."""
+    assert view["close"] is not None, view["phase"]
+    return view["close"]
+
+
+def opener(view: ChannelDetails) -> ln.Initiator.ValueType:
     return ln.INITIATOR_LOCAL if view["is_opener"] else ln.INITIATOR_REMOTE

@@ -2,16 +2,17 @@
 
 import secrets
 from collections.abc import AsyncIterator, Iterable, Sequence
-from typing import Any
 
 from lndapi.calls import serve
 from lndapi.errors import Failed, NodeRefused, unsupported, wrong
 from lndapi.handlers import channel_stages as stages
 from lndapi.handlers import spending
-from lndapi.handlers.channel_stages import Stage, balance_msat
+from lndapi.handlers.channel_stages import Stage, local_msat, remote_msat
 from lndapi.handlers.peers import checked_key, is_connected
-from lndapi.node import SAT, Node, View, short_channel_id
+from lndapi.node import SAT, Node, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
+from node.schema.channels import ChannelDetails, ChannelInfo, ChannelLimits, CommitmentHtlc
+from node.schema.opening import ChannelOptions, ChannelRequest
 from node.wire.fields import encode_bigsize
 
 Order = ln.OpenChannelRequest | ln.BatchOpenChannel
@@ -36,30 +37,26 @@ OPEN_REFUSALS = {
 
 @serve("lnrpc.Lightning.ChannelBalance")
 async def channel_balance(node: Node, _: ln.ChannelBalanceRequest) -> ln.ChannelBalanceResponse:
-    views = await node.ask("channeldetails")
+    views = await node.api.channeldetails()
     opened, opening = stages.in_order(views, Stage.OPEN), stages.in_order(views, Stage.PENDING_OPEN)
     htlcs = [htlc for view in opened for htlc in view["htlcs"]]
-    local, pending = _balance(opened, "local"), _balance(opening, "local")
+    local, pending = _amount(map(local_msat, opened)), _amount(map(local_msat, opening))
     return ln.ChannelBalanceResponse(
         balance=local.sat,
         pending_open_balance=pending.sat,
         local_balance=local,
-        remote_balance=_balance(opened, "remote"),
+        remote_balance=_amount(map(remote_msat, opened)),
         unsettled_local_balance=_amount(h["amount_msat"] for h in htlcs if h["direction"] == "received"),
         unsettled_remote_balance=_amount(h["amount_msat"] for h in htlcs if h["direction"] == "offered"),
         pending_open_local_balance=pending,
-        pending_open_remote_balance=_balance(opening, "remote"),
+        pending_open_remote_balance=_amount(map(remote_msat, opening)),
         custom_channel_data=_no_custom_data(opened) + _no_custom_data(opening),
     )
 
 
-def _no_custom_data(views: Sequence[View]) -> bytes:
+def _no_custom_data(views: Sequence[ChannelDetails]) -> bytes:
     """LND's framing: the number of channels, then the length of each one's Taproot Assets data."""
     return encode_bigsize(len(views)) + bytes(len(views))
-
-
-def _balance(views: Iterable[View], side: str) -> ln.Amount:
-    return _amount(balance_msat(view, side) for view in views)
 
 
 def _amount(amounts_msat: Iterable[int]) -> ln.Amount:
@@ -86,7 +83,7 @@ async def list_channels(node: Node, request: ln.ListChannelsRequest) -> ln.ListC
     return ln.ListChannelsResponse(channels=found)
 
 
-def _is_wanted(view: View, request: ln.ListChannelsRequest) -> bool:
+def _is_wanted(view: ChannelDetails, request: ln.ListChannelsRequest) -> bool:
     return request.peer.hex() in ("", view["node_id"]) and not (
         (request.active_only and not view["usable"])
         or (request.inactive_only and view["usable"])
@@ -95,17 +92,17 @@ def _is_wanted(view: View, request: ln.ListChannelsRequest) -> bool:
     )
 
 
-def shown(view: View) -> ln.Channel:
-    commitment, local, remote = view["commitment"], view["local_limits"], view["remote_limits"]
+def shown(view: ChannelDetails) -> ln.Channel:
+    commitment, local, remote = stages.commitment_of(view), view["local_limits"], view["remote_limits"]
     htlcs = list(map(_htlc, view["htlcs"]))
     return ln.Channel(
         active=view["usable"],
         remote_pubkey=view["node_id"],
-        channel_point=view["funding_outpoint"],
+        channel_point=view["funding_outpoint"] or "",
         chan_id=stages.chan_id(view),
         capacity=view["capacity_sat"],
-        local_balance=balance_msat(view, "local") // SAT,
-        remote_balance=balance_msat(view, "remote") // SAT,
+        local_balance=local_msat(view) // SAT,
+        remote_balance=remote_msat(view) // SAT,
         commit_fee=commitment["fee_sat"],
         commit_weight=commitment["weight"],
         fee_per_kw=commitment["feerate_per_kw"],
@@ -123,7 +120,7 @@ def shown(view: View) -> ln.Channel:
         static_remote_key=view["type"] == "static_remotekey",
         lifetime=view["lifetime_s"],
         uptime=view["uptime_s"],
-        close_address=view["close_address"],
+        close_address=view["close_address"] or "",
         commitment_type=stages.commitment_type(view),
         push_amount_sat=(view["push_msat"] or 0) // SAT,
         local_constraints=_constraints(local),
@@ -136,7 +133,7 @@ def shown(view: View) -> ln.Channel:
     )
 
 
-def _htlc(view: View) -> ln.HTLC:
+def _htlc(view: CommitmentHtlc) -> ln.HTLC:
     return ln.HTLC(
         incoming=view["direction"] == "received",
         amount=view["amount_msat"] // SAT,
@@ -144,12 +141,12 @@ def _htlc(view: View) -> ln.HTLC:
         expiration_height=view["cltv_expiry"],
         htlc_index=view["id"],
         forwarding_channel=short_channel_id(view["forward_channel"]),
-        forwarding_htlc_index=view["forward_id"],
+        forwarding_htlc_index=view["forward_id"] or 0,
         locked_in=view["in_both_commitments"],
     )
 
 
-def _constraints(limits: View) -> ln.ChannelConstraints:
+def _constraints(limits: ChannelLimits) -> ln.ChannelConstraints:
     return ln.ChannelConstraints(
         csv_delay=limits["to_self_delay"],
         chan_reserve_sat=limits["reserve_sat"],
@@ -160,7 +157,7 @@ def _constraints(limits: View) -> ln.ChannelConstraints:
     )
 
 
-def channel_point(view: View) -> str:
+def channel_point(view: ChannelInfo) -> str:
     """TXID:OUTPUT of an entry of `channels`; without a transaction, nothing."""
     txid = view["funding_txid"]
     return f"{txid}:{funding_output(view['channel_id'], txid)}" if txid else ""
@@ -178,12 +175,24 @@ async def open_channel_sync(node: Node, request: ln.OpenChannelRequest) -> ln.Ch
     wanted = _wanted(
         request, request.node_pubkey.hex() or request.node_pubkey_string, is_all=request.fund_max
     )
-    purse = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
-    purse |= await spending.rate(node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf)
+    depth = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
+    rate = await spending.rate(node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf)
     try:
-        made = await node.ask("open", answer_s=OPEN_S, **wanted, **purse, **spending.coins(request.outpoints))
+        made = await node.within(OPEN_S).open(
+            wanted.node_id,
+            wanted.funding_sat or None,
+            push_msat=wanted.push_msat,
+            announce=wanted.announce,
+            channel_type=wanted.channel_type,
+            scid_alias=wanted.scid_alias,
+            zero_conf=wanted.zero_conf,
+            options=wanted.options,
+            min_confirmations=depth,
+            feerate_per_kw=rate,
+            coins=spending.coins(request.outpoints),
+        )
     except NodeRefused:
-        await _explain(node, [wanted], purse)
+        await _explain(node, [wanted], depth)
         raise
     txid = made["funding_txid"]
     return stages.point_of(f"{txid}:{funding_output(made['channel_id'], txid)}")
@@ -228,12 +237,14 @@ async def batch_open_channel(node: Node, request: ln.BatchOpenChannelRequest) ->
         except Failed as error:
             text = f"batch funding failed: error parsing channel {number}: {error.text}"
             raise Failed(error.code, text) from error
-    purse = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
-    purse |= await spending.rate(node, request.sat_per_vbyte, 0, request.target_conf)
+    depth = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
+    rate = await spending.rate(node, request.sat_per_vbyte, 0, request.target_conf)
     try:
-        made = await node.ask("openmany", answer_s=OPEN_S, channels=wanted, label=label, **purse)
+        made = await node.within(OPEN_S).openmany(
+            channels=wanted, label=label, min_confirmations=depth, feerate_per_kw=rate
+        )
     except NodeRefused:
-        await _explain(node, wanted, purse)
+        await _explain(node, wanted, depth)
         raise
     txid = made["funding_txid"]
     return ln.BatchOpenChannelResponse(
@@ -244,8 +255,8 @@ async def batch_open_channel(node: Node, request: ln.BatchOpenChannelRequest) ->
     )
 
 
-def _wanted(order: Order, node_id: str, *, is_all: bool = False) -> dict[str, Any]:
-    """The arguments of the node's `open`. Zero means the default, as in LND."""
+def _wanted(order: Order, node_id: str, *, is_all: bool = False) -> ChannelRequest:
+    """With `is_all`, its `funding_sat` is 0. In the order, zero means the default, as in LND."""
     if not is_all:
         _check_amounts(order)
     if order.remote_max_htlcs > MAX_HTLCS:
@@ -254,29 +265,29 @@ def _wanted(order: Order, node_id: str, *, is_all: bool = False) -> dict[str, An
         raise wrong(f"provided memo ({order.memo}) is of length {size}, exceeds {MAX_MEMO_BYTES}")
     if order.commitment_type not in CHANNEL_TYPES:
         raise unsupported("commitment_type", "the node has ANCHORS and STATIC_REMOTE_KEY channels")
-    options = {
-        "htlc_minimum_msat": order.min_htlc_msat or None,
-        "max_htlc_value_in_flight_msat": min(order.remote_max_value_in_flight_msat, ALL_MSAT) or None,
-        "max_accepted_htlcs": order.remote_max_htlcs or None,
-        "to_self_delay": order.remote_csv_delay or None,
-        "reserve_sat": order.remote_chan_reserve_sat or None,
-        "max_to_self_delay": min(order.max_local_csv, MAX_DELAY_BLOCKS) or None,
-        "close_address": order.close_address,
-        "base_msat": order.base_fee if order.use_base_fee else None,
-        "ppm": order.fee_rate if order.use_fee_rate else None,
-        "memo": order.memo,
-        "lnd_defaults": True,
-    }
-    return {
-        "node_id": checked_key(node_id),
-        "funding_sat": None if is_all else order.local_funding_amount,
-        "push_msat": order.push_sat * SAT,
-        "announce": not order.private,
-        "channel_type": CHANNEL_TYPES[order.commitment_type],
-        "scid_alias": order.scid_alias,
-        "zero_conf": order.zero_conf,
-        "options": options,
-    }
+    options = ChannelOptions(
+        htlc_minimum_msat=order.min_htlc_msat or None,
+        max_htlc_value_in_flight_msat=min(order.remote_max_value_in_flight_msat, ALL_MSAT) or None,
+        max_accepted_htlcs=order.remote_max_htlcs or None,
+        to_self_delay=order.remote_csv_delay or None,
+        reserve_sat=order.remote_chan_reserve_sat or None,
+        max_to_self_delay=min(order.max_local_csv, MAX_DELAY_BLOCKS) or None,
+        close_address=order.close_address,
+        base_msat=order.base_fee if order.use_base_fee else None,
+        ppm=order.fee_rate if order.use_fee_rate else None,
+        memo=order.memo,
+        lnd_defaults=True,
+    )
+    return ChannelRequest(
+        node_id=checked_key(node_id),
+        funding_sat=order.local_funding_amount,
+        push_msat=order.push_sat * SAT,
+        announce=not order.private,
+        channel_type=CHANNEL_TYPES[order.commitment_type],
+        scid_alias=order.scid_alias,
+        zero_conf=order.zero_conf,
+        options=options,
+    )
 
 
 def _check_amounts(order: Order) -> None:
@@ -288,22 +299,22 @@ def _check_amounts(order: Order) -> None:
         raise wrong("remote channel reserve must be less than the %20 of the channel capacity")
 
 
-async def _explain(node: Node, wanted: Sequence[dict[str, Any]], purse: dict[str, Any]) -> None:
+async def _explain(node: Node, wanted: Sequence[ChannelRequest], min_confirmations: int) -> None:
     """Raises LND's words for why the node has refused, where clients look for them."""
-    own_id = (await node.ask("getinfo"))["node_id"]
+    own_id = (await node.api.getinfo())["node_id"]
     for each in wanted:
-        if each["funding_sat"] is not None and each["funding_sat"] < LND_MIN_FUNDING_SAT:
+        if each.funding_sat and each.funding_sat < LND_MIN_FUNDING_SAT:
             raise wrong(f"channel is too small, the minimum channel size is: {LND_MIN_FUNDING_SAT} SAT")
-        if each["node_id"] == own_id:
+        if each.node_id == own_id:
             raise wrong("cannot open channel to self")
-        if address := each["options"]["close_address"]:
+        if each.options and (address := each.options.close_address):
             await spending.check_addresses(
                 node, [address], "error parsing upfront shutdown: invalid address: "
             )
-        if not await is_connected(node, each["node_id"]):
-            raise wrong(f"peer {each['node_id']} is not online")
-    needed_sat = sum(each["funding_sat"] or 0 for each in wanted)
-    if needed_sat > (held_sat := await spending.available_sat(node, purse["min_confirmations"])):
+        if not await is_connected(node, each.node_id):
+            raise wrong(f"peer {each.node_id} is not online")
+    needed_sat = sum(each.funding_sat for each in wanted)
+    if needed_sat > (held_sat := await spending.available_sat(node, min_confirmations)):
         raise wrong(
             "not enough witness outputs to create funding transaction, "
             f"need {_btc(needed_sat)} only have {_btc(held_sat)} available"

@@ -2,15 +2,15 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Any
 
 from lndapi.calls import serve
 from lndapi.errors import NodeRefused, unsupported, wrong
 from lndapi.handlers import channel_stages as stages
 from lndapi.handlers import spending
 from lndapi.handlers.channel_stages import Stage
-from lndapi.node import Node, View
+from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
+from node.schema.channels import ChannelDetails, CloseDetails
 
 FIRST_LOOK_S, LOOK_S = 0.05, 1.0  # between looks at a channel that closes
 
@@ -29,13 +29,13 @@ async def close_channel(node: Node, request: ln.CloseChannelRequest) -> AsyncIte
     if view is None or stages.stage(view) > Stage.WAITING_CLOSE:
         raise wrong("channel not found")
     if request.force:
-        await node.ask("forceclose", channel_id=view["channel_id"])
+        await node.api.forceclose(channel_id=view["channel_id"])
     else:
         await _shut_down(node, view, request)
     if request.no_wait:
         yield ln.CloseStatusUpdate(close_instant=ln.InstantUpdate(num_pending_htlcs=len(view["htlcs"])))
     # a fee bump is answered with its own transaction
-    told = view["close"] and not request.force and view["close"]["txid"]
+    told = view["close"]["txid"] if view["close"] and not request.force else None
     pause_s = FIRST_LOOK_S
     while (view := await stages.channel_at(node, request.channel_point)) is not None:
         close = view["close"]
@@ -59,32 +59,30 @@ def _check_forced(request: ln.CloseChannelRequest) -> None:
         raise unsupported("max_fee_per_vbyte", "it applies to a cooperative close only")
 
 
-async def _shut_down(node: Node, view: View, request: ln.CloseChannelRequest) -> None:
+async def _shut_down(node: Node, view: ChannelDetails, request: ln.CloseChannelRequest) -> None:
     if view["link"] != "online":
         raise wrong(
             "unable to gracefully close channel while peer is offline (try force closing it instead): "
             "channel link not found"
         )
-    more: dict[str, Any] = await spending.rate(
-        node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf
-    )
+    rate = await spending.rate(node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf)
     if view["htlcs"] and not request.no_wait:
         raise wrong(
             f"cannot coop close channel with active htlcs (number of active htlcs: {len(view['htlcs'])}), "
             "bypass this check and initiate the coop close by setting no_wait=true"
         )
-    if (
-        request.max_fee_per_vbyte
-    ):  # without a rate or a target, the node offers the lower of its estimate and the cap
-        cap, rate = spending.per_kw(request.max_fee_per_vbyte), more.get("feerate_per_kw", 0)
-        if cap < rate:
-            raise wrong(
-                f"max_fee_per_vbyte ({cap} sat/kw) is less than the required fee rate ({rate} sat/kw)"
-            )
-        more["max_feerate_per_kw"] = cap
+    # without a rate or a target, the node offers the lower of its estimate and the cap
+    cap = spending.per_kw(request.max_fee_per_vbyte) if request.max_fee_per_vbyte else None
+    if cap and rate and cap < rate:
+        raise wrong(f"max_fee_per_vbyte ({cap} sat/kw) is less than the required fee rate ({rate} sat/kw)")
     address = request.delivery_address
     try:
-        await node.ask("close", channel_id=view["channel_id"], address=address or None, **more)
+        await node.api.close(
+            channel_id=view["channel_id"],
+            address=address or None,
+            feerate_per_kw=rate,
+            max_feerate_per_kw=cap,
+        )
     except NodeRefused as error:
         if address:
             await spending.check_addresses(node, [address], "invalid delivery address: ")
@@ -94,10 +92,11 @@ async def _shut_down(node: Node, view: View, request: ln.CloseChannelRequest) ->
         raise
 
 
-def _confirmed(close: View) -> ln.ChannelCloseUpdate:
-    update = ln.ChannelCloseUpdate(closing_txid=bytes.fromhex(close["txid"])[::-1], success=True)
+def _confirmed(close: CloseDetails) -> ln.ChannelCloseUpdate:
+    update = ln.ChannelCloseUpdate(closing_txid=bytes.fromhex(close["txid"] or "")[::-1], success=True)
     if close["kind"] == "mutual" and (paid := close["cooperative"]):
-        for side, output in (("local", update.local_close_output), ("remote", update.remote_close_output)):
-            output.amount_sat, output.pk_script = paid[f"{side}_sat"], bytes.fromhex(paid[f"{side}_script"])
-        update.local_close_output.is_local = True
+        local, remote = update.local_close_output, update.remote_close_output
+        local.amount_sat, local.pk_script = paid["local_sat"], bytes.fromhex(paid["local_script"])
+        remote.amount_sat, remote.pk_script = paid["remote_sat"], bytes.fromhex(paid["remote_script"])
+        local.is_local = True
     return update

@@ -1,14 +1,18 @@
 """What forwards cost here, and what they earned."""
 
+from typing import TypedDict
+
 from lndapi.calls import serve
 from lndapi.errors import NodeRefused, invalid, wrong
 from lndapi.handlers import channel_stages as stages
 from lndapi.handlers.channel_stages import Stage
 from lndapi.handlers.paging import US
 from lndapi.handlers.spending import outpoint
-from lndapi.node import SAT, Node, View, now_s
+from lndapi.node import SAT, Node, now_s
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
+from node.schema.accounting import DayTotals
+from node.schema.channels import ChannelDetails, ChannelLimits, LocalPolicy
 
 PPM = 1_000_000
 PAGE = 10_000
@@ -16,9 +20,21 @@ DAY_S = 86_400
 LND_MIN_DELTA_BLOCKS = 24
 
 
+class Change(TypedDict, total=False):
+    """Arguments of the node's `setfees`."""
+
+    base_msat: int
+    ppm: int
+    cltv_delta: int
+    htlc_minimum_msat: int
+    htlc_maximum_msat: int
+    inbound_discount_base_msat: int
+    inbound_discount_ppm: int
+
+
 @serve("lnrpc.Lightning.FeeReport")
 async def fee_report(node: Node, _: ln.FeeReportRequest) -> ln.FeeReportResponse:
-    views, days = sorted(await stages.at_stage(node, Stage.OPEN), key=stages.chan_id), await node.ask("days")
+    views, days = sorted(await stages.at_stage(node, Stage.OPEN), key=stages.chan_id), await node.api.days()
     return ln.FeeReportResponse(
         channel_fees=[_channel_fees(view, view["terms"]["local"]) for view in views if view["terms"]],
         day_fee_sum=await _earned_sat(node, days, 1),
@@ -27,10 +43,10 @@ async def fee_report(node: Node, _: ln.FeeReportRequest) -> ln.FeeReportResponse
     )
 
 
-def _channel_fees(view: View, terms: View) -> ln.ChannelFeeReport:
+def _channel_fees(view: ChannelDetails, terms: LocalPolicy) -> ln.ChannelFeeReport:
     return ln.ChannelFeeReport(
         chan_id=stages.chan_id(view),
-        channel_point=view["funding_outpoint"],
+        channel_point=view["funding_outpoint"] or "",
         base_fee_msat=terms["base_msat"],
         fee_per_mil=terms["ppm"],
         fee_rate=terms["ppm"] / PPM,
@@ -39,13 +55,13 @@ def _channel_fees(view: View, terms: View) -> ln.ChannelFeeReport:
     )
 
 
-async def _earned_sat(node: Node, days: list[View], last: int) -> int:
+async def _earned_sat(node: Node, days: list[DayTotals], last: int) -> int:
     """In the last so many times 24 hours: the daily totals, and the forwards of the day on which that span begins."""
     since_s = now_s() - last * DAY_S
     first_day = int(since_s // DAY_S)
-    earned_msat: int = sum(day["forward_fees_msat"] for day in days if day["day"] > first_day)
+    earned_msat = sum(day["forward_fees_msat"] for day in days if day["day"] > first_day)
     after, before = int(since_s * US), (first_day + 1) * DAY_S * US
-    while page := await node.ask("forwards", after=after, before=before, count=PAGE):
+    while page := await node.api.forwards(after=after, before=before, count=PAGE):
         earned_msat += sum(each["fee_msat"] for each in page)
         after = page[-1]["number"]
     return earned_msat // SAT
@@ -65,7 +81,7 @@ async def update_channel_policy(node: Node, request: ln.PolicyUpdateRequest) -> 
     if request.HasField("chan_point"):
         points = {stages.point_name(request.chan_point): await stages.channel_at(node, request.chan_point)}
     elif getattr(request, "global"):
-        points = {view["funding_outpoint"]: view for view in await stages.at_stage(node, Stage.OPEN)}
+        points = {view["funding_outpoint"] or "": view for view in await stages.at_stage(node, Stage.OPEN)}
     else:
         raise wrong("chan_point: name a channel, or set global")
     failed = []
@@ -78,25 +94,26 @@ async def update_channel_policy(node: Node, request: ln.PolicyUpdateRequest) -> 
 
 
 async def _update(
-    node: Node, view: View | None, wanted: dict[str, int]
+    node: Node, view: ChannelDetails | None, wanted: Change
 ) -> tuple[ln.UpdateFailure.ValueType, str] | None:
     """Why it failed, if it did."""
     if view is not None and stages.stage(view) is Stage.PENDING_OPEN:
         return ln.UPDATE_FAILURE_PENDING, "not yet confirmed"
     if view is None or stages.stage(view) is not Stage.OPEN or not view["terms"]:
         return ln.UPDATE_FAILURE_NOT_FOUND, "not found"
-    if why := _beyond_limits(view["terms"]["local"] | wanted, view["local_limits"]):
+    if why := _beyond_limits(wanted, view["terms"]["local"], view["local_limits"]):
         return ln.UPDATE_FAILURE_INVALID_PARAMETER, why
     try:
-        await node.ask("setfees", channel_id=view["channel_id"], **wanted)
+        await node.api.setfees(channel_id=view["channel_id"], **wanted)
     except NodeRefused as error:
         return ln.UPDATE_FAILURE_INVALID_PARAMETER, error.text
     return None
 
 
-def _beyond_limits(terms: View, limits: View) -> str:
+def _beyond_limits(wanted: Change, terms: LocalPolicy, limits: ChannelLimits) -> str:
     """The node would announce the nearest amounts that the peer allows, instead of those asked for."""
-    least, most = terms["htlc_minimum_msat"], terms["htlc_maximum_msat"]
+    least = wanted.get("htlc_minimum_msat", terms["htlc_minimum_msat"])
+    most = wanted.get("htlc_maximum_msat", terms["htlc_maximum_msat"])
     if least < (limit := limits["htlc_minimum_msat"]):
         return f"min htlc amount of {least} mSAT is below min htlc parameter of {limit} mSAT"
     if most > (limit := limits["max_htlc_value_in_flight_msat"]):
@@ -104,7 +121,7 @@ def _beyond_limits(terms: View, limits: View) -> str:
     return f"min_htlc {least} mSAT greater than max_htlc {most} mSAT" if least > most else ""
 
 
-def _wanted(request: ln.PolicyUpdateRequest) -> dict[str, int]:
+def _wanted(request: ln.PolicyUpdateRequest) -> Change:
     """As LND has it: fees are always set, limits where they are named."""
     if request.fee_rate and request.fee_rate_ppm:
         raise invalid("cannot set both FeeRate and FeeRatePpm at the same time")
@@ -118,7 +135,7 @@ def _wanted(request: ln.PolicyUpdateRequest) -> dict[str, int]:
     for name, value in (("base fee msat", inbound.base_fee_msat), ("fee rate ppm", inbound.fee_rate_ppm)):
         if value > 0:
             raise wrong(f"positive values for inbound {name} are not supported: {value}")
-    wanted = {
+    wanted: Change = {
         "base_msat": request.base_fee_msat,
         "ppm": request.fee_rate_ppm or round(request.fee_rate * PPM),
     }
@@ -143,5 +160,5 @@ async def update_chan_status(
     if view is None or stages.stage(view) > Stage.WAITING_CLOSE:
         raise wrong(f"edge not found: op={stages.point_name(request.chan_point)}")
     is_disabled = request.action == router_pb2.DISABLE
-    await node.ask("setfees", channel_id=view["channel_id"], disabled=is_disabled)
+    await node.api.setfees(channel_id=view["channel_id"], disabled=is_disabled)
     return router_pb2.UpdateChanStatusResponse()

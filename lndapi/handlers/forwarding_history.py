@@ -1,17 +1,26 @@
 """Forwards that have settled."""
 
-from typing import Any
+from typing import TypedDict
 
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed
 from lndapi.handlers.paging import MAX_INDEX, US
 from lndapi.handlers.terms import channel_name
-from lndapi.node import NS, SAT, Node, View, short_channel_id
+from lndapi.node import NS, SAT, Node, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
+from node.schema.forwards import ForwardInfo
 
 DEFAULT_EVENTS, MAX_EVENTS = 100, 50_000  # of an answer, as LND has it
 PAGE = 10_000
 NO_ALIAS = "unable to lookup peer alias: edge not found"  # LND's text, in place of the alias
+
+
+class _Filters(TypedDict, total=False):
+    """Arguments of the node's `forwards`. Only those in use are sent: 0.3.0 refuses the channels."""
+
+    in_channels: list[str]
+    out_channels: list[str]
+    skip: int
 
 
 @serve(
@@ -25,7 +34,9 @@ async def forwarding_history(
     found = await _forwards(node, request)
     events = [_event(view) for view in found]
     if request.peer_alias_lookup:
-        aliases = await _aliases(node, {view[end] for view in found for end in ("in_channel", "out_channel")})
+        aliases = await _aliases(
+            node, {end for view in found for end in (view["in_channel"], view["out_channel"])}
+        )
         for event, view in zip(events, found, strict=True):
             event.peer_alias_in = aliases.get(view["in_channel"], NO_ALIAS)
             event.peer_alias_out = aliases.get(view["out_channel"], NO_ALIAS)
@@ -34,17 +45,20 @@ async def forwarding_history(
     )
 
 
-async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[View]:
+async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[ForwardInfo]:
     after = min(max(0, request.start_time * US - 1), MAX_INDEX)
     before = min(request.end_time * US + 1, MAX_INDEX) if request.end_time else None
     most, skip = min(request.num_max_events or DEFAULT_EVENTS, MAX_EVENTS), request.index_offset
-    named = {"in_channels": request.incoming_chan_ids, "out_channels": request.outgoing_chan_ids}
-    filters = {name: [channel_name(each) for each in ids] for name, ids in named.items() if ids}
-    dropped, found = skip if filters else 0, list[View]()  # the node skips only without a filter
+    filters = _Filters()
+    if request.incoming_chan_ids:
+        filters["in_channels"] = list(map(channel_name, request.incoming_chan_ids))
+    if request.outgoing_chan_ids:
+        filters["out_channels"] = list(map(channel_name, request.outgoing_chan_ids))
+    dropped, found = skip if filters else 0, list[ForwardInfo]()  # the node skips only without a filter
     while len(found) < most:
         count = min(PAGE, dropped + most - len(found))
-        narrowed: dict[str, Any] = filters or {"skip": skip}
-        page = await node.ask("forwards", after=after, before=before, count=count, **narrowed)
+        narrowed = filters or _Filters(skip=skip)
+        page = await node.api.forwards(after=after, before=before, count=count, **narrowed)
         found += page[dropped:]
         if len(page) < count:
             break
@@ -54,7 +68,7 @@ async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[Vi
 
 async def _aliases(node: Node, channels: set[str | None]) -> dict[str | None, str]:
     """Of the peers of those that are still open."""
-    peers = {view["short_channel_id"]: view["node_id"] for view in await node.ask("channels")}
+    peers = {view["short_channel_id"]: view["node_id"] for view in await node.api.channels()}
     names = {
         node_id: await _alias(node, node_id) for node_id in {peers[each] for each in channels & peers.keys()}
     }
@@ -63,14 +77,14 @@ async def _aliases(node: Node, channels: set[str | None]) -> dict[str | None, st
 
 async def _alias(node: Node, node_id: str) -> str:
     try:
-        return str((await node.ask("graphnode", node_id=node_id))["alias"])
+        return (await node.api.graphnode(node_id=node_id))["alias"]
     except Failed as error:
         if error.code is not Code.NOT_FOUND:
             raise
         return ""
 
 
-def _event(view: View) -> ln.ForwardingEvent:
+def _event(view: ForwardInfo) -> ln.ForwardingEvent:
     return ln.ForwardingEvent(
         timestamp=int(view["ended_s"]),
         timestamp_ns=int(view["ended_s"] * NS),

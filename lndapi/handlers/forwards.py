@@ -3,15 +3,24 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import Any
+from typing import NotRequired, TypedDict
 
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
-from lndapi.node import Node, View, short_channel_id
+from lndapi.node import Node, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
+from node.schema.forwards import InterceptedHtlc
 
 Ended = asyncio.Task[None]
+
+
+class Decision(TypedDict):
+    """Arguments of the node's `answerforward`."""
+
+    action: str
+    preimage: NotRequired[str]
+    amount_msat: NotRequired[int]
 
 
 @serve(
@@ -23,7 +32,7 @@ async def htlc_interceptor(
     node: Node, answers: AsyncIterator[router_pb2.ForwardHtlcInterceptResponse]
 ) -> AsyncIterator[router_pb2.ForwardHtlcInterceptRequest]:
     """Until the client leaves, or says what makes no sense: it may come back, and hears again of all that waits."""
-    coming = asyncio.Queue[View | Ended]()
+    coming = asyncio.Queue[InterceptedHtlc | Ended]()
     channels: dict[int, str] = {}  # the node's ids, by the client's
     tasks = (
         asyncio.create_task(_tell(node, coming), name="forwards"),
@@ -44,10 +53,10 @@ async def htlc_interceptor(
         await asyncio.wait(tasks)  # a client that comes back finds its place free
 
 
-async def _tell(node: Node, coming: asyncio.Queue[View | Ended]) -> None:
+async def _tell(node: Node, coming: asyncio.Queue[InterceptedHtlc | Ended]) -> None:
     """One after the other: for a client that reads slowly they wait at the node."""
     try:
-        async with aclosing(node.ask.lines("intercept")) as lines:
+        async with aclosing(node.api.intercept()) as lines:
             async for line in lines:
                 if line["forward"] is not None:
                     coming.put_nowait(line["forward"])
@@ -58,7 +67,7 @@ async def _tell(node: Node, coming: asyncio.Queue[View | Ended]) -> None:
         raise
 
 
-def _shown(view: View, number: int) -> router_pb2.ForwardHtlcInterceptRequest:
+def _shown(view: InterceptedHtlc, number: int) -> router_pb2.ForwardHtlcInterceptRequest:
     return router_pb2.ForwardHtlcInterceptRequest(
         incoming_circuit_key=router_pb2.CircuitKey(chan_id=number, htlc_id=view["htlc_id"]),
         incoming_amount_msat=view["in_msat"],
@@ -82,16 +91,14 @@ async def _hear(
         if key.chan_id not in channels:
             continue
         try:
-            await node.ask(
-                "answerforward", channel_id=channels[key.chan_id], htlc_id=key.htlc_id, **arguments
-            )
+            await node.api.answerforward(channel_id=channels[key.chan_id], htlc_id=key.htlc_id, **arguments)
         except Failed as error:
             if error.code is not Code.NOT_FOUND:  # it went back before the client could know
                 raise
 
 
-def _decided(answer: router_pb2.ForwardHtlcInterceptResponse) -> dict[str, Any]:
-    """Arguments of the node's `answerforward`. Raises Failed for what it can't promise."""
+def _decided(answer: router_pb2.ForwardHtlcInterceptResponse) -> Decision:
+    """Raises Failed for what the node can't promise."""
     match answer.action:
         case router_pb2.SETTLE:
             return {"action": "settle", "preimage": answer.preimage.hex()}

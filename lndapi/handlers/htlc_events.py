@@ -5,9 +5,10 @@ from collections.abc import AsyncIterator
 from lndapi.calls import serve
 from lndapi.handlers.attempts import FAILURE_CODES
 from lndapi.handlers.paging import US
-from lndapi.node import NS, Node, View, short_channel_id
+from lndapi.node import NS, Node, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
+from node.schema.events import HtlcLine
 
 TYPES = {
     None: router_pb2.HtlcEvent.UNKNOWN,
@@ -44,13 +45,14 @@ async def subscribe_htlc_events(
             yield _shown(view)
 
 
-def _shown(view: View) -> router_pb2.HtlcEvent:
+def _shown(view: HtlcLine) -> router_pb2.HtlcEvent:
     event = router_pb2.HtlcEvent(
         incoming_channel_id=short_channel_id(view["in_channel"]),
         outgoing_channel_id=short_channel_id(view["out_channel"]),
         incoming_htlc_id=view["attempt_number"]
-        or view["in_htlc_id"],  # LND's way to name an attempt of its own
-        outgoing_htlc_id=view["out_htlc_id"],
+        or view["in_htlc_id"]
+        or 0,  # LND's way to name an attempt of its own
+        outgoing_htlc_id=view["out_htlc_id"] or 0,
         timestamp_ns=view["event"] * (NS // US),
         event_type=TYPES[view["role"]],
     )
@@ -64,7 +66,7 @@ def _shown(view: View) -> router_pb2.HtlcEvent:
         case "offered":
             event.forward_event.info.CopyFrom(info)
         case "settled":
-            event.settle_event.preimage = bytes.fromhex(view["preimage"])
+            event.settle_event.preimage = bytes.fromhex(view["preimage"] or "")
         case "failed":
             event.forward_fail_event.SetInParent()
         case "refused":
@@ -75,7 +77,7 @@ def _shown(view: View) -> router_pb2.HtlcEvent:
     return event
 
 
-def _refusal(view: View, info: router_pb2.HtlcInfo) -> router_pb2.LinkFailEvent:
+def _refusal(view: HtlcLine, info: router_pb2.HtlcInfo) -> router_pb2.LinkFailEvent:
     plain = router_pb2.NO_DETAIL, view["failure"].title().replace("_", "")
     detail, text = DETAILS.get(view["detail"], plain)
     code = FAILURE_CODES.get(view["failure"], ln.Failure.UNKNOWN_FAILURE)

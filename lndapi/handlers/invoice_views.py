@@ -2,11 +2,12 @@
 
 from lndapi.features import feature_map
 from lndapi.handlers import terms
-from lndapi.node import SAT, View, short_channel_id
+from lndapi.node import SAT, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from node.payment.custom_records import encode_records
 from node.payment.fallback import fallback_address
 from node.payment.invoice import Invoice
+from node.schema.invoices import InvoiceHtlcInfo, InvoiceInfo
 from node.wire.bolt2 import ACCOUNTABLE_TYPE
 
 HTLC_STATES = {"accepted": ln.ACCEPTED, "settled": ln.SETTLED, "failed": ln.CANCELED}
@@ -14,7 +15,7 @@ KEYSEND_CLTV_EXPIRY = 20  # the least blocks with which the node accepts one
 KEYSEND_FEATURES = 1 << ln.TLV_ONION_REQ
 
 
-def invoice_state(view: View) -> ln.Invoice.InvoiceState.ValueType:
+def invoice_state(view: InvoiceInfo) -> ln.Invoice.InvoiceState.ValueType:
     if view["paid"]:
         return ln.Invoice.SETTLED
     if view["state"] in ("held", "stranded"):  # stranded: settled by the user, and not yet by the chain
@@ -23,7 +24,7 @@ def invoice_state(view: View) -> ln.Invoice.InvoiceState.ValueType:
     return ln.Invoice.OPEN if view["state"] == "open" and not view["expired"] else ln.Invoice.CANCELED
 
 
-def shown_invoice(view: View) -> ln.Invoice:
+def shown_invoice(view: InvoiceInfo) -> ln.Invoice:
     """An invoice, or a payment that came without one."""
     state, paid_msat = invoice_state(view), view["received_msat"] or view["held_msat"]
     if state == ln.Invoice.ACCEPTED:
@@ -78,10 +79,10 @@ def fallback(invoice: Invoice) -> str:
     return fallback_address(invoice.fallbacks[0], invoice.network) if invoice.fallbacks else ""
 
 
-def _htlc(htlc: View, invoice: View) -> ln.InvoiceHTLC:
+def _htlc(htlc: InvoiceHtlcInfo, invoice: InvoiceInfo) -> ln.InvoiceHTLC:
     """Clients read from `expiry_height` how long they can wait to settle, and this node fails back earlier than LND."""
-    records = terms.shown_records(htlc["custom_records"], invoice["keysend"] and invoice["preimage"])
-    if htlc.get("accountable") is not None:  # LND mixes the records of update_add_htlc with the onion's
+    records = terms.shown_records(htlc["custom_records"], invoice["preimage"] if invoice["keysend"] else None)
+    if htlc["accountable"] is not None:  # LND mixes the records of update_add_htlc with the onion's
         records[ACCOUNTABLE_TYPE] = bytes([htlc["accountable"]])
     is_held = htlc["state"] == "accepted" and invoice["state"] == "held"
     return ln.InvoiceHTLC(
@@ -91,7 +92,7 @@ def _htlc(htlc: View, invoice: View) -> ln.InvoiceHTLC:
         accept_height=htlc["accepted_height"],
         accept_time=int(htlc["accepted_s"]),
         resolve_time=int(htlc["resolved_s"] or 0),
-        expiry_height=invoice["release_height"] if is_held else htlc["cltv_expiry"],
+        expiry_height=(invoice["release_height"] or 0) if is_held else htlc["cltv_expiry"],
         state=HTLC_STATES[htlc["state"]],
         custom_records=records,
         mpp_total_amt_msat=htlc["total_msat"],
@@ -99,14 +100,17 @@ def _htlc(htlc: View, invoice: View) -> ln.InvoiceHTLC:
     )
 
 
-def _unrecorded(view: View) -> list[View]:
+def _unrecorded(view: InvoiceInfo) -> list[InvoiceHtlcInfo]:
     """Releases before 0.3.0 stored no HTLCs. What is held or paid is shown as one, where clients look for it."""
     if view["state"] != "held" and not view["paid"]:
         return []
     amount_msat = view["received_msat"] or view["held_msat"]
     return [
         {
-            **dict.fromkeys(("id", "cltv_expiry", "accepted_height"), 0),
+            "id": 0,
+            "cltv_expiry": 0,
+            "accepted_height": 0,
+            "accountable": None,
             "short_channel_id": None,
             "amount_msat": amount_msat,
             "total_msat": amount_msat if view["bolt11"] else 0,

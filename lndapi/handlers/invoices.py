@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed, invalid, wrong
@@ -14,12 +13,14 @@ from lndapi.handlers.invoice_views import fallback, invoice_state, shown_invoice
 from lndapi.handlers.paging import MAX_INDEX, MAX_LISTED, Span, listed
 from lndapi.handlers.terms import decoded
 from lndapi.news import Listener
-from lndapi.node import SAT, Node, View, now_s
+from lndapi.node import SAT, Node, now_s
 from lndapi.protos import invoices_pb2
 from lndapi.protos import lightning_pb2 as ln
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode
 from node.payment.order import FINAL_BLOCKS
+from node.schema.events import InvoiceLine
+from node.schema.invoices import CreatedInvoice, InvoiceInfo
 
 DEFAULT_EXPIRY_S, MAX_EXPIRY_S = 86_400, 365 * 86_400  # these and the next three limits are LND's
 MAX_MEMO_BYTES = 1_024
@@ -39,8 +40,8 @@ NO_AMP = "the node has no AMP invoices"
     refuses={"is_amp": NO_AMP, "is_blinded": "only BOLT 12 invoices get blinded paths"},
 )
 async def add_invoice(node: Node, request: ln.Invoice) -> ln.AddInvoiceResponse:
-    more = {"preimage": terms.sized(request.r_preimage, "preimage")} if request.r_preimage else {}
-    made = await _made(node, request, **more)
+    preimage = terms.sized(request.r_preimage, "preimage") if request.r_preimage else None
+    made = await _made(node, request, preimage=preimage)
     return ln.AddInvoiceResponse(
         r_hash=bytes.fromhex(made["payment_hash"]),
         payment_request=made["bolt11"],
@@ -53,7 +54,7 @@ async def add_invoice(node: Node, request: ln.Invoice) -> ln.AddInvoiceResponse:
 async def add_hold_invoice(
     node: Node, request: invoices_pb2.AddHoldInvoiceRequest
 ) -> invoices_pb2.AddHoldInvoiceResp:
-    made = await _made(node, request, hold=True, payment_hash=terms.sized(request.hash))
+    made = await _made(node, request, held_hash=terms.sized(request.hash))
     return invoices_pb2.AddHoldInvoiceResp(
         payment_request=made["bolt11"],
         add_index=made["number"],
@@ -61,12 +62,17 @@ async def add_hold_invoice(
     )
 
 
-async def _made(node: Node, request: ln.Invoice | invoices_pb2.AddHoldInvoiceRequest, **more: Any) -> View:
+async def _made(
+    node: Node,
+    request: ln.Invoice | invoices_pb2.AddHoldInvoiceRequest,
+    *,
+    preimage: str | None = None,
+    held_hash: str | None = None,
+) -> CreatedInvoice:
     amount_msat = terms.msat(request.value, request.value_msat)
     _check(request)
     try:
-        made: View = await node.ask(
-            "invoice",
+        made = await node.api.invoice(
             amount_msat=amount_msat or None,
             description=request.memo,
             description_hash=request.description_hash.hex() or None,
@@ -78,7 +84,9 @@ async def _made(node: Node, request: ln.Invoice | invoices_pb2.AddHoldInvoiceReq
             private=request.private,
             route_hints=terms.route_hints(request.route_hints),
             fallback_address=request.fallback_addr or None,
-            **more,
+            preimage=preimage,
+            hold=held_hash is not None,
+            payment_hash=held_hash,
         )
     except Failed as error:
         if error.error_code == ErrorCode.ALREADY_EXISTS:
@@ -119,7 +127,7 @@ async def settle_invoice(
     node: Node, request: invoices_pb2.SettleInvoiceMsg
 ) -> invoices_pb2.SettleInvoiceResp:
     try:
-        await node.ask("settle", preimage=terms.sized(request.preimage, "preimage"))
+        await node.api.settle(preimage=terms.sized(request.preimage, "preimage"))
     except Failed as error:
         if error.error_code == ErrorCode.NOT_FOUND:
             raise wrong(UNKNOWN_INVOICE) from error
@@ -140,7 +148,7 @@ async def cancel_invoice(
         ErrorCode.INVOICE_SETTLED: "invoice already settled",
     }
     try:
-        await node.ask("cancel", payment_hash=terms.sized(request.payment_hash))
+        await node.api.cancel(payment_hash=terms.sized(request.payment_hash))
     except Failed as error:
         if error.error_code in texts:
             raise wrong(texts[error.error_code]) from error
@@ -176,9 +184,11 @@ async def lookup_invoice_v2(node: Node, request: invoices_pb2.LookupInvoiceMsg) 
     return await _shown(node, await _found(node, payment_hash=request.payment_hash.hex()))
 
 
-async def _found(node: Node, **name: Any) -> View:
+async def _found(
+    node: Node, *, payment_hash: str | None = None, payment_secret: str | None = None
+) -> InvoiceInfo:
     try:
-        found: View = await node.ask("received", **name)
+        found = await node.api.received(payment_hash, payment_secret=payment_secret)
     except Failed as error:
         if error.code is Code.NOT_FOUND:
             raise Failed(Code.NOT_FOUND, UNKNOWN_INVOICE) from error
@@ -186,17 +196,17 @@ async def _found(node: Node, **name: Any) -> View:
     return found
 
 
-async def _shown(node: Node, view: View) -> ln.Invoice:
+async def _shown(node: Node, view: InvoiceInfo) -> ln.Invoice:
     return shown_invoice((await _with_preimages(node, [view]))[0])
 
 
-async def _with_preimages(node: Node, views: list[View]) -> list[View]:
+async def _with_preimages(node: Node, views: list[InvoiceInfo]) -> list[InvoiceInfo]:
     """Those of unpaid invoices too, but unlike in LND only for callers that could have chosen them."""
     unpaid = [view for view in views if not view["preimage"] and not view["hold"]]
     if not unpaid or not node.may("invoices:write"):
         return views
     try:
-        found = await node.ask("preimages", payment_hashes=[view["payment_hash"] for view in unpaid])
+        found = await node.api.preimages(payment_hashes=[view["payment_hash"] for view in unpaid])
     except Failed as error:
         if error.error_code != ErrorCode.FORBIDDEN:  # lnd-api itself may have a limited password
             raise
@@ -213,14 +223,14 @@ async def list_invoices(node: Node, request: ln.ListInvoiceRequest) -> ln.ListIn
     """By `add_index`; `pending_only` has those that may still be paid, and those that are held."""
     span = Span.of(request.creation_date_start, request.creation_date_end)
 
-    def shown(view: View) -> ln.Invoice | None:
+    def shown(view: InvoiceInfo) -> ln.Invoice | None:
         is_wanted = not request.pending_only or invoice_state(view) in PENDING
         return shown_invoice(view) if is_wanted else None
 
     read = partial(_page, node, state="pending" if request.pending_only else None)
     found = await listed(
         read,
-        "number",
+        lambda view: view["number"],
         request.index_offset,
         request.num_max_invoices,
         shown,
@@ -234,8 +244,12 @@ async def list_invoices(node: Node, request: ln.ListInvoiceRequest) -> ln.ListIn
     )
 
 
-async def _page(node: Node, **page: Any) -> list[View]:
-    return await _with_preimages(node, await node.ask("invoices", **page))
+async def _page(
+    node: Node, *, count: int, state: str | None = None, after: int | None = None, before: int | None = None
+) -> list[InvoiceInfo]:
+    return await _with_preimages(
+        node, await node.api.invoices(state=state, after=after, before=before, count=count)
+    )
 
 
 @serve("lnrpc.Lightning.SubscribeInvoices", reads="add_index settle_index")
@@ -285,7 +299,7 @@ async def subscribe_single_invoice(
                 yield await _shown(node, seen)
 
 
-async def _next_event(events: Listener, seen: View) -> View | None:
+async def _next_event(events: Listener[InvoiceLine], seen: InvoiceInfo) -> InvoiceInfo | None:
     """None once the invoice may have expired, for which a backend before 0.4.0 sends no event."""
     left_s = max((seen["expires_at_s"] or 0) + 1 - now_s(), EXPIRY_LOOK_S)
     with suppress(TimeoutError):
@@ -297,7 +311,7 @@ async def _next_event(events: Listener, seen: View) -> View | None:
 @serve("lnrpc.Lightning.DecodePayReq", reads="pay_req")
 async def decode_pay_req(node: Node, request: ln.PayReqString) -> ln.PayReq:
     invoice = decoded(request.pay_req)
-    network = (await node.ask("getinfo"))["network"]
+    network = (await node.api.getinfo())["network"]
     if invoice.network != ("bitcoin" if network == "mainnet" else network):
         raise wrong(f"invoice not for current active network '{network}'")
     return ln.PayReq(

@@ -3,8 +3,9 @@
 from lndapi.calls import serve
 from lndapi.errors import wrong
 from lndapi.handlers import terms
-from lndapi.node import SAT, Node, View
+from lndapi.node import SAT, Node
 from lndapi.protos import router_pb2
+from node.schema.routes import ImportedPair, PairInfo
 
 IMPORTED_AT_ONCE = 200  # pairs: a request to the node has a size limit
 
@@ -20,12 +21,12 @@ async def query_mission_control(
                 node_to=bytes.fromhex(view["target"]),
                 history=_history(view),
             )
-            for view in await node.ask("pairs")
+            for view in await node.api.pairs()
         ]
     )
 
 
-def _history(view: View) -> router_pb2.PairData:
+def _history(view: PairInfo) -> router_pb2.PairData:
     return router_pb2.PairData(
         fail_time=int(view["failure_s"]),
         fail_amt_sat=view["failure_msat"] // SAT,
@@ -40,7 +41,7 @@ def _history(view: View) -> router_pb2.PairData:
 async def reset_mission_control(
     node: Node, _: router_pb2.ResetMissionControlRequest
 ) -> router_pb2.ResetMissionControlResponse:
-    await node.ask("resetpairs")
+    await node.api.resetpairs()
     return router_pb2.ResetMissionControlResponse()
 
 
@@ -49,8 +50,8 @@ async def query_probability(
     node: Node, request: router_pb2.QueryProbabilityRequest
 ) -> router_pb2.QueryProbabilityResponse:
     source, target = terms.vertex(request.from_node), terms.vertex(request.to_node)
-    view = await node.ask(
-        "probability", source=source, target=target, amount_msat=terms.msat(0, request.amt_msat)
+    view = await node.api.probability(
+        source=source, target=target, amount_msat=terms.msat(0, request.amt_msat)
     )
     return router_pb2.QueryProbabilityResponse(probability=view["probability"], history=_history(view))
 
@@ -63,11 +64,11 @@ async def import_mission_control(
         raise wrong("at least one pair required for import")
     pairs = [_pair(each) for each in request.pairs]
     for start in range(0, len(pairs), IMPORTED_AT_ONCE):
-        await node.ask("importpairs", pairs=pairs[start : start + IMPORTED_AT_ONCE], force=request.force)
+        await node.api.importpairs(pairs=pairs[start : start + IMPORTED_AT_ONCE], force=request.force)
     return router_pb2.XImportMissionControlResponse()
 
 
-def _pair(pair: router_pb2.PairHistory) -> View:
+def _pair(pair: router_pb2.PairHistory) -> ImportedPair:
     """Raises Failed."""
     source, target, seen = terms.vertex(pair.node_from), terms.vertex(pair.node_to), pair.history
     about = f"pair: {source} -> {target}:"
@@ -81,14 +82,14 @@ def _pair(pair: router_pb2.PairHistory) -> View:
         raise wrong(f"{about} invalid success: non-zero amount for success pairs requires non-zero timestamp")
     if not success_msat and not seen.fail_time:
         raise wrong(f"{about}: either success or failure result required")
-    return {
-        "source": source,
-        "target": target,
-        "success_msat": success_msat,
-        "success_s": seen.success_time,
-        "failure_msat": failure_msat if seen.fail_time else 0,
-        "failure_s": seen.fail_time,
-    }
+    return ImportedPair(
+        source=source,
+        target=target,
+        success_msat=success_msat,
+        success_s=seen.success_time,
+        failure_msat=failure_msat if seen.fail_time else 0,
+        failure_s=seen.fail_time,
+    )
 
 
 def _msat(sat: int, msat: int, about: str) -> int:

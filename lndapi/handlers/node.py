@@ -18,7 +18,7 @@ OPEN = ("normal", "shutting_down", "negotiating")  # until a closing transaction
 
 @serve("lnrpc.Lightning.GetInfo")
 async def get_info(node: Node, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
-    info, channels = await node.ask("getinfo"), await node.ask("channels")
+    info, channels = await node.api.getinfo(), await node.api.channels()
     phases = [view["phase"] for view in channels]
     is_synced = info["chain_failure"] is None and info["chain_trouble"] is None
     active = sum(view["usable"] for view in channels)
@@ -50,9 +50,7 @@ async def get_info(node: Node, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
 async def sign_message(node: Node, request: ln.SignMessageRequest) -> ln.SignMessageResponse:
     if not request.msg:
         raise wrong("need a message to sign")
-    signed = await node.ask(
-        "signmessage", text=request.msg.hex(), is_hex=True, single_hash=request.single_hash
-    )
+    signed = await node.api.signmessage(text=request.msg.hex(), is_hex=True, single_hash=request.single_hash)
     return ln.SignMessageResponse(signature=signed["signature"])
 
 
@@ -65,9 +63,7 @@ async def verify_message(node: Node, request: ln.VerifyMessageRequest) -> ln.Ver
         if letter not in ZBASE32:
             raise wrong(f"failed to decode signature: illegal z-base-32 data at input byte {at}")
     try:
-        found = await node.ask(
-            "verifymessage", text=request.msg.hex(), is_hex=True, signature=request.signature
-        )
+        found = await node.api.verifymessage(text=request.msg.hex(), is_hex=True, signature=request.signature)
     except Failed as error:
         if error.code is Code.INVALID_ARGUMENT:
             return ln.VerifyMessageResponse()
@@ -80,19 +76,19 @@ async def subscribe_state(
     node: Node, _: ln.SubscribeStateRequest
 ) -> AsyncIterator[ln.SubscribeStateResponse]:
     """There is no wallet to unlock, so the state never changes. It takes no macaroon, so it keeps no stream open."""
-    await node.ask("getinfo")
+    await node.api.getinfo()
     yield ln.SubscribeStateResponse(state=ln.SERVER_ACTIVE)
 
 
 @serve("lnrpc.State.GetState")
 async def get_state(node: Node, _: ln.GetStateRequest) -> ln.GetStateResponse:
-    await node.ask("getinfo")
+    await node.api.getinfo()
     return ln.GetStateResponse(state=ln.SERVER_ACTIVE)
 
 
 @serve("verrpc.Versioner.GetVersion")
 async def get_version(node: Node, request: version_pb2.VersionRequest) -> version_pb2.Version:
-    info = await node.ask("getinfo")
+    info = await node.api.getinfo()
     number, _, stage = VERSION.partition("-")
     major, minor, patch = map(int, number.split("."))
     return version_pb2.Version(
@@ -109,7 +105,7 @@ async def get_version(node: Node, request: version_pb2.VersionRequest) -> versio
 @serve("lnrpc.Lightning.GetDebugInfo", refuses={"include_log": "the log is on the backend's host"})
 async def get_debug_info(node: Node, _: ln.GetDebugInfoRequest) -> ln.GetDebugInfoResponse:
     """What this is; configuration and log are the operator's alone."""
-    info = await node.ask("getinfo")
+    info = await node.api.getinfo()
     return ln.GetDebugInfoResponse(config={"implementation": "lnnode", "version": info["version"]})
 
 
@@ -121,12 +117,12 @@ async def register_block_epoch_ntfn(
     async with node.news.listen("block") as events:
         last = request.hash[::-1].hex()
         if not (request.hash and request.height):
-            info = await node.ask("getinfo")
+            info = await node.api.getinfo()
             last = info["block_hash"]
             yield chainnotifier_pb2.BlockEpoch(hash=bytes.fromhex(last)[::-1], height=info["block_height"])
             await anext(events)
         while True:
-            while blocks := await node.ask("blocks", after=last):
+            while blocks := await node.api.blocks(after=last):
                 for block in blocks:
                     last = block["hash"]
                     yield chainnotifier_pb2.BlockEpoch(hash=bytes.fromhex(last)[::-1], height=block["height"])

@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple, TypeVar
 
 from lndapi.errors import wrong
-from lndapi.node import View
 
 DEFAULT_LISTED = 100  # as in LND
 MAX_ANSWER = 10_000  # entries; a client that asks for more goes on from the answer's last index
@@ -13,6 +12,7 @@ US = 1_000_000  # the numbers of the node's entries are microseconds since 1970
 MAX_INDEX = 1 << 60  # beyond all of them; clients send up to 2^64 - 1 for "the newest"
 
 T = TypeVar("T")
+Entry = TypeVar("Entry")
 
 
 class Span(NamedTuple):
@@ -42,11 +42,11 @@ ALWAYS = Span(0, 0)
 
 
 async def listed(
-    read: Callable[..., Awaitable[list[View]]],
-    key: str,
+    read: Callable[..., Awaitable[list[Entry]]],
+    key: Callable[[Entry], int],
     index: int,
     count: int,
-    shown: Callable[[View], T | None],
+    shown: Callable[[Entry], T | None],
     *,
     newest: bool,
     span: Span = ALWAYS,
@@ -58,11 +58,11 @@ async def listed(
     until = {"before": span.before} if span.until_s else {}
     while len(found) < most:
         page = await read(**({"before": index} if newest else {"after": index, **until}), count=size)
-        page = [view for view in page if view[key] > span.after]
+        page = [view for view in page if key(view) > span.after]
         for view in page:
             if len(found) < most and (entry := shown(view)) is not None:
                 found.append(entry)
         if len(page) < size:
             break
-        index, size = page[-1][key], min(4 * size, MAX_LISTED)
+        index, size = key(page[-1]), min(4 * size, MAX_LISTED)
     return found[::-1] if newest else found

@@ -8,9 +8,10 @@ from lndapi.handlers import terms
 from lndapi.handlers.attempts import shown_payment, status
 from lndapi.handlers.paging import Span, listed
 from lndapi.handlers.payments import DUPLICATES, UNKNOWN_PAYMENT
-from lndapi.node import Node, View
+from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import ErrorCode
+from node.schema.payments import PaymentDetails
 
 
 @serve(
@@ -22,7 +23,7 @@ async def list_payments(node: Node, request: ln.ListPaymentsRequest) -> ln.ListP
     """In the order in which they began; `include_incomplete` has those too that are in flight or failed."""
     span = Span.of(request.creation_date_start, request.creation_date_end)
 
-    def shown(view: View) -> ln.Payment | None:
+    def shown(view: PaymentDetails) -> ln.Payment | None:
         if not (request.include_incomplete or status(view) == "settled"):
             return None
         payment = shown_payment(view, is_live=False)
@@ -30,15 +31,26 @@ async def list_payments(node: Node, request: ln.ListPaymentsRequest) -> ln.ListP
             del attempt.route.hops[:]
         return payment
 
-    read = partial(node.ask, "paymentdetails", **({} if request.include_incomplete else {"settled": True}))
+    # 0.3.0 refuses `settled`, so it is sent only where it is needed
+    read = (
+        partial(node.api.paymentdetails)
+        if request.include_incomplete
+        else partial(node.api.paymentdetails, settled=True)
+    )
     found = await listed(
-        read, "index", request.index_offset, request.max_payments, shown, newest=request.reversed, span=span
+        read,
+        lambda view: view["index"],
+        request.index_offset,
+        request.max_payments,
+        shown,
+        newest=request.reversed,
+        span=span,
     )
     return ln.ListPaymentsResponse(
         payments=found,
         first_index_offset=found[0].payment_index if found else 0,
         last_index_offset=found[-1].payment_index if found else 0,
-        total_num_payments=(await node.ask("countpayments"))["payments"]
+        total_num_payments=(await node.api.countpayments())["payments"]
         if request.count_total_payments
         else 0,
     )
@@ -48,8 +60,8 @@ async def list_payments(node: Node, request: ln.ListPaymentsRequest) -> ln.ListP
 async def delete_payment(node: Node, request: ln.DeletePaymentRequest) -> ln.DeletePaymentResponse:
     payment_hash = terms.sized(request.payment_hash)
     try:
-        await node.ask(
-            "deletepayments", payment_hash=payment_hash, failed_attempts_only=request.failed_htlcs_only
+        await node.api.deletepayments(
+            payment_hash=payment_hash, failed_attempts_only=request.failed_htlcs_only
         )
     except Failed as error:
         if error.error_code == ErrorCode.NOT_FOUND:
@@ -79,8 +91,7 @@ async def delete_all_payments(
             "`all_payments` cannot be set to true while either `failed_payments_only` or `failed_htlcs_only` "
             "is also set to true"
         )
-    done = await node.ask(
-        "deletepayments",
+    done = await node.api.deletepayments(
         failed=True,
         settled=not request.failed_payments_only,
         failed_attempts_only=attempts_only,

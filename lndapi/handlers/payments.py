@@ -2,20 +2,24 @@
 
 import asyncio
 import datetime as dt
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
-from typing import Any
+from functools import partial
+from typing import NamedTuple, TypeVar
 
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed, wrong
 from lndapi.handlers import terms
 from lndapi.handlers.attempts import shown_payment, status
 from lndapi.news import Listener
-from lndapi.node import Node, View
+from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
 from node.errors import ErrorCode
 from node.payment.order import BLOCK_MARGIN
+from node.schema.events import AttemptLine
+from node.schema.payments import PaymentDetails
+from node.schema.routes import RouteConstraints
 
 DEFAULT_TIMEOUT_S = 60
 DEFAULT_MAX_PARTS = 16
@@ -27,7 +31,21 @@ DUPLICATES: dict[str, str] = {
 UNKNOWN_PAYMENT = "payment isn't initiated"
 UNANSWERED = "the node has not answered, and may still send the payment; track it by its hash"
 
+T = TypeVar("T")
+Start = Callable[[], Awaitable[PaymentDetails]]
+
 _cancelling: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
+
+
+class Payee(NamedTuple):
+    """Whom to pay, and how much: from an invoice, or from the request's own fields."""
+
+    node_id: str
+    payment_hash: str
+    amount_msat: int
+    final_expiry_delta: int
+    max_parts: int
+    payment_secret: str | None = None
 
 
 @serve(
@@ -44,11 +62,11 @@ async def send_payment(node: Node, request: router_pb2.SendPaymentRequest) -> As
                 yield shown_payment(view)
 
 
-async def paying(node: Node, request: router_pb2.SendPaymentRequest) -> AsyncGenerator[View]:
+async def paying(node: Node, request: router_pb2.SendPaymentRequest) -> AsyncGenerator[PaymentDetails]:
     """The payment at each change, until its end. Other payments of the same hash, before or after, have other indexes."""
-    payment_hash, arguments = _arguments(request)
+    payment_hash, start = _prepared(node, request)
     async with node.news.listen("attempt", payment_hash=payment_hash) as events:
-        index = (await _start(node, request, arguments))["index"]
+        index = (await _start(node, request, start))["index"]
         is_running = True
         try:
             while is_running:
@@ -64,11 +82,11 @@ async def paying(node: Node, request: router_pb2.SendPaymentRequest) -> AsyncGen
 
 async def _cancel(node: Node, payment_hash: str, index: int) -> None:
     with suppress(Failed):  # the client has left; the payment's timeout still holds
-        await node.ask("cancelpayment", payment_hash=payment_hash, index=index)
+        await node.api.cancelpayment(payment_hash=payment_hash, index=index)
 
 
-def _arguments(request: router_pb2.SendPaymentRequest) -> tuple[str, View]:
-    """The payment's hash, and the arguments of the node's `startpayment`. Raises Failed."""
+def _prepared(node: Node, request: router_pb2.SendPaymentRequest) -> tuple[str, Start]:
+    """The payment's hash, and the call that starts it. Raises Failed."""
     if request.timeout_seconds < 0:
         raise wrong(
             f"timeout_seconds: {request.timeout_seconds} is negative; leave it out for {DEFAULT_TIMEOUT_S}"
@@ -83,26 +101,35 @@ def _arguments(request: router_pb2.SendPaymentRequest) -> tuple[str, View]:
         )
     payee = _of_invoice(request) if request.payment_request else _of_dest(request)
     _check_shards(request, payee)
-    constraints = {
-        "out_channels": out_channels,
-        "last_hop": terms.vertex(request.last_hop_pubkey) if request.last_hop_pubkey else None,
-        "max_expiry_delta": terms.cltv_limit(request.cltv_limit, payee["final_expiry_delta"] + BLOCK_MARGIN),
-        "time_preference": time_preference,
-        "route_hints": terms.route_hints(request.route_hints),
-    }
-    stated = ("node_id", "payment_hash", "final_expiry_delta") if request.payment_request else ()
-    return payee["payment_hash"], {
-        **{name: value for name, value in payee.items() if name not in stated},
+    constraints = RouteConstraints(
+        out_channels=out_channels,
+        last_hop=terms.vertex(request.last_hop_pubkey) if request.last_hop_pubkey else None,
+        max_expiry_delta=terms.cltv_limit(request.cltv_limit, payee.final_expiry_delta + BLOCK_MARGIN),
+        time_preference=time_preference,
+        route_hints=terms.route_hints(request.route_hints),
+    )
+    start = partial(
+        node.api.startpayment,
+        amount_msat=payee.amount_msat,
+        max_parts=payee.max_parts,
+        max_fee_msat=max_fee_msat,
+        max_part_msat=min(request.max_shard_size_msat, payee.amount_msat) or None,
+        timeout_s=float(request.timeout_seconds or DEFAULT_TIMEOUT_S),
+        constraints=constraints,
+        circular=request.allow_self_payment,
         **records,
-        "max_fee_msat": max_fee_msat,
-        "max_part_msat": min(request.max_shard_size_msat, payee["amount_msat"]) or None,
-        "timeout_s": float(request.timeout_seconds or DEFAULT_TIMEOUT_S),
-        "constraints": constraints,
-        "circular": request.allow_self_payment,
-    }
+    )
+    if request.payment_request:
+        return payee.payment_hash, lambda: start(bolt11=request.payment_request)
+    return payee.payment_hash, lambda: start(
+        node_id=payee.node_id,
+        payment_hash=payee.payment_hash,
+        payment_secret=payee.payment_secret,
+        final_expiry_delta=payee.final_expiry_delta,
+    )
 
 
-def _of_invoice(request: router_pb2.SendPaymentRequest) -> View:
+def _of_invoice(request: router_pb2.SendPaymentRequest) -> Payee:
     amount_msat = terms.msat(request.amt, request.amt_msat)
     stated = {
         "dest": request.dest,
@@ -119,47 +146,46 @@ def _of_invoice(request: router_pb2.SendPaymentRequest) -> View:
         raise wrong("amount must not be specified when paying a non-zero amount invoice")
     if not invoice.amount_msat and not amount_msat:
         raise wrong("amount must be specified when paying a zero amount invoice")
-    return {
-        "bolt11": request.payment_request,
-        "node_id": invoice.node_id.hex(),
-        "payment_hash": invoice.payment_hash.hex(),
-        "amount_msat": invoice.amount_msat or amount_msat,
-        "final_expiry_delta": invoice.min_final_cltv_expiry_delta,
-        "max_parts": request.max_parts or DEFAULT_MAX_PARTS,
-    }
+    return Payee(
+        node_id=invoice.node_id.hex(),
+        payment_hash=invoice.payment_hash.hex(),
+        amount_msat=invoice.amount_msat or amount_msat,
+        final_expiry_delta=invoice.min_final_cltv_expiry_delta,
+        max_parts=request.max_parts or DEFAULT_MAX_PARTS,
+    )
 
 
-def _of_dest(request: router_pb2.SendPaymentRequest) -> View:
+def _of_dest(request: router_pb2.SendPaymentRequest) -> Payee:
     """A keysend, a probe, or the terms of an invoice one by one."""
     amount_msat, node_id = terms.msat(request.amt, request.amt_msat), terms.vertex(request.dest)
     if not amount_msat:
         raise wrong("amount must be specified")
     takes_parts = not {ln.MPP_OPT, ln.MPP_REQ}.isdisjoint(request.dest_features)
-    return {
-        "node_id": node_id,
-        "payment_hash": terms.sized(request.payment_hash),
-        "payment_secret": terms.sized(request.payment_addr, "payment_addr") if request.payment_addr else None,
-        "amount_msat": amount_msat,
-        "final_expiry_delta": terms.final_blocks(request.final_cltv_delta),
-        "max_parts": (request.max_parts or DEFAULT_MAX_PARTS)
+    return Payee(
+        node_id=node_id,
+        payment_hash=terms.sized(request.payment_hash),
+        payment_secret=terms.sized(request.payment_addr, "payment_addr") if request.payment_addr else None,
+        amount_msat=amount_msat,
+        final_expiry_delta=terms.final_blocks(request.final_cltv_delta),
+        max_parts=(request.max_parts or DEFAULT_MAX_PARTS)
         if takes_parts or request.max_shard_size_msat
         else 1,
-    }
+    )
 
 
-def _check_shards(request: router_pb2.SendPaymentRequest, payee: View) -> None:
-    size_msat, parts = request.max_shard_size_msat, payee["max_parts"]
-    if 0 < size_msat * parts < payee["amount_msat"]:
+def _check_shards(request: router_pb2.SendPaymentRequest, payee: Payee) -> None:
+    size_msat, parts = request.max_shard_size_msat, payee.max_parts
+    if 0 < size_msat * parts < payee.amount_msat:
         raise wrong(
-            f"payment amount {payee['amount_msat']} mSAT exceeds maximum possible amount {size_msat * parts} mSAT "
+            f"payment amount {payee.amount_msat} mSAT exceeds maximum possible amount {size_msat * parts} mSAT "
             f"with max_parts={parts} and max_shard_size_msat={size_msat} mSAT"
         )
 
 
-async def _start(node: Node, request: router_pb2.SendPaymentRequest, arguments: View) -> View:
+async def _start(node: Node, request: router_pb2.SendPaymentRequest, start: Start) -> PaymentDetails:
     """The node checks expiry and payee, since it first tells whether the hash is paid or in flight."""
     try:
-        return await ask_to_pay(node, "startpayment", **arguments)
+        return await ask_to_pay(start())
     except Failed as error:
         invoice = terms.decoded(request.payment_request) if request.payment_request else None
         if invoice is not None and error.error_code == ErrorCode.INVOICE_EXPIRED:
@@ -167,15 +193,15 @@ async def _start(node: Node, request: router_pb2.SendPaymentRequest, arguments: 
             raise wrong(f"invoice expired. Valid until {until:%Y-%m-%d %H:%M:%S} +0000 UTC") from error
         if error.error_code == ErrorCode.INVALID_ARGUMENT and not request.allow_self_payment:
             payee = request.dest if invoice is None else invoice.node_id
-            if payee.hex() == (await node.ask("getinfo"))["node_id"]:
+            if payee.hex() == (await node.api.getinfo())["node_id"]:
                 raise wrong("self-payments not allowed") from error
         raise
 
 
-async def ask_to_pay(node: Node, call: str, **arguments: Any) -> View:
+async def ask_to_pay(call: Awaitable[T]) -> T:
     """Raises Failed: ALREADY_EXISTS says that this hash is paid or in flight, and UNAVAILABLE that it may be."""
     try:
-        begun: View = await node.ask(call, **arguments)
+        return await call
     except Failed as error:
         if error.error_code in DUPLICATES:
             raise Failed(Code.ALREADY_EXISTS, DUPLICATES[error.error_code], error.error_code) from error
@@ -184,12 +210,11 @@ async def ask_to_pay(node: Node, call: str, **arguments: Any) -> View:
         if error.code is Code.UNAVAILABLE:
             raise Failed(Code.UNAVAILABLE, error.text, error.error_code) from error
         raise
-    return begun
 
 
-async def found_payment(node: Node, payment_hash: str) -> View:
+async def found_payment(node: Node, payment_hash: str) -> PaymentDetails:
     try:
-        views: list[View] = await node.ask("paymentdetails", payment_hash=payment_hash)
+        views = await node.api.paymentdetails(payment_hash=payment_hash)
     except Failed as error:
         if error.error_code == ErrorCode.NOT_FOUND:
             raise Failed(Code.NOT_FOUND, UNKNOWN_PAYMENT) from error
@@ -210,7 +235,7 @@ async def track_payment(node: Node, request: router_pb2.TrackPaymentRequest) -> 
         yield shown_payment(view, is_live=view is not first)
 
 
-async def _next(events: Listener, view: View) -> View:
+async def _next(events: Listener[AttemptLine], view: PaymentDetails) -> PaymentDetails:
     """Events lag behind answers: an older one tells of a state that has passed, or of an earlier payment."""
     while (event := await anext(events))["number"] <= view["number"]:
         pass
@@ -221,7 +246,7 @@ async def _next(events: Listener, view: View) -> View:
 async def track_payments(node: Node, request: router_pb2.TrackPaymentsRequest) -> AsyncIterator[ln.Payment]:
     """First the payments that are in flight, then every change of any."""
     async with node.news.listen("attempt") as events:
-        for view in () if request.no_inflight_updates else await node.ask("paymentdetails", running=True):
+        for view in () if request.no_inflight_updates else await node.api.paymentdetails(running=True):
             yield shown_payment(view)
         async for view in events:
             if status(view) != "running" or not request.no_inflight_updates:

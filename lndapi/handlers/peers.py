@@ -6,9 +6,10 @@ from contextlib import aclosing
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed, NodeRefused, wrong
 from lndapi.features import feature_map
-from lndapi.node import NS, SAT, Node, View
+from lndapi.node import NS, SAT, Node
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import ErrorCode
+from node.schema.peers import PeerDetails
 
 KEY_SIZE = 33
 CONNECT_S = 120  # LND's default
@@ -32,14 +33,14 @@ async def connect_peer(node: Node, request: ln.ConnectPeerRequest) -> ln.Connect
     if not request.HasField("addr"):
         raise wrong("need: lnc pubkeyhash@hostname")
     node_id, host = checked_key(request.addr.pubkey), request.addr.host
-    if node_id == (await node.ask("getinfo"))["node_id"]:
+    if node_id == (await node.api.getinfo())["node_id"]:
         raise wrong("cannot make connection to self")
-    for peer in await node.ask("peers"):
+    for peer in await node.api.peers():
         if peer["node_id"] == node_id and peer["connected"]:
             raise wrong(f"already connected to peer: {node_id}@{peer['address']}")
     wait_s = FIRST_TRY_S if request.perm else min(request.timeout or CONNECT_S, CONNECT_S)
     try:
-        await node.ask("connect", answer_s=wait_s, node_id=node_id, address=host, persistent=request.perm)
+        await node.within(wait_s).connect(node_id=node_id, address=host, persistent=request.perm)
     except Failed as error:
         is_late = error.code is Code.DEADLINE_EXCEEDED
         if is_late and not request.perm:
@@ -53,7 +54,7 @@ async def connect_peer(node: Node, request: ln.ConnectPeerRequest) -> ln.Connect
 @serve("lnrpc.Lightning.DisconnectPeer", reads="pub_key")
 async def disconnect_peer(node: Node, request: ln.DisconnectPeerRequest) -> ln.DisconnectPeerResponse:
     try:
-        await node.ask("disconnect", node_id=request.pub_key)
+        await node.api.disconnect(node_id=request.pub_key)
     except NodeRefused as error:
         if error.error_code == ErrorCode.PEER_NOT_CONNECTED:
             raise wrong(f"unable to disconnect peer: peer {request.pub_key} is not connected") from error
@@ -62,16 +63,16 @@ async def disconnect_peer(node: Node, request: ln.DisconnectPeerRequest) -> ln.D
 
 
 async def is_connected(node: Node, node_id: str) -> bool:
-    return any(peer["node_id"] == node_id and peer["connected"] for peer in await node.ask("peers"))
+    return any(peer["node_id"] == node_id and peer["connected"] for peer in await node.api.peers())
 
 
 @serve("lnrpc.Lightning.ListPeers", reads="latest_error")
 async def list_peers(node: Node, request: ln.ListPeersRequest) -> ln.ListPeersResponse:
-    peers = await node.ask("peerdetails")
+    peers = await node.api.peerdetails()
     return ln.ListPeersResponse(peers=[_peer(each, latest_error=request.latest_error) for each in peers])
 
 
-def _peer(view: View, *, latest_error: bool) -> ln.Peer:
+def _peer(view: PeerDetails, *, latest_error: bool) -> ln.Peer:
     errors = view["errors"][-1:] if latest_error else view["errors"]
     return ln.Peer(
         pub_key=view["node_id"],
@@ -107,8 +108,8 @@ async def send_custom_message(
     if request.type < FIRST_CUSTOM_TYPE:
         raise wrong(f"msg type: {request.type} not in custom range: <unknown> and not overridden")
     try:
-        await node.ask(
-            "sendmessage", node_id=request.peer.hex(), message_type=request.type, data=request.data.hex()
+        await node.api.sendmessage(
+            node_id=request.peer.hex(), message_type=request.type, data=request.data.hex()
         )
     except NodeRefused as error:
         if error.error_code == ErrorCode.PEER_NOT_CONNECTED:
@@ -122,11 +123,12 @@ async def subscribe_custom_messages(
     node: Node, _: ln.SubscribeCustomMessagesRequest
 ) -> AsyncIterator[ln.CustomMessage]:
     """Of odd types, from peers with channels."""
-    async with aclosing(node.ask.lines("messages")) as messages:
+    async with aclosing(node.api.messages()) as messages:
         async for each in messages:
-            if each.get("missed"):
-                raise Failed(Code.UNAVAILABLE, f"{each['missed']} messages were dropped; subscribe again")
-            if "node_id" in each:
+            if "missed" in each:
+                if each["missed"]:
+                    raise Failed(Code.UNAVAILABLE, f"{each['missed']} messages were dropped; subscribe again")
+            else:
                 peer, data = bytes.fromhex(each["node_id"]), bytes.fromhex(each["data"])
                 yield ln.CustomMessage(peer=peer, type=each["message_type"], data=data)
     raise Failed(Code.UNAVAILABLE, "the node is stopping; subscribe again soon")

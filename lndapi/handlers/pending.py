@@ -2,10 +2,11 @@
 
 from lndapi.calls import serve
 from lndapi.handlers import channel_stages as stages
-from lndapi.handlers.channel_stages import UNRESOLVED, Stage, balance_msat
+from lndapi.handlers.channel_stages import UNRESOLVED, Stage, local_msat, remote_msat
 from lndapi.handlers.spending import outpoint
-from lndapi.node import SAT, Node, View, short_channel_id
+from lndapi.node import SAT, Node, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
+from node.schema.channels import ChannelDetails, CloseDetails, OutputResolution
 
 Pending = ln.PendingChannelsResponse
 Summary = ln.ChannelCloseSummary
@@ -17,7 +18,7 @@ RESOLUTION_TYPES = {None: ln.COMMIT, "offered": ln.OUTGOING_HTLC, "received": ln
 
 @serve("lnrpc.Lightning.PendingChannels", reads="include_raw_tx")
 async def pending_channels(node: Node, request: ln.PendingChannelsRequest) -> Pending:
-    views = await node.ask("channeldetails")
+    views = await node.api.channeldetails()
     waiting = [
         _waiting(each, raw=request.include_raw_tx) for each in stages.in_order(views, Stage.WAITING_CLOSE)
     ]
@@ -31,13 +32,13 @@ async def pending_channels(node: Node, request: ln.PendingChannelsRequest) -> Pe
     )
 
 
-def _channel(view: View) -> Pending.PendingChannel:
+def _channel(view: ChannelDetails) -> Pending.PendingChannel:
     return Pending.PendingChannel(
         remote_node_pub=view["node_id"],
-        channel_point=view["funding_outpoint"],
+        channel_point=view["funding_outpoint"] or "",
         capacity=view["capacity_sat"],
-        local_balance=balance_msat(view, "local") // SAT,
-        remote_balance=balance_msat(view, "remote") // SAT,
+        local_balance=local_msat(view) // SAT,
+        remote_balance=remote_msat(view) // SAT,
         local_chan_reserve_sat=view["local_limits"]["reserve_sat"],
         remote_chan_reserve_sat=view["remote_limits"]["reserve_sat"],
         initiator=stages.opener(view),
@@ -47,8 +48,8 @@ def _channel(view: View) -> Pending.PendingChannel:
     )
 
 
-def _opening(view: View) -> Pending.PendingOpenChannel:
-    commitment = view["commitment"]
+def _opening(view: ChannelDetails) -> Pending.PendingOpenChannel:
+    commitment = stages.commitment_of(view)
     return Pending.PendingOpenChannel(
         channel=_channel(view),
         commit_fee=commitment["base_fee_sat"],
@@ -60,15 +61,15 @@ def _opening(view: View) -> Pending.PendingOpenChannel:
     )
 
 
-def _waiting(view: View, *, raw: bool) -> Pending.WaitingCloseChannel:
-    channel, close, commitment = _channel(view), view["close"], view["commitment"]
+def _waiting(view: ChannelDetails, *, raw: bool) -> Pending.WaitingCloseChannel:
+    channel, close, commitment = _channel(view), stages.close_of(view), view["commitment"]
     channel.chan_status_flags = _status_flags(view)
     commitments = Pending.Commitments()
     if commitment:
         commitments = Pending.Commitments(
             local_txid=commitment["txid"],
             remote_txid=commitment["remote_txid"],
-            remote_pending_txid=commitment["remote_next_txid"],
+            remote_pending_txid=commitment["remote_next_txid"] or "",
             local_commit_fee_sat=commitment["base_fee_sat"],
             remote_commit_fee_sat=commitment["remote_base_fee_sat"],
         )
@@ -76,17 +77,17 @@ def _waiting(view: View, *, raw: bool) -> Pending.WaitingCloseChannel:
         channel=channel,
         limbo_balance=channel.local_balance,
         commitments=commitments,
-        closing_txid=close["txid"],
+        closing_txid=close["txid"] or "",
         closing_tx_hex=close["tx"] if raw else "",
         blocks_til_close_confirmed=stages.close_depth(view) - close["depth"],
         close_height=close["height"],
     )
 
 
-def _status_flags(view: View) -> str:
+def _status_flags(view: ChannelDetails) -> str:
     if view["is_stale"]:
         return "ChanStatusLocalDataLoss" if view["commitment"] else "ChanStatusRestored"
-    close, closer = view["close"], _closer(view)
+    close, closer = stages.close_of(view), _closer(view)
     flags = {
         "ChanStatusBorked": close["kind"] == "local",
         "ChanStatusCommitBroadcasted": close["kind"] == "local",
@@ -97,10 +98,10 @@ def _status_flags(view: View) -> str:
     return "|".join(name for name, is_set in flags.items() if is_set) or "ChanStatusDefault"
 
 
-def _closer(view: View) -> ln.Initiator.ValueType:
+def _closer(view: ChannelDetails) -> ln.Initiator.ValueType:
     """Who began the cooperative close, and whose commitment ended the channel."""
-    close = view["close"]
-    by_us = {(close["cooperative"] or {}).get("begun_by_us")} - {None}
+    close = stages.close_of(view)
+    by_us = {close["cooperative"]["begun_by_us"]} if close["cooperative"] else set()
     if close["kind"] not in ("mutual", "awaited"):
         by_us.add(close["kind"] in OUR_COMMITMENTS)
     if len(by_us) != 1:
@@ -108,16 +109,16 @@ def _closer(view: View) -> ln.Initiator.ValueType:
     return ln.INITIATOR_LOCAL if by_us.pop() else ln.INITIATOR_REMOTE
 
 
-def _force_closing(view: View) -> Pending.ForceClosedChannel:
+def _force_closing(view: ChannelDetails) -> Pending.ForceClosedChannel:
     """Anchors are not swept, so they count for nothing."""
-    channel, close, height = _channel(view), view["close"], view["height"]
+    channel, close, height = _channel(view), stages.close_of(view), view["height"]
     channel.local_balance = _settled_sat(view)
     channel.local_chan_reserve_sat = channel.remote_chan_reserve_sat = 0  # a closed channel has none
     left = [each for each in close["outputs"] if each["outcome"] in UNRESOLVED]
     maturity_height = max((each["maturity_height"] for each in _balances(close)), default=0)
     return Pending.ForceClosedChannel(
         channel=channel,
-        closing_txid=close["txid"],
+        closing_txid=close["txid"] or "",
         limbo_balance=sum(each["sat"] for each in left),
         maturity_height=maturity_height,
         blocks_til_maturity=maturity_height and maturity_height - height,
@@ -137,16 +138,15 @@ def _force_closing(view: View) -> Pending.ForceClosedChannel:
     )
 
 
-def _balances(close: View) -> list[View]:
+def _balances(close: CloseDetails) -> list[OutputResolution]:
     return [each for each in close["outputs"] if each["what"] in ("to_local", "to_remote")]
 
 
-def _settled_sat(view: View) -> int:
+def _settled_sat(view: ChannelDetails) -> int:
     """Our output of the closing transaction."""
-    close = view["close"]
+    close = stages.close_of(view)
     if close["kind"] == "mutual":
-        paid: int = close["cooperative"]["local_sat"] if close["cooperative"] else 0
-        return paid
+        return close["cooperative"]["local_sat"] if close["cooperative"] else 0
     return sum(each["sat"] for each in _balances(close))
 
 
@@ -172,10 +172,10 @@ async def closed_channels(node: Node, request: ln.ClosedChannelsRequest) -> ln.C
     )
 
 
-def summary(view: View) -> Summary:
+def summary(view: ChannelDetails) -> Summary:
     if (close := view["close"]) is None:
         return Summary(
-            channel_point=view["funding_outpoint"],
+            channel_point=view["funding_outpoint"] or "",
             chain_hash=view["chain_hash"],
             remote_pubkey=view["node_id"],
             capacity=view["capacity_sat"],
@@ -187,10 +187,10 @@ def summary(view: View) -> Summary:
     delayed = (each["sat"] for each in close["outputs"] if each["what"] in ("to_local", "htlc_timeout"))
     is_over = stages.stage(view) is Stage.CLOSED
     return Summary(
-        channel_point=view["funding_outpoint"],
+        channel_point=view["funding_outpoint"] or "",
         chan_id=short_channel_id(view["short_channel_id"]),
         chain_hash=view["chain_hash"],
-        closing_tx_hash=close["txid"],
+        closing_tx_hash=close["txid"] or "",
         remote_pubkey=view["node_id"],
         capacity=view["capacity_sat"],
         close_height=close["height"],
@@ -206,7 +206,7 @@ def summary(view: View) -> Summary:
     )
 
 
-def _resolution(output: View) -> ln.Resolution:
+def _resolution(output: OutputResolution) -> ln.Resolution:
     """Of an HTLC, CLAIMED means with the preimage, by either side."""
     outcome, is_offered = output["outcome"], output["direction"] == "offered"
     outcomes = {
@@ -221,5 +221,5 @@ def _resolution(output: View) -> ln.Resolution:
         outcome=outcomes[outcome],
         outpoint=outpoint(output["outpoint"]),
         amount_sat=output["sat"],
-        sweep_txid=output["spending_txid"],
+        sweep_txid=output["spending_txid"] or "",
     )

@@ -14,6 +14,7 @@ from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
 from node.payment.invoice import HintHop, Invoice
 from node.payment.order import BLOCK_MARGIN
+from node.schema.routes import RouteConstraints
 
 MAX_FEE_SAT = 100_000_000  # no limit to speak of: a probe pays nothing
 MAX_PROBED_LSPS = 3
@@ -38,7 +39,7 @@ async def estimate_route_fee(node: Node, request: router_pb2.RouteFeeRequest) ->
         max(0, request.amt_sat) * SAT,
         max_fee_msat=MAX_FEE_SAT * SAT,
         final_expiry_delta=terms.DEFAULT_FINAL_BLOCKS,
-        constraints={},
+        constraints=RouteConstraints(),
         avoid_failed=True,
     )
     return router_pb2.RouteFeeResponse(
@@ -77,14 +78,14 @@ async def _from_lsps(node: Node, invoice: Invoice) -> list[tuple[HintHop, ...]]:
     """The hints of a private payee that end with a public node, other than this one."""
     if not invoice.route_hints or await _is_public(node, invoice.node_id):
         return []
-    own = bytes.fromhex((await node.ask("getinfo"))["node_id"])
+    own = bytes.fromhex((await node.api.getinfo())["node_id"])
     hints = [hint for hint in invoice.route_hints if await _is_public(node, hint[-1].node_id)]
     return [] if any(hint[-1].node_id == own for hint in hints) else hints
 
 
 async def _is_public(node: Node, node_id: bytes) -> bool:
     try:
-        await node.ask("graphnode", node_id=node_id.hex())
+        await node.api.graphnode(node_id=node_id.hex())
     except Failed as error:
         if error.code is not Code.NOT_FOUND:
             raise

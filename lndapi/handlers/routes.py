@@ -1,18 +1,21 @@
 """Finding and building routes, and sending HTLCs along them."""
 
-from typing import Any
+from typing import NotRequired, TypedDict
 
 from lndapi.calls import serve
 from lndapi.errors import Code, Failed, unsupported, wrong
 from lndapi.handlers import terms
 from lndapi.handlers.attempts import shown_attempt, shown_route
 from lndapi.handlers.payments import ask_to_pay, found_payment
-from lndapi.node import SAT, Node, View, short_channel_id
+from lndapi.node import SAT, Node, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import router_pb2
 from node.crypto.keys import is_valid_point
 from node.errors import ErrorCode
 from node.payment.invoice import MAX_AMOUNT_MSAT
+from node.schema.channels import ChannelInfo
+from node.schema.payments import PaymentDetails
+from node.schema.routes import FoundRoute, RouteConstraints, RouteHop, RouteInfo
 
 NO_ROUTE: dict[str, str] = {
     ErrorCode.NO_ROUTE: "unable to find a path to destination",
@@ -23,6 +26,23 @@ SMALL_MSAT, DEFAULT_FEE_PERCENT = 1_000_000, 5
 DERIVED_FIELDS = """route.total_fees route.total_amt route.total_fees_msat route.first_hop_amount_msat
 route.hops.chan_capacity route.hops.amt_to_forward route.hops.fee route.hops.fee_msat route.hops.tlv_payload"""
 NOT_BLINDED = "blinded paths are paid only as part of an invoice, with SendPaymentV2"
+
+
+class Building(TypedDict):
+    """Arguments of the node's `buildroute`."""
+
+    amount_msat: int | None
+    final_expiry_delta: int
+    padding: int
+    out_channel: str | None
+
+
+class LastHop(terms.PayeeRecords):
+    """Arguments of the node's `startpart` for the last hop's payload."""
+
+    payment_metadata: str | None
+    payment_secret: NotRequired[str]
+    total_msat: NotRequired[int]
 
 
 @serve(
@@ -43,15 +63,15 @@ async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRo
     payee = terms.vertex(terms.unhexed(request.pub_key))
     terms.payee_records(request.dest_custom_records)
     pairs = [(terms.vertex(getattr(pair, "from")), terms.vertex(pair.to)) for pair in request.ignored_pairs]
-    constraints = {
-        "max_expiry_delta": terms.cltv_limit(request.cltv_limit, blocks),
-        "excluded_nodes": [terms.vertex(each) for each in request.ignored_nodes],
-        "excluded_pairs": pairs + await _ignored_edges(node, request),
-        "out_channels": terms.out_channels(request.outgoing_chan_id, request.outgoing_chan_ids),
-        "last_hop": terms.vertex(request.last_hop_pubkey) if request.last_hop_pubkey else None,
-        "time_preference": terms.time_preference(request.time_pref),
-        "route_hints": terms.route_hints(request.route_hints),
-    }
+    constraints = RouteConstraints(
+        max_expiry_delta=terms.cltv_limit(request.cltv_limit, blocks),
+        excluded_nodes=[terms.vertex(each) for each in request.ignored_nodes],
+        excluded_pairs=pairs + await _ignored_edges(node, request),
+        out_channels=terms.out_channels(request.outgoing_chan_id, request.outgoing_chan_ids),
+        last_hop=terms.vertex(request.last_hop_pubkey) if request.last_hop_pubkey else None,
+        time_preference=terms.time_preference(request.time_pref),
+        route_hints=terms.route_hints(request.route_hints),
+    )
     found = await best_route(
         node,
         payee,
@@ -70,15 +90,34 @@ async def query_routes(node: Node, request: ln.QueryRoutesRequest) -> ln.QueryRo
     )
 
 
-async def best_route(node: Node, payee: str, amount_msat: int, **more: Any) -> View:
+async def best_route(
+    node: Node,
+    payee: str,
+    amount_msat: int,
+    *,
+    max_fee_msat: int,
+    final_expiry_delta: int,
+    constraints: RouteConstraints,
+    avoid_failed: bool,
+    source: str | None = None,
+    by_fee_alone: bool = False,
+) -> FoundRoute:
     """Raises Failed."""
     if not amount_msat:
         raise wrong("amount must be greater than 0")
     if not is_valid_point(bytes.fromhex(payee)):
         raise wrong(NO_ROUTE[ErrorCode.NO_ROUTE])
     try:
-        found: list[View] = await node.ask(
-            "routes", node_id=payee, amount_msat=min(amount_msat, MAX_AMOUNT_MSAT), padding=0, **more
+        found = await node.api.routes(
+            node_id=payee,
+            amount_msat=min(amount_msat, MAX_AMOUNT_MSAT),
+            padding=0,
+            max_fee_msat=max_fee_msat,
+            final_expiry_delta=final_expiry_delta,
+            constraints=constraints,
+            avoid_failed=avoid_failed,
+            source=source,
+            by_fee_alone=by_fee_alone,
         )
     except Failed as error:
         if error.error_code in NO_ROUTE:
@@ -104,19 +143,19 @@ async def _ignored_edges(node: Node, request: ln.QueryRoutesRequest) -> list[tup
 async def _ends(node: Node, chan_id: int) -> tuple[str, str] | None:
     """The nodes of a public channel or one of ours, the lesser id first."""
     try:
-        known = await node.ask("graphchannel", short_channel_id=terms.channel_name(chan_id))
+        known = await node.api.graphchannel(short_channel_id=terms.channel_name(chan_id))
     except Failed as error:
         if error.code is not Code.NOT_FOUND:
             raise
         if (ours := await _our_channel(node, chan_id)) is None:
             return None
-        one, other = sorted((ours["node_id"], (await node.ask("getinfo"))["node_id"]))
+        one, other = sorted((ours["node_id"], (await node.api.getinfo())["node_id"]))
         return one, other
     return known["node_1"], known["node_2"]
 
 
-async def _our_channel(node: Node, chan_id: int) -> View | None:
-    channels: list[View] = await node.ask("channels")
+async def _our_channel(node: Node, chan_id: int) -> ChannelInfo | None:
+    channels = await node.api.channels()
     for view in channels:
         if chan_id in (short_channel_id(view["short_channel_id"]), short_channel_id(view["alias"])):
             return view
@@ -133,7 +172,7 @@ async def build_route(node: Node, request: router_pb2.BuildRouteRequest) -> rout
     if not request.hop_pubkeys:
         raise wrong("no hops specified")
     nodes = [terms.vertex(each) for each in request.hop_pubkeys]
-    asked = {
+    asked: Building = {
         "amount_msat": terms.msat(0, request.amt_msat) or None,
         "final_expiry_delta": terms.final_blocks(request.final_cltv_delta),
         "padding": 0,
@@ -156,11 +195,11 @@ async def build_route(node: Node, request: router_pb2.BuildRouteRequest) -> rout
     return router_pb2.BuildRouteResponse(route=route)
 
 
-async def _built(node: Node, nodes: list[str], asked: View) -> View | None:
+async def _built(node: Node, nodes: list[str], asked: Building) -> RouteInfo | None:
     if not all(is_valid_point(bytes.fromhex(each)) for each in nodes):
         return None
     try:
-        found: View = await node.ask("buildroute", node_ids=nodes, **asked)
+        found = await node.api.buildroute(node_ids=nodes, **asked)
     except Failed as error:
         if error.error_code != ErrorCode.NO_ROUTE:
             raise
@@ -190,18 +229,20 @@ async def send_to_route(node: Node, request: router_pb2.SendToRouteRequest) -> l
         raise wrong("unable to send, no routes provided")
     if not request.route.hops:
         raise wrong("empty route hops provided")
-    arguments = {**_for_payee(request.route), "hops": await _hops(node, request.route)}
+    arguments, hops = _for_payee(request.route), await _hops(node, request.route)
     payment_hash = terms.sized(request.payment_hash)
     if request.skip_temp_err and "total_msat" not in arguments:
         raise wrong("cannot skip temp error for non-MPP")
     async with node.news.listen("attempt", payment_hash=payment_hash) as events:
         try:
             begun = await ask_to_pay(
-                node, "startpart", payment_hash=payment_hash, replaceable=request.skip_temp_err, **arguments
+                node.api.startpart(
+                    payment_hash=payment_hash, hops=hops, replaceable=request.skip_temp_err, **arguments
+                )
             )
         except Failed as error:
             if error.error_code == ErrorCode.PAYMENT_IN_FLIGHT and "total_msat" in arguments:
-                _check_part(arguments, await found_payment(node, payment_hash))
+                _check_part(arguments, hops[-1].amount_msat, await found_payment(node, payment_hash))
             raise
         while True:
             view = await anext(events)
@@ -212,8 +253,8 @@ async def send_to_route(node: Node, request: router_pb2.SendToRouteRequest) -> l
                 raise wrong(view["reason"])
 
 
-def _for_payee(route: ln.Route) -> View:
-    """The node's arguments for the last hop's payload. Raises Failed."""
+def _for_payee(route: ln.Route) -> LastHop:
+    """Raises Failed."""
     *others, last = route.hops
     if any(hop.HasField("mpp_record") for hop in others):
         raise wrong("cannot send MPP to intermediate")
@@ -221,7 +262,12 @@ def _for_payee(route: ln.Route) -> View:
         raise unsupported(
             "route.hops.custom_records", "the node sends records and metadata to the last hop only"
         )
-    found = {**terms.payee_records(last.custom_records), "payment_metadata": last.metadata.hex() or None}
+    records = terms.payee_records(last.custom_records)
+    found = LastHop(
+        preimage=records["preimage"],
+        custom_records=records["custom_records"],
+        payment_metadata=last.metadata.hex() or None,
+    )
     if not last.HasField("mpp_record"):
         return found
     record = last.mpp_record
@@ -238,7 +284,7 @@ def _for_payee(route: ln.Route) -> View:
     return {**found, "payment_secret": secret, "total_msat": record.total_amt_msat}
 
 
-async def _hops(node: Node, route: ln.Route) -> list[View]:
+async def _hops(node: Node, route: ln.Route) -> list[RouteHop]:
     """What arrives at each node. Raises Failed."""
     *arriving, kept = [(route.total_amt_msat, route.total_time_lock)] + [
         (hop.amt_to_forward_msat, hop.expiry) for hop in route.hops
@@ -248,26 +294,24 @@ async def _hops(node: Node, route: ln.Route) -> list[View]:
             f"route: {arriving[-1][0]} msat with expiry {arriving[-1][1]} reach the last hop, and its "
             f"amt_to_forward_msat and expiry are {kept[0]} and {kept[1]}; make them equal"
         )
-    found: list[View] = []
+    found: list[RouteHop] = []
     for hop, (amount_msat, expiry) in zip(route.hops, arriving, strict=True):
-        node_id = hop.pub_key or await _far_end(node, hop.chan_id, found[-1]["node_id"] if found else None)
+        node_id = hop.pub_key or await _far_end(node, hop.chan_id, found[-1].node_id if found else None)
         name = terms.channel_name(hop.chan_id)
-        found.append(
-            {"node_id": node_id, "short_channel_id": name, "amount_msat": amount_msat, "cltv_expiry": expiry}
-        )
+        found.append(RouteHop(node_id, name, amount_msat, expiry))
     return found
 
 
 async def _far_end(node: Node, chan_id: int, sender: str | None) -> str:
     if (ends := await _ends(node, chan_id)) is None:
         raise wrong(f"unable to fetch channel edges by channel ID {chan_id}: edge not found")
-    sender = (sender or (await node.ask("getinfo"))["node_id"]).lower()
+    sender = (sender or (await node.api.getinfo())["node_id"]).lower()
     if sender not in ends:
         raise wrong("channel edge does not match expected node")
     return ends[1] if sender == ends[0] else ends[0]
 
 
-def _check_part(arguments: View, payment: View) -> None:
+def _check_part(arguments: LastHop, amount_msat: int, payment: PaymentDetails) -> None:
     """Raises Failed with LND's reason why the payment in flight did not take this part."""
     if not payment["given_routes"] or payment["status"] != "running":
         return
@@ -278,7 +322,7 @@ def _check_part(arguments: View, payment: View) -> None:
     if payment["total_msat"] != arguments["total_msat"]:
         raise wrong("mp payment total amount mismatch")
     sent_msat = sum(each["amount_msat"] for each in payment["attempts"] if each["status"] != "failed")
-    if (attempted_msat := sent_msat + arguments["hops"][-1]["amount_msat"]) > payment["total_msat"]:
+    if (attempted_msat := sent_msat + amount_msat) > payment["total_msat"]:
         raise _exceeds(attempted_msat, payment["total_msat"])
 
 

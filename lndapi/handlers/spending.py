@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterable
-from typing import Any
 
 from lndapi.errors import unsupported, wrong
 from lndapi.node import Node
@@ -21,8 +20,8 @@ SELECTION_HINT = {
 }
 
 
-async def rate(node: Node, sat_per_vbyte: int, sat_per_byte: int, target_conf: int) -> dict[str, Any]:
-    """`sat_per_byte` is the older name of `sat_per_vbyte`. With none of the three, the node estimates."""
+async def rate(node: Node, sat_per_vbyte: int, sat_per_byte: int, target_conf: int) -> int | None:
+    """In sat/kw. `sat_per_byte` is the older name of `sat_per_vbyte`. With none of the three, the node estimates."""
     if sat_per_vbyte and sat_per_byte:
         raise wrong("either SatPerByte or SatPerVByte should be set, but not both")
     asked = sat_per_vbyte or sat_per_byte
@@ -31,9 +30,9 @@ async def rate(node: Node, sat_per_vbyte: int, sat_per_byte: int, target_conf: i
     if asked < 0 or target_conf < 0:
         raise wrong(f"{'sat_per_vbyte' if asked else 'target_conf'}: {asked or target_conf} is negative")
     if target_conf:
-        estimate = await node.ask("feerate", blocks=min(target_conf, MAX_TARGET_BLOCKS))
-        return {"feerate_per_kw": estimate["feerate_per_kw"]}
-    return {"feerate_per_kw": per_kw(asked)} if asked else {}
+        estimate = await node.api.feerate(blocks=min(target_conf, MAX_TARGET_BLOCKS))
+        return estimate["feerate_per_kw"]
+    return per_kw(asked) if asked else None
 
 
 def per_kw(sat_per_vbyte: int) -> int:
@@ -41,19 +40,19 @@ def per_kw(sat_per_vbyte: int) -> int:
     return max(MIN_FEERATE_PER_KW, sat_per_vbyte * KW_PER_VBYTE)
 
 
-def confirmations(min_confs: int, *, spend_unconfirmed: bool) -> dict[str, Any]:
+def confirmations(min_confs: int, *, spend_unconfirmed: bool) -> int:
     if min_confs < 0:
         raise wrong("minimum number of confirmations must be a non-negative number")
     if min_confs and spend_unconfirmed:
         raise wrong("SpendUnconfirmed set to true with MinConfs > 0")
-    return {"min_confirmations": 0 if spend_unconfirmed else min(min_confs or 1, MAX_CONFIRMATIONS)}
+    return 0 if spend_unconfirmed else min(min_confs or 1, MAX_CONFIRMATIONS)
 
 
-def coins(outpoints: Iterable[ln.OutPoint]) -> dict[str, Any]:
+def coins(outpoints: Iterable[ln.OutPoint]) -> list[str] | None:
     named = [coin(each) for each in outpoints]
     if len(set(named)) < len(named):
         raise wrong("selected outpoints contain duplicate values")
-    return {"coins": named} if named else {}
+    return named or None
 
 
 def coin(outpoint: ln.OutPoint) -> str:
@@ -83,7 +82,7 @@ def check_account(name: str, field: str = "account") -> None:
 
 
 async def check_addresses(node: Node, addresses: Iterable[str], prefix: str = "") -> None:
-    network = (await node.ask("getinfo"))["network"]
+    network = (await node.api.getinfo())["network"]
     for address in addresses:
         if not (networks := networks_of(address)):
             is_base58 = BASE58.fullmatch(address)
@@ -95,7 +94,7 @@ async def check_addresses(node: Node, addresses: Iterable[str], prefix: str = ""
 
 
 async def available_sat(node: Node, min_confirmations: int) -> int:
-    found = await node.ask("coins")
+    found = await node.api.coins()
     return sum(
         each["sat"] for each in found if each["confirmations"] >= min_confirmations and not each["lease"]
     )

@@ -4,8 +4,9 @@ from lndapi.calls import serve
 from lndapi.errors import unsupported, wrong
 from lndapi.handlers import channel_stages as stages
 from lndapi.handlers import spending
-from lndapi.node import Node, View
+from lndapi.node import Node
 from lndapi.protos import walletkit_pb2 as kit
+from node.schema.channels import ChannelDetails, PendingSweep
 
 WITNESS_TYPES = {
     "anchor": kit.COMMITMENT_ANCHOR,
@@ -30,17 +31,17 @@ async def pending_sweeps(node: Node, _: kit.PendingSweepsRequest) -> kit.Pending
     return kit.PendingSweepsResponse(pending_sweeps=[_sweep(*each) for each in await _sweeps(node)])
 
 
-async def _sweeps(node: Node) -> list[tuple[View, View]]:
+async def _sweeps(node: Node) -> list[tuple[ChannelDetails, PendingSweep]]:
     """Each with its channel."""
-    closing = [view for view in await node.ask("channeldetails") if view["close"]]
-    return [(view, sweep) for view in closing for sweep in view["close"]["sweeps"]]
+    closing = [view for view in await node.api.channeldetails() if view["close"]]
+    return [(view, sweep) for view in closing for sweep in stages.close_of(view)["sweeps"]]
 
 
-def _sweep(channel: View, sweep: View) -> kit.PendingSweep:
+def _sweep(channel: ChannelDetails, sweep: PendingSweep) -> kit.PendingSweep:
     kind = WITNESS_TYPES[sweep["what"]]
     if sweep["what"] == "to_remote" and channel["type"] == "static_remotekey":
         kind = kit.COMMITMENT_NO_DELAY_TWEAKLESS
-    directions = {each["outpoint"]: each["direction"] for each in channel["close"]["outputs"]}
+    directions = {each["outpoint"]: each["direction"] for each in stages.close_of(channel)["outputs"]}
     if sweep["what"] == "htlc_delayed" and directions.get(sweep["outpoint"]) == "received":
         kind = kit.HTLC_ACCEPTED_SUCCESS_SECOND_LEVEL
     return kit.PendingSweep(
@@ -50,7 +51,7 @@ def _sweep(channel: View, sweep: View) -> kit.PendingSweep:
         sat_per_vbyte=(sweep["feerate_per_kw"] or 0) // spending.KW_PER_VBYTE,
         requested_sat_per_vbyte=(sweep["bumped_per_kw"] or 0) // spending.KW_PER_VBYTE,
         broadcast_attempts=int(sweep["txid"] is not None),
-        deadline_height=sweep["deadline_height"],
+        deadline_height=sweep["deadline_height"] or 0,
         maturity_height=sweep["from_height"],
     )
 
@@ -73,14 +74,14 @@ async def bump_fee(node: Node, request: kit.BumpFeeRequest) -> kit.BumpFeeRespon
         if sweep["outpoint"] == coin:
             if request.budget:
                 raise unsupported("budget", OWN_BUDGET)
-            await node.ask("bump", channel_id=channel["channel_id"], feerate_per_kw=rate)
+            await node.api.bump(channel_id=channel["channel_id"], feerate_per_kw=rate)
             return kit.BumpFeeResponse(status="Successfully registered rbf-tx with sweeper")
     if any(
         f"{each['txid']}:{each['output']}" == coin and each["confirmations"]
-        for each in await node.ask("coins")
+        for each in await node.api.coins()
     ):
         raise wrong("unable to bump fee of a confirmed transaction")
-    await node.ask("cpfp", coin=coin, feerate_per_kw=rate, max_fee_sat=request.budget or None)
+    await node.api.cpfp(coin=coin, feerate_per_kw=rate, max_fee_sat=request.budget or None)
     return kit.BumpFeeResponse(status="Successfully registered CPFP-tx with the sweeper")
 
 
@@ -100,10 +101,10 @@ async def bump_force_close_fee(
         raise wrong("channel not found")
     if view["type"] != "anchors":
         raise wrong("not able to bump the fee of a non-anchor channel")
-    if not any(each["what"] == "anchor" for each in view["close"]["sweeps"]):
+    if not any(each["what"] == "anchor" for each in stages.close_of(view)["sweeps"]):
         raise wrong("unable to find pending anchor outputs")
     rate = await _feerate(node, request.starting_feerate, request.target_conf)
-    await node.ask("bump", channel_id=view["channel_id"], feerate_per_kw=rate)
+    await node.api.bump(channel_id=view["channel_id"], feerate_per_kw=rate)
     # LND's text, with its missing space
     status = "Successfully registered anchor-cpfp transaction tobump channel force close transaction"
     return kit.BumpForceCloseFeeResponse(status=status)
@@ -114,6 +115,5 @@ async def _feerate(node: Node, sat_per_vbyte: int, target_conf: int) -> int:
         raise wrong(
             "either TargetConf or SatPerVbyte should be set, to specify the starting fee rate of the fee function"
         )
-    asked = await spending.rate(node, sat_per_vbyte, 0, target_conf) or await node.ask("feerate")
-    per_kw: int = asked["feerate_per_kw"]
-    return per_kw
+    asked = await spending.rate(node, sat_per_vbyte, 0, target_conf)
+    return asked or (await node.api.feerate())["feerate_per_kw"]

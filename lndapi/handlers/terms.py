@@ -2,10 +2,11 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
+from typing import TypedDict
 
 from lndapi.errors import wrong
 from lndapi.features import feature_map
-from lndapi.node import SAT, View
+from lndapi.node import SAT
 from lndapi.protos import lightning_pb2 as ln
 from node.errors import Invalid
 from node.payment.custom_records import FIRST_CUSTOM_TYPE, KEYSEND_PREIMAGE
@@ -13,6 +14,7 @@ from node.payment.invoice import MAX_AMOUNT_MSAT, HintHop, Invoice
 from node.payment.order import BLOCK_MARGIN, FINAL_BLOCKS
 from node.payment.payment_path import PaymentPath
 from node.payment.request import parse_invoice
+from node.schema.invoices import RouteHintHop
 
 DEFAULT_FINAL_BLOCKS = 80  # LND's, for its invoices and for a route to a payee whose own is unknown
 MAX_CLTV_LIMIT = FINAL_BLOCKS[-1] + BLOCK_MARGIN  # the node's, and LND's too
@@ -21,6 +23,13 @@ MAX_DECODED = 4_000  # invoices kept decoded: consoles list the same ones again 
 NO_FIRST_HOP_RECORDS = {
     "first_hop_custom_records": "the node adds only its own accountable signal to update_add_htlc"
 }
+
+
+class PayeeRecords(TypedDict):
+    """Arguments of the node's `startpayment` and `startpart`."""
+
+    preimage: str | None
+    custom_records: dict[str, str]
 
 
 def msat(sat: int, millisat: int) -> int:
@@ -89,7 +98,7 @@ def time_preference(value: float) -> float:
     return value
 
 
-def payee_records(records: Mapping[int, bytes]) -> View:
+def payee_records(records: Mapping[int, bytes]) -> PayeeRecords:
     """The node's arguments for the custom records of the last hop, one of which may be a keysend's preimage."""
     if any(number < FIRST_CUSTOM_TYPE for number in records):
         raise wrong(f"no custom records with types below {FIRST_CUSTOM_TYPE} allowed")
@@ -102,18 +111,18 @@ def shown_records(records: Mapping[str, str], keysend_preimage: str | None) -> d
     return found | ({KEYSEND_PREIMAGE: bytes.fromhex(keysend_preimage)} if keysend_preimage else {})
 
 
-def route_hints(hints: Iterable[ln.RouteHint]) -> list[list[View]]:
+def route_hints(hints: Iterable[ln.RouteHint]) -> list[list[RouteHintHop]]:
     return [[_hint_hop(hop) for hop in hint.hop_hints] for hint in hints]
 
 
-def _hint_hop(hop: ln.HopHint) -> View:
-    return {
-        "node_id": unhexed(hop.node_id).hex(),
-        "short_channel_id": channel_name(hop.chan_id),
-        "base_msat": hop.fee_base_msat,
-        "ppm": hop.fee_proportional_millionths,
-        "cltv_delta": hop.cltv_expiry_delta,
-    }
+def _hint_hop(hop: ln.HopHint) -> RouteHintHop:
+    return RouteHintHop(
+        node_id=unhexed(hop.node_id).hex(),
+        short_channel_id=channel_name(hop.chan_id),
+        base_msat=hop.fee_base_msat,
+        ppm=hop.fee_proportional_millionths,
+        cltv_delta=hop.cltv_expiry_delta,
+    )
 
 
 def shown_hints(hints: Iterable[Iterable[HintHop]]) -> list[ln.RouteHint]:

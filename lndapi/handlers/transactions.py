@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator, Sequence
 from lndapi.calls import serve
 from lndapi.errors import wrong
 from lndapi.handlers import spending
-from lndapi.node import Node, View, short_channel_id
+from lndapi.node import Node, short_channel_id
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import walletkit_pb2 as kit
+from node.schema.transactions import OutputInfo, TransactionDetails, TransactionInfo
 
 MAX_OUTPUTS = 10_000  # of the newest transactions, which are all that the node lists
 WATCHED_OUTPUTS = 1_000  # by a subscription
@@ -68,7 +69,7 @@ async def remove_transaction(node: Node, request: kit.GetTransactionRequest) -> 
         raise wrong(f"{named} not found in the internal wallet store")
     if (depth := found.num_confirmations) > 0:
         raise wrong(f"{named} is already confirmed (numConfs={depth}) cannot be removed")
-    await node.ask("abandon", txid=request.txid)
+    await node.api.abandon(txid=request.txid)
     return kit.RemoveTransactionResponse(status="Successfully removed transaction")
 
 
@@ -124,7 +125,7 @@ async def label_transaction(node: Node, request: kit.LabelTransactionRequest) ->
         raise wrong("cannot label transaction not known to wallet")
     if known.label and not request.overwrite:
         raise wrong("transaction already labelled")
-    await node.ask("label", txid=known.tx_hash, label=label, overwrite=request.overwrite)
+    await node.api.label(txid=known.tx_hash, label=label, overwrite=request.overwrite)
     return kit.LabelTransactionResponse(status=f"transaction label '{label}' added")
 
 
@@ -133,64 +134,66 @@ async def publish_transaction(node: Node, request: kit.Transaction) -> kit.Publi
     """`tx_hex` holds raw bytes, despite its name."""
     if not request.tx_hex:
         raise wrong("must provide a transaction to publish")
-    await node.ask("broadcast", tx=request.tx_hex.hex(), label=spending.label(request.label))
+    await node.api.broadcast(tx=request.tx_hex.hex(), label=spending.label(request.label))
     return kit.PublishResponse()
 
 
-async def _listed(node: Node, count: int = MAX_OUTPUTS) -> list[View]:
+async def _listed(node: Node, count: int = MAX_OUTPUTS) -> list[TransactionInfo]:
     """Oldest first, without those that were replaced."""
-    listed = reversed(await node.ask("transactions", count=count))
+    listed = reversed(await node.api.transactions(count=count))
     return sorted((each for each in listed if not each["replaced"]), key=_height)
 
 
-def _height(entry: View) -> int:
-    height: int = entry["block_height"] or UNCONFIRMED
-    return height
+def _height(entry: TransactionInfo) -> int:
+    return entry["block_height"] or UNCONFIRMED
 
 
 async def channel_labels(node: Node) -> dict[str, str]:
     """What LND writes on the transactions of its channels, by txid. Accounting tools parse these."""
     labels = {}
-    for view in await node.ask("channeldetails", closed=True):
+    for view in await node.api.channeldetails(closed=True):
         number, close = short_channel_id(view["short_channel_id"]), view["close"]
         suffix = f":shortchanid-{number}" if number else ""
         if view["is_opener"] and view["funding_txid"]:
             labels[view["funding_txid"]] = f"0:openchannel{suffix}"
         if close:
-            labels[close["txid"]] = f"0:closechannel{suffix}"
-            ours = (each for each in close["outputs"] if each["outcome"] != "peer")
-            labels |= {each["spending_txid"]: SWEEP for each in ours}
-            labels |= {each["txid"]: SWEEP for each in close["sweeps"]}
+            if close["txid"]:
+                labels[close["txid"]] = f"0:closechannel{suffix}"
+            sweeps = [each["spending_txid"] for each in close["outputs"] if each["outcome"] != "peer"]
+            sweeps += [each["txid"] for each in close["sweeps"]]
+            labels |= {txid: SWEEP for txid in sweeps if txid}
     return labels
 
 
-async def _detailed(node: Node, entries: Sequence[View], labels: dict[str, str]) -> list[ln.Transaction]:
+async def _detailed(
+    node: Node, entries: Sequence[TransactionInfo], labels: dict[str, str]
+) -> list[ln.Transaction]:
     """Newest first."""
     by_txid, found = {each["txid"]: each for each in entries}, []
     for at in range(0, len(entries), DETAILED_AT_ONCE):
         txids = [each["txid"] for each in entries[at : at + DETAILED_AT_ONCE]]
         found += [
-            _shown(by_txid[each["txid"]] | each, labels)
-            for each in await node.ask("transactiondetails", txids=txids)
+            _shown(by_txid[each["txid"]], each, labels)
+            for each in await node.api.transactiondetails(txids=txids)
         ]
     return sorted(found, key=lambda each: each.num_confirmations)
 
 
-def _shown(view: View, labels: dict[str, str]) -> ln.Transaction:
-    inputs, outputs = view["inputs"], view["outputs"]
+def _shown(view: TransactionInfo, details: TransactionDetails, labels: dict[str, str]) -> ln.Transaction:
+    inputs, outputs = details["inputs"], details["outputs"]
     spent_sat = sum(each["sat"] or 0 for each in inputs)
     is_ours = all(each["ours"] for each in inputs)  # else the fee is not known
     return ln.Transaction(
         tx_hash=view["txid"],
         amount=sum(each["sat"] for each in outputs if each["ours"]) - spent_sat,
         num_confirmations=view["confirmations"],
-        block_hash=view["block_hash"],
-        block_height=view["block_height"],
+        block_hash=view["block_hash"] or "",
+        block_height=view["block_height"] or 0,
         time_stamp=view["time_s"],
         total_fees=spent_sat - sum(each["sat"] for each in outputs) if is_ours else 0,
         dest_addresses=[each["address"] for each in outputs if each["address"]],
         output_details=[_output(index, each) for index, each in enumerate(outputs)],
-        raw_tx_hex=view["tx"],
+        raw_tx_hex=details["tx"],
         label=view["label"] or labels.get(view["txid"], "external" if is_ours else ""),
         previous_outpoints=[
             ln.PreviousOutPoint(outpoint=each["outpoint"], is_our_output=each["ours"]) for each in inputs
@@ -198,13 +201,13 @@ def _shown(view: View, labels: dict[str, str]) -> ln.Transaction:
     )
 
 
-def _output(index: int, view: View) -> ln.OutputDetail:
+def _output(index: int, view: OutputInfo) -> ln.OutputDetail:
     script = view["script"]
     other = ln.SCRIPT_TYPE_WITNESS_UNKNOWN if view["address"] else ln.SCRIPT_TYPE_NON_STANDARD
     other = ln.SCRIPT_TYPE_NULLDATA if script.startswith(OP_RETURN) else other
     return ln.OutputDetail(
         output_type=SCRIPT_TYPES.get((len(script) // 2, script[:4]), other),
-        address=view["address"],
+        address=view["address"] or "",
         pk_script=script,
         output_index=index,
         amount=view["sat"],

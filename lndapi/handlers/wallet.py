@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import TypedDict
 
 import wallycore as wally
 
@@ -10,12 +10,15 @@ from lndapi.calls import serve
 from lndapi.errors import Code, NodeRefused, wrong
 from lndapi.handlers import spending
 from lndapi.handlers.spending import ACCOUNT, check_account
-from lndapi.node import Node, View
+from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import walletkit_pb2 as kit
 from node.bitcoin.addresses import address_of
+from node.schema.wallet import AccountInfo, AddressInfo, AddressType, CoinInfo
 
-BECH32, BECH32M, NESTED = "bech32", "bech32m", "p2sh-segwit"
+BECH32: AddressType = "bech32"
+BECH32M: AddressType = "bech32m"
+NESTED: AddressType = "p2sh-segwit"
 NEW_TYPES = {ln.WITNESS_PUBKEY_HASH: BECH32, ln.NESTED_PUBKEY_HASH: NESTED, ln.TAPROOT_PUBKEY: BECH32M}
 UNUSED_TYPES = {
     ln.UNUSED_WITNESS_PUBKEY_HASH: BECH32,
@@ -38,10 +41,18 @@ ANY_DEPTH = 1 << 31
 DUST_SAT = 294  # of a P2WPKH output, the lowest
 
 
+class Spending(TypedDict):
+    """Arguments of the node's `withdraw` and `withdrawmany`."""
+
+    feerate_per_kw: int | None
+    min_confirmations: int
+    label: str
+
+
 @serve("lnrpc.Lightning.WalletBalance", reads="account min_confs")
 async def wallet_balance(node: Node, request: ln.WalletBalanceRequest) -> ln.WalletBalanceResponse:
     check_account(request.account)
-    wallet, coins = await node.ask("wallet"), await node.ask("coins")
+    wallet, coins = await node.api.wallet(), await node.api.coins()
     free = [each for each in coins if not each["lease"]]
     total = sum(each["sat"] for each in free)
     confirmed = sum(each["sat"] for each in free if each["confirmations"] >= max(1, request.min_confs))
@@ -58,7 +69,7 @@ async def wallet_balance(node: Node, request: ln.WalletBalanceRequest) -> ln.Wal
 
 @serve("walletrpc.WalletKit.RequiredReserve", reads="additional_public_channels")
 async def required_reserve(node: Node, request: kit.RequiredReserveRequest) -> kit.RequiredReserveResponse:
-    kept_sat = (await node.ask("wallet"))["kept_for_closes_sat"]
+    kept_sat = (await node.api.wallet())["kept_for_closes_sat"]
     more_sat = request.additional_public_channels * RESERVE_PER_CHANNEL_SAT
     return kit.RequiredReserveResponse(required_reserve=min(kept_sat + more_sat, MAX_RESERVE_SAT))
 
@@ -67,7 +78,7 @@ async def required_reserve(node: Node, request: kit.RequiredReserveRequest) -> k
 async def new_address(node: Node, request: ln.NewAddressRequest) -> ln.NewAddressResponse:
     check_account(request.account)
     kind = (NEW_TYPES | UNUSED_TYPES)[request.type]
-    made = await node.ask("newaddress", address_type=kind, unused=request.type in UNUSED_TYPES)
+    made = await node.api.newaddress(address_type=kind, unused=request.type in UNUSED_TYPES)
     return ln.NewAddressResponse(address=made["address"])
 
 
@@ -76,9 +87,7 @@ async def next_addr(node: Node, request: kit.AddrRequest) -> kit.AddrResponse:
     check_account(request.account)
     if request.type == kit.HYBRID_NESTED_WITNESS_PUBKEY_HASH:
         raise wrong("invalid address type for next address: HYBRID_NESTED_WITNESS_PUBKEY_HASH")
-    made = await node.ask(
-        "newaddress", address_type=KIT_TYPES.get(request.type, BECH32), change=request.change
-    )
+    made = await node.api.newaddress(address_type=KIT_TYPES.get(request.type, BECH32), change=request.change)
     return kit.AddrResponse(addr=made["address"])
 
 
@@ -103,10 +112,8 @@ async def list_accounts(node: Node, request: kit.ListAccountsRequest) -> kit.Lis
     )
 
 
-async def _accounts(node: Node) -> list[View]:
-    return sorted(
-        await node.ask("accounts"), key=lambda each: list(ACCOUNT_TYPES).index(each["address_type"])
-    )
+async def _accounts(node: Node) -> list[AccountInfo]:
+    return sorted(await node.api.accounts(), key=lambda each: list(ACCOUNT_TYPES).index(each["address_type"]))
 
 
 @serve(
@@ -117,14 +124,16 @@ async def _accounts(node: Node) -> list[View]:
 async def list_addresses(node: Node, request: kit.ListAddressesRequest) -> kit.ListAddressesResponse:
     """Of change addresses, only those that hold funds."""
     check_account(request.account_name, "account_name")
-    network, addresses = (await node.ask("getinfo"))["network"], await node.ask("addresses")
+    network, addresses = (await node.api.getinfo())["network"], await node.api.addresses()
     found = [
         await asyncio.to_thread(_with_addresses, each, addresses, network) for each in await _accounts(node)
     ]
     return kit.ListAddressesResponse(account_with_addresses=found)
 
 
-def _with_addresses(account: View, addresses: list[View], network: str) -> kit.AccountWithAddresses:
+def _with_addresses(
+    account: AccountInfo, addresses: list[AddressInfo], network: str
+) -> kit.AccountWithAddresses:
     keys = {address_of(script, network): (path, key) for path, key, script in _derived(account)}
     shown = kit.AccountWithAddresses(
         name=ACCOUNT, address_type=ACCOUNT_TYPES[account["address_type"]], derivation_path=account["path"]
@@ -142,7 +151,7 @@ def _with_addresses(account: View, addresses: list[View], network: str) -> kit.A
     return shown
 
 
-def _derived(account: View) -> Iterator[tuple[str, bytes, bytes]]:
+def _derived(account: AccountInfo) -> Iterator[tuple[str, bytes, bytes]]:
     """Path, public key and script of each key that the account has handed out."""
     root, public = wally.bip32_key_from_base58(account["xpub"]), wally.BIP32_FLAG_KEY_PUBLIC
     for chain, count in enumerate((account["receive_keys"], account["change_keys"])):
@@ -199,14 +208,14 @@ async def _utxos(node: Node, least: int, most: int) -> list[ln.Utxo]:
             outpoint=_outpoint(view),
             confirmations=view["confirmations"],
         )
-        for view in await node.ask("coins")
+        for view in await node.api.coins()
         if least <= view["confirmations"] <= most
         and not view["lease"]
         and len(view["script"]) // 2 in UTXO_TYPES
     ]
 
 
-def _outpoint(coin: View) -> ln.OutPoint:
+def _outpoint(coin: CoinInfo) -> ln.OutPoint:
     return spending.outpoint(f"{coin['txid']}:{coin['output']}")
 
 
@@ -215,7 +224,7 @@ async def lease_output(node: Node, request: kit.LeaseOutputRequest) -> kit.Lease
     holder, coin = _holder(request.id), spending.coin(request.outpoint)
     for_s = min(request.expiration_seconds or LEASE_S, MAX_LEASE_S)
     try:
-        made = await node.ask("lease", coin=coin, holder=holder, for_s=for_s)
+        made = await node.api.lease(coin=coin, holder=holder, for_s=for_s)
     except NodeRefused as error:
         texts = {Code.ALREADY_EXISTS: "output already locked", Code.NOT_FOUND: "unknown output"}
         raise wrong(texts.get(error.code, error.text)) from error
@@ -226,7 +235,7 @@ async def lease_output(node: Node, request: kit.LeaseOutputRequest) -> kit.Lease
 async def release_output(node: Node, request: kit.ReleaseOutputRequest) -> kit.ReleaseOutputResponse:
     holder, coin = _holder(request.id), spending.coin(request.outpoint)
     try:
-        await node.ask("release", coin=coin, holder=holder)
+        await node.api.release(coin=coin, holder=holder)
     except NodeRefused as error:
         raise wrong(
             "output unlock not alowed" if error.code is Code.ALREADY_EXISTS else error.text
@@ -251,7 +260,7 @@ async def list_leases(node: Node, _: kit.ListLeasesRequest) -> kit.ListLeasesRes
                 pk_script=bytes.fromhex(each["script"]),
                 value=each["sat"],
             )
-            for each in await node.ask("coins")
+            for each in await node.api.coins()
             if each["lease"]
         ]
     )
@@ -274,14 +283,14 @@ async def send_coins(node: Node, request: ln.SendCoinsRequest) -> ln.SendCoinsRe
     """The anchor reserve stays."""
     if request.send_all and request.amount:
         raise wrong("amount set while SendAll is active")
-    more = await _purse(node, request) | spending.coins(request.outpoints)
+    more, coins = await _purse(node, request), spending.coins(request.outpoints)
     amount_sat = None if request.send_all else request.amount
     try:
-        sent = await node.ask(
-            "withdraw", answer_s=SEND_S, address=request.addr, amount_sat=amount_sat, **more
+        sent = await node.within(SEND_S).withdraw(
+            address=request.addr, amount_sat=amount_sat, coins=coins, **more
         )
     except NodeRefused:
-        await _explain(node, {request.addr: amount_sat}, more)
+        await _explain(node, {request.addr: amount_sat}, more["min_confirmations"])
         raise
     return ln.SendCoinsResponse(txid=sent["txid"])
 
@@ -290,20 +299,26 @@ async def send_coins(node: Node, request: ln.SendCoinsRequest) -> ln.SendCoinsRe
 async def send_many(node: Node, request: ln.SendManyRequest) -> ln.SendManyResponse:
     more, outputs = await _purse(node, request), dict(request.AddrToAmount)
     try:
-        sent = await node.ask("withdrawmany", answer_s=SEND_S, outputs=outputs, **more)
+        sent = await node.within(SEND_S).withdrawmany(outputs=outputs, **more)
     except NodeRefused:
-        await _explain(node, outputs, more)
+        await _explain(node, outputs, more["min_confirmations"])
         raise
     return ln.SendManyResponse(txid=sent["txid"])
 
 
-async def _purse(node: Node, request: ln.SendCoinsRequest | ln.SendManyRequest) -> dict[str, Any]:
-    purse = await spending.rate(node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf)
-    purse |= spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
-    return purse | {"label": spending.label(request.label)}
+async def _purse(node: Node, request: ln.SendCoinsRequest | ln.SendManyRequest) -> Spending:
+    return Spending(
+        feerate_per_kw=await spending.rate(
+            node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf
+        ),
+        min_confirmations=spending.confirmations(
+            request.min_confs, spend_unconfirmed=request.spend_unconfirmed
+        ),
+        label=spending.label(request.label),
+    )
 
 
-async def _explain(node: Node, outputs: Mapping[str, int | None], purse: dict[str, Any]) -> None:
+async def _explain(node: Node, outputs: Mapping[str, int | None], min_confirmations: int) -> None:
     """Raises LND's words for why the node has refused, where clients look for them."""
     await spending.check_addresses(node, outputs)
     amounts_sat = [each for each in outputs.values() if each is not None]
@@ -311,7 +326,7 @@ async def _explain(node: Node, outputs: Mapping[str, int | None], purse: dict[st
         raise wrong("transaction output amount is negative")
     if min(amounts_sat, default=DUST_SAT) < DUST_SAT:
         raise wrong("transaction output is dust")
-    if sum(amounts_sat) >= await spending.available_sat(node, purse["min_confirmations"]):
+    if sum(amounts_sat) >= await spending.available_sat(node, min_confirmations):
         raise wrong("insufficient funds available to construct transaction")
 
 
@@ -323,13 +338,15 @@ async def _explain(node: Node, outputs: Mapping[str, int | None], purse: dict[st
 async def estimate_transaction_fee(node: Node, request: ln.EstimateFeeRequest) -> ln.EstimateFeeResponse:
     if not request.target_conf:
         raise wrong("no fee preference specified")
-    more = await spending.rate(node, 0, 0, request.target_conf) | spending.coins(request.inputs)
-    more |= spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
+    per_kw, coins = await spending.rate(node, 0, 0, request.target_conf), spending.coins(request.inputs)
+    depth = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
     outputs = dict(request.AddrToAmount)
     try:
-        quote = await node.ask("withdrawfee", outputs=outputs, **more)
+        quote = await node.api.withdrawfee(
+            outputs=outputs, feerate_per_kw=per_kw, coins=coins, min_confirmations=depth
+        )
     except NodeRefused:
-        await _explain(node, outputs, more)
+        await _explain(node, outputs, depth)
         raise
     rate = quote["feerate_per_kw"] // spending.KW_PER_VBYTE
     inputs = map(spending.outpoint, quote["coins"])
@@ -342,7 +359,7 @@ async def estimate_transaction_fee(node: Node, request: ln.EstimateFeeRequest) -
 async def estimate_fee(node: Node, request: kit.EstimateFeeRequest) -> kit.EstimateFeeResponse:
     if request.conf_target <= 0:
         raise wrong("confirmation target must be greater than 0")
-    asked = await node.ask("feerate", blocks=min(request.conf_target, spending.MAX_TARGET_BLOCKS))
+    asked = await node.api.feerate(blocks=min(request.conf_target, spending.MAX_TARGET_BLOCKS))
     return kit.EstimateFeeResponse(
         sat_per_kw=asked["feerate_per_kw"], min_relay_fee_sat_per_kw=asked["least_per_kw"]
     )

@@ -34,7 +34,7 @@ class AddressInfo(TypedDict):
 class AccountInfo(TypedDict):
     """The extended public key of one address type, and the counts of keys handed out."""
 
-    address_type: str
+    address_type: AddressType
     xpub: str
     fingerprint: str
     path: str
