@@ -2,6 +2,7 @@
 
 import http.client
 import ssl
+from functools import partial
 from pathlib import Path
 
 from msgspec import Struct
@@ -9,6 +10,7 @@ from msgspec import Struct
 from node.rpc import blocking
 from node.rpc.errors import ApiError, InvalidArgument, UnexpectedAnswer, Unreachable
 from node.rpc.protocol import Api, Endpoint
+from node.schema.api import BlockingApi
 from tor.config import Backend, first_line
 from tor.errors import Refused, Unavailable
 
@@ -16,7 +18,7 @@ TIMEOUT_S = 5.0  # of each step: connecting, TLS, the answer
 STEPS = 3
 MAX_ANSWER = 65_536  # bytes
 MAX_SAID = 400  # characters of what a backend says, in a line of ours
-CALL = "onion_address"
+CALL = BlockingApi.onion_address.name
 OTHERS_RIGHTS = 0o007
 
 
@@ -48,17 +50,22 @@ def ask(settings: Backend, api: str, address: str = "", *, announce: bool) -> bo
 
     Raises Unavailable where nobody answers, Refused for what a person has to mend.
     """
-    endpoint, arguments = _endpoint(settings, api), {"address": address, "announce": announce}
+    node = BlockingApi(partial(_call, settings, api))
+    return node.onion_address(address=address, announce=announce)["announced"]
+
+
+def _call(settings: Backend, api: str, name: str, /, **arguments: object) -> object:
+    endpoint = _endpoint(settings, api)
     try:
-        answer = blocking.call(endpoint, CALL, arguments, TIMEOUT_S, MAX_ANSWER)
+        answer = blocking.call(endpoint, name, arguments, TIMEOUT_S, MAX_ANSWER)
     except ApiError as error:
         explain = _refused if error.status else _unanswered
         raise explain(settings, api, error) from error
     if not isinstance(answer, dict):
         raise _no_backend(api)
-    if not isinstance(announced := answer.get("announced"), bool):
+    if not isinstance(answer.get("announced"), bool):
         raise Refused(f"{api}: answers with status 200, but without `announced`; fix backend.api")
-    return announced
+    return answer
 
 
 def _endpoint(settings: Backend, api: str) -> Endpoint:
