@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import psutil
 
@@ -13,9 +13,10 @@ from lnsim.metrics.recorder import Measured as InHistogram
 from lnsim.metrics.recorder import Recorder, Snapshot
 from lnsim.process.api_client import CallFailed
 from lnsim.process.process import Child, Usage
+from node.schema.status import NodeInfo
 
 PATIENCE_S = 2.0  # for an answer: a process that stands still is not to hold up the others' figures
-COUNTED = ("messages_in", "messages_out", "bytes_in", "bytes_out")
+COUNTED: Final = ("messages_in", "messages_out", "bytes_in", "bytes_out")
 MIN_SESSIONS = 100  # with fewer, what a frontend needs for itself hides what it needs for each
 WINDOWS = {"p50": 0.5, "p99": 0.99}
 WATCHED = "gossip.propagation"  # the one histogram of the workers that is also told second by second
@@ -68,7 +69,7 @@ class Gauges:
                 self._recorder.sample(f"{name}.log_kb_per_s", log_kb_per_s)
             self._recorder.sample(f"{name}.rss_mb", usage.rss_mb)
 
-    def backend(self, info: Mapping[str, Any], frontends: Sequence[str]) -> None:
+    def backend(self, info: NodeInfo, frontends: Sequence[str]) -> None:
         """From the answer to getinfo."""
         self._rate("backend.commits", info["store"]["commits"])
         linked = {status["id"]: status for status in info["frontends"]}
@@ -81,7 +82,7 @@ class Gauges:
             for counted in COUNTED:
                 self._rate(f"{name}.{counted}", status[counted])
 
-    def memory(self, frontends: Mapping[str, Child], info: Mapping[str, Any]) -> None:
+    def memory(self, frontends: Mapping[str, Child], info: NodeInfo) -> None:
         """What a session costs each frontend, by the most it has held: memory once had is rarely given back."""
         for status in info["frontends"]:
             name = status["id"]

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from lnsim.chain.model import COIN, in_coins
 from lnsim.peers.foreign.bitcoind import Bitcoind
-from lnsim.process.api_client import CallFailed, ChainRpc, Node, NodeApi
+from lnsim.process.api_client import CallFailed, ChainRpc, Node, NodeApi, calls
 from lnsim.process.clock import SharedClock
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import MODULES, Supervisor, command
@@ -97,7 +97,7 @@ class HubPage:
             async with asyncio.timeout(PATIENCE_S):
                 while True:
                     with contextlib.suppress(CallFailed):
-                        await self._api.call("note", text=text)
+                        await calls(self._api).note(text=text)
                         return
                     await asyncio.sleep(PAUSE_S)
 

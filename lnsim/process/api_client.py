@@ -12,6 +12,7 @@ import msgspec
 from node.rpc.asynchronous import Connection
 from node.rpc.errors import ApiError, InvalidArgument
 from node.rpc.protocol import Api, Endpoint
+from node.schema.api import AsyncApi
 
 STOPPING = 503  # the node's answer to who still waits when it ends
 CALL_TIMEOUT_S = 120.0  # above any timeout that a call takes as its argument
@@ -35,6 +36,11 @@ class Node(Protocol):
     """A node that can be commanded, wherever it runs."""
 
     async def call(self, name: str, **arguments: Any) -> Any: ...
+
+
+def calls(node: Node) -> AsyncApi:
+    """The node's declared calls, typed. `node.call` is for the commands that only simulated peers have."""
+    return AsyncApi(node.call)
 
 
 class NodeApi:

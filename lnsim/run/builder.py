@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from lnsim.chain.model import DEPTH
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.api_client import CallFailed, Node, calls
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.foreign import for_leaf, leaves
 from lnsim.scenario.model import ONION, OURS, BetweenSpec, ChannelsSpec, Limits
@@ -21,6 +21,8 @@ from lnsim.scenario.policies import End, ends
 from lnsim.scenario.stage import Group, Stage, chain_of, onion_of
 from lnsim.scenario.workloads import HUB
 from node.runtime.config.model import ChannelConfig
+from node.schema.api import AsyncApi
+from node.schema.graph import GraphChannel
 
 SETTLE_TIMEOUT_S = 60.0
 MAX_OPENING = 50  # channels on their way at once: below what a node lets be pending
@@ -94,8 +96,8 @@ class Builder:
     async def spread(self) -> None:
         """While a frontend has no session, whoever dialled the fullest one dials again. Raises CallFailed."""
         for _ in range(MAX_MOVES):
-            peers = await self._everyone[HUB].call("peers")
-            held = {peer["node_id"]: peer["frontend"] for peer in peers if peer["connected"]}
+            peers = await calls(self._everyone[HUB]).peers()
+            held = {peer["node_id"]: peer["frontend"] for peer in peers if peer["frontend"]}
             counts = Counter(dict.fromkeys(self._stage.frontends, 0))
             counts.update(held.values())
             ((fullest, most),) = counts.most_common(1)
@@ -167,10 +169,8 @@ class Builder:
         self._of_pair[pair := frozenset((tie.name, tie.other))] += 1
         number = self._of_pair[pair]
         limits = spec.opener_limits if isinstance(spec, BetweenSpec) else Limits()
-        options = {} if limits == Limits() else {"options": msgspec.structs.asdict(limits)}
-        made = await _again(
-            tie,
-            "open",
+        options: dict[str, Any] = {} if limits == Limits() else {"options": msgspec.structs.asdict(limits)}
+        made = await _retrying(tie).open(
             node_id=tie.node_id,
             funding_sat=spec.capacity_sat,
             push_msat=round(spec.capacity_sat * 1_000 * spec.balance),
@@ -180,8 +180,9 @@ class Builder:
         )
         for node, peer in ((tie.name, tie.other), (tie.other, tie.name)):
             end = self.opened[node, made["channel_id"]] = self._ends[node, peer, number]
-            if end.policy:
-                await self._everyone[node].call("setfees", channel_id=made["channel_id"], **end.policy)
+            policy: dict[str, Any] = end.policy
+            if policy:
+                await calls(self._everyone[node]).setfees(channel_id=made["channel_id"], **policy)
 
     def _batches(self, todo: list[Opening]) -> Iterator[list[Opening]]:
         """In order, and each within what any node of the run lets be pending."""
@@ -219,7 +220,7 @@ class Builder:
         slow = [node for group in self._whole for node in group.nodes if group.spec.implementation != OURS]
 
         async def seen() -> bool:
-            answers = await asyncio.gather(*(node.call("getinfo") for node in slow))
+            answers = await asyncio.gather(*(calls(node).getinfo() for node in slow))
             return all(answer["block_height"] >= height for answer in answers)
 
         await wait_until(seen, BLOCKS_TIMEOUT_S, f"block {height} seen by all", POLL_S)
@@ -229,7 +230,7 @@ class Builder:
         missing: dict[str, str] = {}
 
         async def usable() -> bool:
-            answers = await asyncio.gather(*(node.call("channels") for node in self._everyone.values()))
+            answers = await asyncio.gather(*(calls(node).channels() for node in self._everyone.values()))
             missing.clear()
             for name, channels in zip(self._everyone, answers, strict=True):
                 ready = sum(bool(channel["usable"]) for channel in channels)
@@ -252,7 +253,7 @@ class Builder:
             return
 
         async def complete() -> bool:
-            graphs = await asyncio.gather(*(node.call("graph") for node in self._everyone.values()))
+            graphs = await asyncio.gather(*(calls(node).graph() for node in self._everyone.values()))
             return all(self._is_complete(graph["channels"], wanted) for graph in graphs)
 
         tries, timeout_s = (STRANGERS_TRIES, STRANGERS_S) if self._has_strangers else (1, SETTLE_TIMEOUT_S)
@@ -271,8 +272,8 @@ class Builder:
         if self._has_strangers:
             return
         nodes = self._everyone.values()
-        channels = [channel for node in nodes for channel in await node.call("channels")]
-        public = sorted({channel["short_channel_id"] for channel in channels if channel["announce"]})
+        channels = [channel for node in nodes for channel in await calls(node).channels()]
+        public = sorted({channel["short_channel_id"] or "" for channel in channels if channel["announce"]})
         for node, name in product(nodes, public):
             await wait_until(
                 partial(_knows, node, name), SETTLE_TIMEOUT_S, f"{name} in everyone's graph", POLL_S
@@ -286,7 +287,7 @@ class Builder:
             await all_of(*map(_reconnect, self._ties()))
             await self._usable()
 
-    def _is_complete(self, channels: list[dict[str, Any]], wanted: int) -> bool:
+    def _is_complete(self, channels: list[GraphChannel], wanted: int) -> bool:
         """All that the run opened is known with both sides' terms; what a foreign node has besides is its own affair."""
         ends = {self._stage.hub_id, *(node.node_id for node in self._nodes)}
         ours = [channel for channel in channels if {channel["node_1"], channel["node_2"]} <= ends]
@@ -302,7 +303,7 @@ class Builder:
 
 async def _knows(node: Node, short_channel_id: str) -> bool:
     try:
-        return all((await node.call("graphchannel", short_channel_id=short_channel_id))["terms"])
+        return all((await calls(node).graphchannel(short_channel_id=short_channel_id))["terms"])
     except CallFailed:
         return False
 
@@ -312,13 +313,17 @@ def _each(group: Group) -> int:
 
 
 async def _connect(tie: Tie) -> None:
-    await _again(tie, "connect", node_id=tie.node_id, address=tie.address)
+    await _retrying(tie).connect(node_id=tie.node_id, address=tie.address)
 
 
 async def _reconnect(tie: Tie) -> None:
     with contextlib.suppress(CallFailed):  # the other end may have been faster
-        await tie.node.call("disconnect", node_id=tie.node_id)
+        await calls(tie.node).disconnect(node_id=tie.node_id)
     await _connect(tie)
+
+
+def _retrying(tie: Tie) -> AsyncApi:
+    return AsyncApi(partial(_again, tie))
 
 
 async def _again(tie: Tie, name: str, **arguments: Any) -> Any:

@@ -3,13 +3,13 @@
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Iterable, Mapping
-from typing import Any
+from typing import NotRequired, TypedDict, cast, final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from lnsim.metrics.recorder import Recorder, Window
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.api_client import CallFailed, Unreachable, calls
 from lnsim.run.context import Context
 from lnsim.run.figures import COUNTED
 from lnsim.run.payment_log import Line
@@ -18,6 +18,9 @@ from lnsim.scenario.foreign import leaves, rounded_msat
 from lnsim.scenario.metrics import DROPS, UNEXPECTED_DROPS
 from lnsim.scenario.scopes import ALL, WARMUP, scopes
 from lnsim.scenario.workloads import HUB
+from node.schema.invoices import CreatedInvoice
+from node.schema.lsp import JitInvoiceInfo
+from node.schema.payments import PaymentOutcome
 
 INVOICE_EXPIRY_S = 3_600
 MULTIPART_SHARE = (1.1, 1.6)  # of the largest channel of the payer
@@ -27,6 +30,23 @@ OFFER, BLINDED_OFFER = "offer", "blinded_offer"  # kinds of payments
 OFFERS = frozenset({OFFER, BLINDED_OFFER})
 NOT_FETCHED = frozenset({"channel_unavailable", "no_invoice", "invoice_refused"})  # nothing was paid
 NO_STAGES: Mapping[str, Window] = {}
+
+
+@final
+class NoInvoice(TypedDict):
+    """In place of an outcome, where an offer's invoice could not be fetched."""
+
+    reason: str
+
+
+class Measured(PaymentOutcome):
+    """An outcome, with what the payer's worker may add to it."""
+
+    latency_ms: NotRequired[float]
+    path: NotRequired[list[str]]
+
+
+Result = PaymentOutcome | NoInvoice
 
 
 class Payment(Struct, frozen=True):
@@ -116,7 +136,7 @@ class Cashier:
         known = invoices or {}
         names = [name for name in payees if name not in known]
         made = await asyncio.gather(
-            *(self._context.node(name).call("invoice", amount_msat=None) for name in names)
+            *(calls(self._context.node(name)).invoice(amount_msat=None) for name in names)
         )
         self._invoices = known | {name: each["bolt11"] for name, each in zip(names, made, strict=True)}
 
@@ -134,7 +154,7 @@ class Cashier:
 
     async def make(self, payment: Payment, due_s: float | None = None) -> Outcome:
         """Never raises for what becomes of it. `due_s` is its intended start, where that is not now."""
-        clock, result = self._context.clock, dict[str, Any]()
+        clock, result = self._context.clock, cast(Result, {})
         tale = self._tale(clock.now_s() if due_s is None else due_s)
         tale.count("attempted")
         self.in_flight += 1
@@ -152,7 +172,7 @@ class Cashier:
             raise
         else:
             outcome = self._book(payment, amount_msat, result, service_s)
-            if int(result.get("parts") or 1) > 1 and outcome.settled:
+            if outcome.settled and "status" in result and (result.get("parts") or 1) > 1:
                 tale.count("multipart")
             if payment.kind in OFFERS and outcome.settled:
                 tale.count("to_offers")
@@ -170,18 +190,18 @@ class Cashier:
         route = ""
         try:
             if outcome.settled and self._context.payment_log is not None and self._context.logs_routes:
-                route = await self._route(payment.payer, result)
+                route = await self._route(payment.payer, cast(Measured, result))
         finally:
             self._log(tale.at_s, payment, outcome, route)
         return outcome
 
-    async def _route(self, payer: str, result: Mapping[str, Any]) -> str:
+    async def _route(self, payer: str, result: Measured) -> str:
         """Asked for after the payment was timed. Empty where the payer cannot say, as other implementations."""
         paths = [result["path"]] if "path" in result else []
         if not paths:
             with contextlib.suppress(CallFailed):
                 node = self._context.node(payer)
-                (details,) = await node.call("paymentdetails", payment_hash=result["payment_hash"])
+                (details,) = await calls(node).paymentdetails(payment_hash=result["payment_hash"])
                 settled = (each for each in details["attempts"] if each["status"] == "settled")
                 paths = [[hop["node_id"] for hop in each["hops"]] for each in settled]
         return "|".join(
@@ -214,16 +234,14 @@ class Cashier:
         stage = tuple(scope for scope, window in self._stages.items() if due_s in window)
         return Tale(self._recorder, self._scopes + stage, due_s)
 
-    async def _pay(self, payment: Payment) -> tuple[int, dict[str, Any], float]:
+    async def _pay(self, payment: Payment) -> tuple[int, Result, float]:
         """Amount, the node's answer, and how long it took."""
         payer, amount_msat = self._context.node(payment.payer), payment.amount_msat
         if invoice := self._invoices.get(payment.payee):
             return amount_msat, *await _timed(payer.call("send", bolt11=invoice, amount_msat=amount_msat))
         if payment.kind == "keysend":
             node_id = self._context.ledger.node_ids[payment.payee]
-            paying = payer.call(
-                "keysend", node_id=node_id, amount_msat=amount_msat, timeout_s=self._timeout_s
-            )
+            paying = calls(payer).keysend(node_id=node_id, amount_msat=amount_msat, timeout_s=self._timeout_s)
             return amount_msat, *await _timed(paying)
         if payment.kind in OFFERS:
             return amount_msat, *await _timed(self._pay_offer(payment))
@@ -234,30 +252,29 @@ class Cashier:
         made = await self._invoice(payment.payee, amount_msat)
         if payment.payee == HUB:
             self._context.ledger.promised.append(str(made["payment_hash"]))
-        return amount_msat, *await _timed(payer.call("pay", bolt11=made["bolt11"], timeout_s=self._timeout_s))
+        return amount_msat, *await _timed(calls(payer).pay(bolt11=made["bolt11"], timeout_s=self._timeout_s))
 
-    async def _invoice(self, payee: str, amount_msat: int) -> dict[str, Any]:
-        made: dict[str, Any] = await self._context.node(payee).call(
-            "invoice", amount_msat=amount_msat, description="lnsim", expiry_s=INVOICE_EXPIRY_S
+    async def _invoice(self, payee: str, amount_msat: int) -> CreatedInvoice | JitInvoiceInfo:
+        return await calls(self._context.node(payee)).invoice(
+            amount_msat=amount_msat, description="lnsim", expiry_s=INVOICE_EXPIRY_S
         )
-        return made
 
     async def _offer(self, payment: Payment) -> str:
         """The payee's, for any amount. A node without announced channels has blinded paths in both kinds."""
         key = payment.payee, payment.kind
         if key not in self._offers:
-            made = await self._context.node(payment.payee).call(
-                "createoffer", description="lnsim", blinded=payment.kind == BLINDED_OFFER or None
+            made = await calls(self._context.node(payment.payee)).createoffer(
+                description="lnsim", blinded=payment.kind == BLINDED_OFFER or None
             )
             self._context.ledger.offers[made["offer_id"]] = payment.payee
             self._offers[key] = made["bolt12"]
         return self._offers[key]
 
-    async def _pay_offer(self, payment: Payment) -> dict[str, Any]:
+    async def _pay_offer(self, payment: Payment) -> Result:
         try:
             offer = await self._offer(payment)
-            result: dict[str, Any] = await self._context.node(payment.payer).call(
-                "payoffer", offer=offer, amount_msat=payment.amount_msat, timeout_s=self._timeout_s
+            result = await calls(self._context.node(payment.payer)).payoffer(
+                offer=offer, amount_msat=payment.amount_msat, timeout_s=self._timeout_s
             )
         except CallFailed as error:
             if error.error_code not in NOT_FETCHED:
@@ -267,23 +284,23 @@ class Cashier:
 
     async def _large_msat(self, payment: Payment) -> int:
         """More than any one channel of the payer holds, less than all of them together; 0 if there is no such amount."""
-        channels = await self._context.node(payment.payer).call("channels")
+        channels = await calls(self._context.node(payment.payer)).channels()
         spendable = [channel["spendable_msat"] for channel in channels if channel["usable"]]
         largest, most = max(spendable, default=0), int(sum(spendable) * MAX_SPENDABLE_SHARE)
         low, high = (int(largest * share) for share in MULTIPART_SHARE)
         return min(high, most) if low <= most and largest else 0
 
-    def _book(self, payment: Payment, amount_msat: int, result: dict[str, Any], service_s: float) -> Outcome:
+    def _book(self, payment: Payment, amount_msat: int, result: Result, service_s: float) -> Outcome:
         ledger = self._context.ledger
         if "status" in result and ledger.book(payment.payer, payment.payee, amount_msat, result):
             return Outcome("settled", amount_msat, int(result["fee_msat"] or 0), service_s=service_s)
         return Outcome("failed", amount_msat, reason=str(result.get("reason") or "no reason given"))
 
 
-async def _timed(call: Awaitable[dict[str, Any]]) -> tuple[dict[str, Any], float]:
+async def _timed(call: Awaitable[Result]) -> tuple[Result, float]:
     """With how long it took, as measured beside the payer's node where it is in another process."""
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     result = await call
-    latency_ms = result.get("latency_ms")
+    latency_ms = cast(Measured, result).get("latency_ms")
     return result, loop.time() - began_s if latency_ms is None else float(latency_ms) / 1_000

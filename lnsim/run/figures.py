@@ -3,17 +3,17 @@
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Mapping
-from typing import Any
 
 from lnsim.metrics.histogram import Histogram
 from lnsim.metrics.recorder import Recorder, Window
-from lnsim.process.api_client import Node
+from lnsim.process.api_client import Node, calls
 from lnsim.run.checks.afterwards import Channels
 from lnsim.run.timing import Clock
 from lnsim.scenario.metrics import FORWARDS, OF_A_CHANNEL, OF_A_FORWARDER
 from lnsim.scenario.model import Topology
 from lnsim.scenario.policies import End, forwarders
 from lnsim.scenario.scopes import ALL, WARMUP
+from node.schema.forwards import ForwardInfo
 
 ENDED = ("settled", "failed", "unknown")
 COUNTED = ("attempted", "shed", *ENDED)
@@ -151,15 +151,15 @@ async def count_forwards(
                 figures.update({f"{outgoing}.{figure}": value for figure, value in own.items()})
             if incoming := named.get(forward["in_channel"]):
                 figures[f"{incoming}.incoming_msat"] += forward["in_msat"]
-        figures["failed"] = sum(day["not_forwarded"] for day in await nodes[name].call("days"))
+        figures["failed"] = sum(day["not_forwarded"] for day in await calls(nodes[name]).days())
         for figure, value in figures.items():
             recorder.put(f"{FORWARDS}{name}.{figure}", value)
 
 
-async def _history(node: Node) -> AsyncIterator[dict[str, Any]]:
+async def _history(node: Node) -> AsyncIterator[ForwardInfo]:
     after = 0
     while True:
-        page = await node.call("forwards", after=after, count=PAGE)
+        page = await calls(node).forwards(after=after, count=PAGE)
         for forward in page:
             yield forward
         if len(page) < PAGE:

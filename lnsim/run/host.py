@@ -1,19 +1,20 @@
 """The host of the node under test, with its disk and its bitcoind: only a world can break these and look into them."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, runtime_checkable
 
 from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.oracle import Verdict
 from lnsim.scenario.stage import Stage
+from node.schema.events import InvoiceLine, PaymentLine
 
 
 class Host(Protocol):
     """A fault that is a context manager lasts as long as its block."""
 
     @property
-    def reports(self) -> Sequence[Mapping[str, Any]]:
+    def reports(self) -> Sequence[PaymentLine | InvoiceLine]:
         """The payment and invoice events that the hub's API has published, in all of its lives."""
         ...
 

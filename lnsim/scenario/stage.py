@@ -23,7 +23,7 @@ MAX_COMPLAINTS = 100
 
 
 class PeerNode(Node, Protocol):
-    """A simulated peer that is a whole node. `call` takes the names of the node's API (`node.backend.api.commands`)."""
+    """A simulated peer that is a whole node. `call` takes the names of the node's API (`node.schema`)."""
 
     name: str
     node_id: str

@@ -17,7 +17,7 @@ from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.commands.run.show import Quiet
 from lnsim.metrics.recorder import Recorder
 from lnsim.peers.hub import Hub
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import all_of
 from lnsim.run.context import Context
 from lnsim.run.payment_log import Line
@@ -172,7 +172,7 @@ async def load(context: Context, in_flight: int, seconds: float) -> Figures:
     backend = cluster.supervisor.children[BACKEND]
 
     async def commits() -> int:
-        return int((await cluster.api.call("getinfo"))["store"]["commits"])
+        return int((await calls(cluster.api).getinfo())["store"]["commits"])
 
     commits_before, before_s = await commits(), backend.usage().cpu_s
     paid = await pay(context, [in_flight], seconds)

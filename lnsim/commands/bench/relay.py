@@ -31,6 +31,7 @@ from lnsim.metrics.recorder import Recorder
 from lnsim.peers.gauges import GeneratorGauge, limit
 from lnsim.peers.hub import Hub
 from lnsim.peers.worker.courier import MAX_PREPARED
+from lnsim.process.api_client import calls
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.run.context import Context
 from lnsim.scenario.model import MAX_DURATION_S, ChainSpec, ChannelsSpec, PeersSpec, Scenario, Topology
@@ -187,8 +188,8 @@ async def _hinted(payee: PeerNode) -> str:
 
     async def shows_the_way() -> bool:
         nonlocal bolt11
-        bolt11 = (await payee.call("invoice", amount_msat=None))["bolt11"]
-        return bool((await payee.call("decode", bolt11=bolt11))["route_hints"])
+        bolt11 = (await calls(payee).invoice(amount_msat=None))["bolt11"]
+        return bool((await calls(payee).decode(bolt11=bolt11))["route_hints"])
 
     await wait_until(shows_the_way, HINTS_TIMEOUT_S, f"the relay's terms at {payee.name}", POLL_S)
     return bolt11

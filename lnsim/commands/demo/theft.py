@@ -11,13 +11,14 @@ from msgspec.structs import replace
 from lnsim.chain.model import DEPTH
 from lnsim.commands.demo.options import CAPACITY_SAT
 from lnsim.commands.view.scene import Theft
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.ledger import Ledger
 from lnsim.scenario.model import OURS
 from lnsim.scenario.stage import PeerNode, Stage, chain_of
 from lnsim.scenario.workloads import HUB
 from node.errors import Refused
+from node.schema.closing import SweepInfo
 
 REMEMBER_S = 0.5
 PACE_S = 3.0  # between what is to be seen
@@ -51,7 +52,7 @@ class Thieves:
         if self.theft is not None:
             raise Refused(f"{self.theft.thief} is still being penalized")
         self._ledger = ledger
-        channels = await self._ledger.nodes[HUB].call("channels")
+        channels = await calls(self._ledger.nodes[HUB]).channels()
         stakes = Counter({c["node_id"]: c["remote_msat"] for c in channels if c["usable"]})
         peers = {peer.node_id: peer for peer in self._peers()}
         for node_id, _ in stakes.most_common():
@@ -95,7 +96,7 @@ class Thieves:
         assert self.theft is not None
         await asyncio.sleep(PACE_S)
         self._say("info", f"block {await chain_of(self._stage).mine(1)} confirms the breach")
-        claims: list[dict[str, Any]] = []
+        claims: list[SweepInfo] = []
 
         async def are_out() -> bool:
             claims[:] = await self._claims(channel_id)
@@ -113,23 +114,23 @@ class Thieves:
         self.theft = replace(self.theft, seized_sat=seized_sat, seized_s=self._now_s())
         self._say("good", f"penalty: {seized_sat:,} sat taken, {thief.name} has 0")
 
-    async def _claims(self, channel_id: str) -> list[dict[str, Any]]:
-        closes = (await self._ledger.nodes[HUB].call("closes"))["closes"]
+    async def _claims(self, channel_id: str) -> list[SweepInfo]:
+        closes = (await calls(self._ledger.nodes[HUB]).closes())["closes"]
         return [claim for close in closes if close["channel_id"] == channel_id for claim in close["claims"]]
 
     async def _begin_anew(self, thief: PeerNode) -> None:
         """It has coins left, and the picture needs it."""
         half_msat = CAPACITY_SAT * SAT // 2
         hub_id = self._stage.hub_id
-        made = await thief.call(
-            "open", node_id=hub_id, funding_sat=CAPACITY_SAT, push_msat=half_msat, announce=True
+        made = await calls(thief).open(
+            node_id=hub_id, funding_sat=CAPACITY_SAT, push_msat=half_msat, announce=True
         )
         self._ledger.opened.add(made["channel_id"])
         self._ledger.pushed(thief.name, half_msat)
         await chain_of(self._stage).mine(DEPTH)
 
         async def usable() -> bool:
-            return any(c["usable"] for c in await thief.call("channels"))
+            return any(c["usable"] for c in await calls(thief).channels())
 
         await wait_until(usable, CLAIM_TIMEOUT_S, "a new channel")
         self._say("info", f"{thief.name} has a new channel")

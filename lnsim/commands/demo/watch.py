@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from lnsim.commands.demo.options import TOR
 from lnsim.commands.view.scene import PULSE_S, Health, Note, PeerState, Pulse, Scene, TorState
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.process import ProcessFailed
 from lnsim.run.cashier import BLINDED_OFFER, OFFERS
 from lnsim.run.checks.books import PHASE_FORCED
@@ -21,6 +21,7 @@ from lnsim.scenario.model import ONION, OURS
 from lnsim.scenario.network import node_names
 from lnsim.scenario.stage import Stage
 from lnsim.scenario.workloads import BACKEND
+from node.schema.channels import ChannelInfo
 
 if TYPE_CHECKING:
     from lnsim.stages.onion.site import OnionSite
@@ -50,7 +51,7 @@ class Watch:
         self.rows |= {name: name for name in (*others, *([TOR] if topology.cluster.tor else ()))}
         self._has_leaves = bool(leaves(topology))
         self._held: dict[str, str] = {}  # the frontend of each session, by node id
-        self._channels: dict[str, dict[str, Any]] = {}  # by node id of the peer
+        self._channels: dict[str, ChannelInfo] = {}  # by node id of the peer
         self._away: dict[str, float] = {}  # peers that lost their session, and when
         self._failures: Counter[str] = Counter()  # since the last look, by reason
         self._pulses: deque[Pulse] = deque()
@@ -117,14 +118,20 @@ class Watch:
         assert hub is not None
         if not is_quick:
             self._channels = {
-                c["node_id"]: c for c in await hub.call("channels") if c["phase"] != PHASE_FORCED
+                c["node_id"]: c for c in await calls(hub).channels() if c["phase"] != PHASE_FORCED
             }
-            before, self._height = self._height, (await hub.call("getinfo"))["block_height"]
+            before, self._height = self._height, (await calls(hub).getinfo())["block_height"]
             if tells_blocks and before and self._height > before:
                 self.say("info", f"block {self._height}")
-        peers = [peer for peer in await hub.call("peers") if peer["connected"]]
+        peers = [peer for peer in await calls(hub).peers() if peer["connected"]]
         # the backend may not know yet that a frontend was killed
-        self._place({peer["node_id"]: peer["frontend"] for peer in peers if is_up(peer["frontend"])})
+        self._place(
+            {
+                peer["node_id"]: peer["frontend"]
+                for peer in peers
+                if peer["frontend"] and is_up(peer["frontend"])
+            }
+        )
 
     def _place(self, held: dict[str, str]) -> None:
         self._held = held
@@ -136,13 +143,13 @@ class Watch:
                 self._peers[name] = PeerState(name=name)
                 self.say("good", f"{name} connected via {held[node_id]}")
         for node_id, name in (own | self.guests).items():
-            old, frontend, channel = self._peers[name], held.get(node_id), self._channels.get(node_id, {})
+            old, frontend, channel = self._peers[name], held.get(node_id), self._channels.get(node_id)
             self._peers[name] = replace(
                 old,
                 frontend=frontend,
-                hub_msat=channel.get("local_msat", 0),
-                peer_msat=channel.get("remote_msat", 0),
-                usable=frontend is not None and channel.get("usable", False),
+                hub_msat=channel["local_msat"] if channel else 0,
+                peer_msat=channel["remote_msat"] if channel else 0,
+                usable=frontend is not None and channel is not None and channel["usable"],
             )
             if frontend is None and old.frontend is not None and node_id in own and channel:
                 self._away[name] = self.now_s()

@@ -14,7 +14,7 @@ from lnsim.scenario.model import OURS, PeersSpec, Scenario, Topology
 from lnsim.scenario.network import node_names
 from lnsim.scenario.stage import RUDE, Group
 from lnsim.scenario.workloads import Rude
-from node.backend.api.commands import READS
+from node.schema.api import is_read_only
 
 # What a stage commands simulated peers with, wherever their workers are: in this process, in others, on other machines.
 
@@ -225,7 +225,7 @@ class ClusteredPeer:
 
     async def call(self, name: str, **arguments: Any) -> Any:
         """What only reads waits for a backend that is away; anything else may have been done. Raises CallFailed."""
-        for _ in range(MAX_RETRIES if name in READS else 0):
+        for _ in range(MAX_RETRIES if is_read_only(name) else 0):
             try:
                 return await self._api.call(name, **arguments)
             except Unreachable:

@@ -5,13 +5,13 @@ import random
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import pairwise, permutations
-from typing import Any
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.checks.ledger import Ledger
 from lnsim.scenario.policies import End
 from lnsim.scenario.stage import Stage
 from lnsim.scenario.workloads import HUB
+from node.schema.channels import ChannelInfo
 
 AMOUNT_MSAT = 3_000_000  # an output of its own in the commitments of every kind of channel
 SPARE = 2  # times as much has to be there: for fees, and for what an opener keeps back
@@ -23,7 +23,7 @@ MAX_HOP_FEE_MSAT = 6_000  # five such hops fit a payer's default limit of 1%
 MAX_CLTV_DELTA = 288
 INVOICE_EXPIRY_S = 3_600
 
-Channels = Mapping[str, list[dict[str, Any]]]  # by name of the node
+Channels = Mapping[str, list[ChannelInfo]]  # by name of the node
 REST_S = 2.0  # a payment is over for its payer before both ends of each channel are
 ROUNDS = 4  # the first one fills what is empty after a start
 # What is meant to grow: history, and what is bounded elsewhere.
@@ -94,7 +94,7 @@ async def _until_paid(ledger: Ledger, payer: str, payee: str) -> str:
 async def _has_room(ledger: Ledger, payer: str, payee: str) -> bool:
     """As it is now; so it is said to be where a node doesn't answer."""
     try:
-        channels = await asyncio.gather(*(node.call("channels") for node in ledger.nodes.values()))
+        channels = await asyncio.gather(*(calls(node).channels() for node in ledger.nodes.values()))
     except CallFailed:
         return True
     return can_pay(payer, payee, dict(zip(ledger.nodes, channels, strict=True)))
@@ -103,10 +103,10 @@ async def _has_room(ledger: Ledger, payer: str, payee: str) -> bool:
 async def pay(ledger: Ledger, payer: str, payee: str) -> str:
     """One payment, booked; why it did not settle, or nothing."""
     try:
-        made = await ledger.nodes[payee].call(
-            "invoice", amount_msat=AMOUNT_MSAT, description="afterwards", expiry_s=INVOICE_EXPIRY_S
+        made = await calls(ledger.nodes[payee]).invoice(
+            amount_msat=AMOUNT_MSAT, description="afterwards", expiry_s=INVOICE_EXPIRY_S
         )
-        paid = await ledger.nodes[payer].call("pay", bolt11=made["bolt11"], timeout_s=PAY_TIMEOUT_S)
+        paid = await calls(ledger.nodes[payer]).pay(bolt11=made["bolt11"], timeout_s=PAY_TIMEOUT_S)
     except CallFailed as failure:
         ledger.unknown(payer)
         return str(failure)
@@ -131,7 +131,7 @@ def _reached(payer: str, rooms: Mapping[str, Collection[str]]) -> set[str]:
 
 def _rooms(channels: Channels) -> dict[str, set[str]]:
     """To whom each node can hand a payment. Both ends have to say so: each keeps back what its own rules want."""
-    ends: dict[str, list[tuple[str, dict[str, Any]]]] = {}
+    ends: dict[str, list[tuple[str, ChannelInfo]]] = {}
     for name, own in channels.items():
         for channel in own:
             ends.setdefault(channel["channel_id"], []).append((name, channel))

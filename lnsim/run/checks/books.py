@@ -3,17 +3,18 @@
 import asyncio
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import NotRequired, cast
 
 from msgspec import Struct
 
 from lnsim.chain.left_on_chain import Remains
 from lnsim.peers.foreign.node import OTHER
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.api_client import CallFailed, Node, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.ledger import Ledger
 from lnsim.scenario.stage import Chain
 from lnsim.scenario.workloads import HUB
+from node.schema.channels import ChannelInfo
 
 QUIET_TIMEOUT_S = 90.0  # more than a payee waits for the parts of a payment whose payer was killed
 POLL_S = 0.2
@@ -24,14 +25,19 @@ PHASE_FORCED = "force_closed"  # by one side alone, or a thief
 PHASE_CLOSED = "closed"  # and deep enough
 MAX_REORG = 100  # that a scenario may ask for: blocks from before the run may hold others after it
 MAX_ROUNDING_MSAT = 2_000  # of a channel that closes: whole satoshis go to each side's wallet
-VAGUE = "within_msat"  # of a channel whose owner tells its balances no finer; missing where it does
 
 # Of an output that nobody took: a claim costs up to 2,800 sat, and is made where it costs half of the value at most.
 MAX_LEFT_SAT = 5_600
 
 ENDING = (PHASE_CLOSING, PHASE_FORCED)
 
-Channels = dict[str, list[dict[str, Any]]]  # by name of the node
+Channels = dict[str, list[ChannelInfo]]  # by name of the node
+
+
+class ForeignChannel(ChannelInfo):
+    """Of another implementation, which reports its balances no finer than this."""
+
+    within_msat: NotRequired[int]
 
 
 class Books(Struct, frozen=True):
@@ -54,7 +60,7 @@ class Books(Struct, frozen=True):
 
     def vague_msat(self, name: str) -> int:
         """How far off that may be."""
-        return sum(int(c.get(VAGUE, 0)) for c in self.channels[name] if _is_open(c))
+        return sum(_within_msat(c) for c in self.channels[name] if _is_open(c))
 
 
 async def read(nodes: Mapping[str, Node], chain: Chain | None, ledger: Ledger) -> Books:
@@ -68,7 +74,7 @@ async def read(nodes: Mapping[str, Node], chain: Chain | None, ledger: Ledger) -
 
     async def quiet() -> bool:
         try:
-            answers = await asyncio.gather(*(node.call("channels") for node in nodes.values()))
+            answers = await asyncio.gather(*(calls(node).channels() for node in nodes.values()))
         except CallFailed:
             return False  # a backend that was killed at the last moment is on its way back
         answers = [
@@ -99,23 +105,23 @@ async def read(nodes: Mapping[str, Node], chain: Chain | None, ledger: Ledger) -
     return Books(found, wallets_msat, fees_sat, remains, complaints)
 
 
-def _at_rest(channel: dict[str, Any], closed: frozenset[str]) -> bool:
+def _at_rest(channel: ChannelInfo, closed: frozenset[str]) -> bool:
     if channel["channel_id"] in closed:
         # claims are waited for before, and with what others call a close our end of it
         return bool(channel["phase"] in (PHASE_FORCED, PHASE_CLOSED, OTHER))
     return bool(channel["usable"]) and not htlcs(channel)
 
 
-def _restless(name: str, channel: dict[str, Any]) -> str:
+def _restless(name: str, channel: ChannelInfo) -> str:
     state = "usable" if channel["usable"] else f"{channel['phase']} and not usable"
     return f"{channel['channel_id'][:8]} is {state} at {name}, with {htlcs(channel)} HTLCs"
 
 
-def _is_open(channel: dict[str, Any]) -> bool:
+def _is_open(channel: ChannelInfo) -> bool:
     return bool(channel["phase"] == PHASE_OPEN)
 
 
-def htlcs(channel: dict[str, Any]) -> int:
+def htlcs(channel: ChannelInfo) -> int:
     return int(channel["offered"]) + int(channel["received"])
 
 
@@ -155,22 +161,28 @@ def refined(channels: Channels) -> Channels:
     """Some nodes tell whole satoshis: where the other end's word is finer, and fits, it is taken for theirs."""
     ends = _ends(channels)
 
-    def better(name: str, channel: dict[str, Any]) -> dict[str, Any]:
-        if not channel.get(VAGUE):
+    def better(name: str, channel: ChannelInfo) -> ChannelInfo:
+        if not _within_msat(channel):
             return channel
         others = [end for other, end in ends.get(channel["channel_id"], ()) if other != name]
-        fine = [end for end in others if not end.get(VAGUE) and _fit(channel, end)]
+        fine = [end for end in others if not _within_msat(end) and _fit(channel, end)]
         if not fine:
             return channel
-        told = {"local_msat": fine[0]["remote_msat"], "remote_msat": fine[0]["local_msat"], VAGUE: 0}
-        return {**channel, **told}
+        local_msat, remote_msat = fine[0]["remote_msat"], fine[0]["local_msat"]
+        exact: ForeignChannel = {
+            **channel,
+            "local_msat": local_msat,
+            "remote_msat": remote_msat,
+            "within_msat": 0,
+        }
+        return exact
 
     return {name: [better(name, channel) for channel in own] for name, own in channels.items()}
 
 
-def _ends(channels: Channels) -> dict[str, list[tuple[str, dict[str, Any]]]]:
+def _ends(channels: Channels) -> dict[str, list[tuple[str, ChannelInfo]]]:
     """Of each open channel, with the names of their nodes."""
-    ends: dict[str, list[tuple[str, dict[str, Any]]]] = {}
+    ends: dict[str, list[tuple[str, ChannelInfo]]] = {}
     for name, own in channels.items():
         for channel in own:
             if _is_open(channel):
@@ -178,8 +190,12 @@ def _ends(channels: Channels) -> dict[str, list[tuple[str, dict[str, Any]]]]:
     return ends
 
 
-def _fit(here: dict[str, Any], there: dict[str, Any]) -> bool:
-    within_msat = here.get(VAGUE, 0) + there.get(VAGUE, 0)
+def _within_msat(channel: ChannelInfo) -> int:
+    return cast(ForeignChannel, channel).get("within_msat", 0)
+
+
+def _fit(here: ChannelInfo, there: ChannelInfo) -> bool:
+    within_msat = _within_msat(here) + _within_msat(there)
     pairs = (here["local_msat"], there["remote_msat"]), (here["remote_msat"], there["local_msat"])
     return all(abs(mine - theirs) <= within_msat for mine, theirs in pairs)
 

@@ -2,16 +2,18 @@
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from lnsim.peers.foreign.node import NeighbourNode
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.api_client import CallFailed, Node, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.books import MAX_LEFT_SAT
 from lnsim.run.checks.claim_reorgs import ClaimReorgs, Views
 from lnsim.scenario.stage import Chain
+from node.schema.channels import ChannelInfo, PendingHtlc
+from node.schema.closing import ForceCloseInfo
 
 MAX_BLOCKS = 800  # held HTLCs expire after 170, those that forward them 80 later; 100 bury the last spend
 BLOCK_TIMEOUT_S = 10.0  # for everybody to be connected, and to have seen the last block
@@ -41,7 +43,7 @@ class Funded:
             return answer | {"closes": self._without(answer["closes"])}
         return self._without(answer) if name == "channels" else answer
 
-    def _without(self, views: Views) -> Views:
+    def _without(self, views: Sequence[ChannelInfo | ForceCloseInfo]) -> list[ChannelInfo | ForceCloseInfo]:
         return [each for each in views if each["channel_id"] not in self._unfunded]
 
 
@@ -77,7 +79,7 @@ async def bury(
     raise CallFailed(f"channels that ended by force are not settled after {MAX_BLOCKS} blocks: {told}")
 
 
-def _idle_blocks(closes: Views, htlcs: Views, height: int) -> int:
+def _idle_blocks(closes: Views, htlcs: Sequence[PendingHtlc], height: int) -> int:
     """How many blocks can come before a claim is due or an HTLC nears its expiry; at most a leap."""
     closed = {close["channel_id"] for close in closes}
     rooms: list[int] = [
@@ -94,7 +96,7 @@ def _idle_blocks(closes: Views, htlcs: Views, height: int) -> int:
     return min([LEAP, *rooms])
 
 
-def _unsettled(close: Mapping[str, Any]) -> str:
+def _unsettled(close: ForceCloseInfo) -> str:
     claims = ", ".join(dict.fromkeys(f"{claim['what']} {claim['state']}" for claim in close["claims"]))
     return f"{close['channel_id'][:8]}, {close['commitment']} commitment at depth {close['depth']}: {claims or 'no claims'}"
 
@@ -121,16 +123,16 @@ async def _mine(
     return height
 
 
-async def _payees_decide(nodes: Mapping[str, Node], forced: Collection[str]) -> Views | None:
+async def _payees_decide(nodes: Mapping[str, Node], forced: Collection[str]) -> Sequence[PendingHtlc] | None:
     """A payee waits a minute for missing parts: in that time hundreds of blocks would come, and HTLCs expire.
 
     Returns the HTLCs that are pending then, if all have decided.
     """
-    htlcs: list[Mapping[str, Any]] = []
+    htlcs: list[PendingHtlc] = []
 
     async def decided() -> bool:
         try:
-            answers = await asyncio.gather(*(node.call("htlcs") for node in nodes.values()))
+            answers = await asyncio.gather(*(calls(node).htlcs() for node in nodes.values()))
         except CallFailed:
             return False
         htlcs[:] = (htlc for answer in answers for htlc in answer["htlcs"])
@@ -149,8 +151,8 @@ async def _left(nodes: Mapping[str, Node], forced: Collection[str]) -> Views | N
     A node forgets a channel once it is closed for good; what isn't worth its fee it keeps until fees fall.
     """
     try:
-        answers = await asyncio.gather(*(node.call("closes") for node in nodes.values()))
-        known = await asyncio.gather(*(node.call("channels") for node in nodes.values()))
+        answers = await asyncio.gather(*(calls(node).closes() for node in nodes.values()))
+        known = await asyncio.gather(*(calls(node).channels() for node in nodes.values()))
     except CallFailed:
         return None
     closes = [close for answer in answers for close in answer["closes"]]
@@ -158,13 +160,13 @@ async def _left(nodes: Mapping[str, Node], forced: Collection[str]) -> Views | N
     return closes if idle.isdisjoint(forced) else None
 
 
-def _is_dust(close: Mapping[str, Any]) -> bool:
+def _is_dust(close: ForceCloseInfo) -> bool:
     """Whether all that is left of a channel would cost more than it brings."""
     claims = close["claims"]
     return close["depth"] > BURIED_BLOCKS and bool(claims) and all(c["state"] == TOO_SMALL for c in claims)
 
 
-def _waits(close: Mapping[str, Any], full_per_kw: int, height: int) -> bool:
+def _waits(close: ForceCloseInfo, full_per_kw: int, height: int) -> bool:
     """Whether blocks as full as this will never take what is left: it bids less, or so does what is in its way."""
     claims = close["claims"]
     return (
@@ -181,8 +183,8 @@ def _waits(close: Mapping[str, Any], full_per_kw: int, height: int) -> bool:
 
 async def _follow(nodes: Mapping[str, Node], height: int, forced: Collection[str]) -> bool:
     try:
-        infos = await asyncio.gather(*(node.call("getinfo") for node in nodes.values()))
-        answers = await asyncio.gather(*(node.call("channels") for node in nodes.values()))
+        infos = await asyncio.gather(*(calls(node).getinfo() for node in nodes.values()))
+        answers = await asyncio.gather(*(calls(node).channels() for node in nodes.values()))
     except CallFailed:
         return False
     there = all(c["usable"] for own in answers for c in own if c["channel_id"] not in forced)

@@ -1,17 +1,17 @@
 """Reorgs aimed at the blocks that confirm a force close's claims: each node must want those outputs again."""
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from lnsim.metrics.recorder import Recorder
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.stage import Chain
+from node.schema.closing import ForceCloseInfo, SweepInfo
 
 ROOM_BLOCKS = 16  # before any deadline: nodes reckon with 12 to confirm, and a reorg takes 4 more
 NOTICE_TIMEOUT_S = 60.0
 POLL_S = 0.05
 
-Views = Sequence[Mapping[str, Any]]
+Views = Sequence[ForceCloseInfo]
 
 
 class ClaimReorgs:
@@ -59,7 +59,7 @@ class ClaimReorgs:
         return height
 
 
-def _claims(closes: Views) -> Iterator[Mapping[str, Any]]:
+def _claims(closes: Views) -> Iterator[SweepInfo]:
     return (claim for close in closes for claim in close["claims"])
 
 

@@ -3,10 +3,10 @@
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator, Mapping
-from typing import Any
+from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping
+from typing import Any, TypeVar
 
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.api_client import CallFailed, Node, calls
 from lnsim.process.waiting import wait_until
 from lnsim.report.result import Check
 from lnsim.run.checks.books import (
@@ -34,6 +34,7 @@ AGREEMENT, NO_LEAK = "processes agree about sessions and gossip", "payments leav
 CONSERVED, ENDS_AGREE = "every msat accounted for", "both ends of every channel agree"
 NOT_AT_REST = "balances are not at rest, so nothing is known of them"
 
+T = TypeVar("T")
 Found = tuple[str, list[str]]
 MAX_SEARCHED = 1_000  # newest payments of a node, and forwards
 MAX_CLUES = 5
@@ -124,7 +125,7 @@ async def forgotten(ledger: Ledger) -> AsyncIterator[str]:
     """Whoever was given an invoice may have shown it to others: the node under test has to know it, killed or not."""
     for payment_hash in ledger.promised[-MAX_PROMISES:]:
         try:
-            await ledger.nodes[HUB].call("received", payment_hash=payment_hash)
+            await calls(ledger.nodes[HUB]).received(payment_hash=payment_hash)
         except CallFailed as failure:
             yield f"{HUB}: invoice {payment_hash[:8]} was given, and now: {failure}"
 
@@ -157,7 +158,7 @@ async def _graphs(stage: Stage, closed: int) -> list[str]:
     async def agree() -> bool:
         try:
             own, *answers = await asyncio.gather(
-                hub.call("getinfo"), *(node.call("getinfo") for node in nodes)
+                calls(hub).getinfo(), *(calls(node).getinfo() for node in nodes)
             )
         except CallFailed:
             return False
@@ -193,7 +194,7 @@ async def clues(ledger: Ledger) -> list[str]:
 async def _contradictions(ledger: Ledger) -> AsyncIterator[str]:
     passed: Counter[tuple[int, int]] = Counter()
     for payer, node in ledger.nodes.items():
-        for payment in await _listed(node, "payments"):
+        for payment in await _listed(calls(node).payments(count=MAX_SEARCHED)):
             payee = ledger.names.get(payment["destination"], "")
             is_paid = await _is_paid(ledger.nodes, payee, payment["payment_hash"])
             is_settled = payment["status"] == "settled"
@@ -213,7 +214,7 @@ async def _contradictions(ledger: Ledger) -> AsyncIterator[str]:
 
 async def _forwards(nodes: Mapping[str, Node], passed: Counter[tuple[int, int]]) -> AsyncIterator[str]:
     """What the node between them earned with, and no payer knows of; or the other way round."""
-    told = await _listed(nodes[HUB], "forwards") if HUB in nodes else []
+    told = await _listed(calls(nodes[HUB]).forwards(count=MAX_SEARCHED)) if HUB in nodes else []
     for forward in told:
         passed[forward["in_msat"], forward["out_msat"]] -= 1
     for (in_msat, out_msat), count in passed.items():
@@ -227,14 +228,13 @@ async def _forwards(nodes: Mapping[str, Node], passed: Counter[tuple[int, int]])
 
 async def _is_paid(nodes: Mapping[str, Node], payee: str, payment_hash: str) -> bool:
     try:
-        return bool((await nodes[payee].call("received", payment_hash=payment_hash))["paid"])
+        return bool((await calls(nodes[payee]).received(payment_hash=payment_hash))["paid"])
     except (CallFailed, KeyError):  # nothing came, or it is nobody whom we can ask
         return False
 
 
-async def _listed(node: Node, what: str) -> list[dict[str, Any]]:
+async def _listed(call: Awaitable[list[T]]) -> list[T]:
     try:
-        found: list[dict[str, Any]] = await node.call(what, count=MAX_SEARCHED)
+        return await call
     except CallFailed:
         return []
-    return found

@@ -3,12 +3,12 @@
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
-from typing import Any
 
 from lnsim.chain.left_on_chain import Taken
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.api_client import CallFailed, Node, calls
 from lnsim.scenario.workloads import HUB
 from node.crypto.hashes import ripemd160
+from node.schema.payments import PaymentInfo, PaymentOutcome
 
 PAID_ONCE = "no payee of a withdrawal is paid twice"
 TOTALS = ("sent_msat", "sent_fees_msat", "received_msat", "forward_fees_msat")
@@ -71,17 +71,17 @@ class Ledger:
         if self.hub_alone:
             self._totals[HUB].update(forward_fees_msat=fee_msat + withheld_msat)
 
-    def book(self, payer: str, payee: str, amount_msat: int, result: Mapping[str, Any]) -> bool:
+    def book(self, payer: str, payee: str, amount_msat: int, result: PaymentOutcome | PaymentInfo) -> bool:
         """The payer's answer to a payment; whether it has settled."""
         if result["status"] != "settled":
             self.failed(payer, payee, result["payment_hash"])
             return False
         self.settled(payer, payee, amount_msat, int(result["fee_msat"] or 0), result["payment_hash"])
-        if result.get("offer_id") in self.offers:
-            self.offer_payments[result["payment_hash"]] = result["offer_id"], amount_msat
+        if isinstance(offer_id := result.get("offer_id"), str) and offer_id in self.offers:
+            self.offer_payments[result["payment_hash"]] = offer_id, amount_msat
         return True
 
-    def payee_of(self, payment: Mapping[str, Any]) -> str:
+    def payee_of(self, payment: PaymentInfo) -> str:
         """Or nothing. The destination that a payer knows of a blinded offer is no node's id."""
         return self.offers.get(payment.get("offer_id") or "") or self.names.get(payment["destination"], "")
 
@@ -154,7 +154,7 @@ class Ledger:
     async def learn_withdrawals(self) -> None:
         """The receiving wallet tells what arrived: a call that failed may have been executed."""
         for address, peer in self.withdrawals.items():
-            shown = await self.nodes[peer].call("transactions")
+            shown = await calls(self.nodes[peer]).transactions()
             paid = [each for each in shown if address in each["addresses"] and each["confirmations"] > 0]
             self.pushed(peer, -1_000 * sum(each["sat"] for each in paid))
             violations = self.violations.setdefault(PAID_ONCE, [])
@@ -192,7 +192,7 @@ class Ledger:
         """What a payee has of a payment. Of what was stranded in a closed channel the chain has the last word."""
         on_chain_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=True)
         try:
-            received = await self.nodes[payee].call("received", payment_hash=payment_hash)
+            received = await calls(self.nodes[payee]).received(payment_hash=payment_hash)
         except CallFailed:
             return on_chain_msat  # nothing came that its node knows of
         if not received["paid"]:
@@ -218,7 +218,7 @@ class Ledger:
         ended its payee's channel, which lost it to the fee. And one without an output in the payer's own is over for it at
         once: what it then sends again its payee has twice, where no invoice says that it was paid.
         """
-        for found in await self.nodes[payer].call("payments", count=MAX_ASKED):
+        for found in await calls(self.nodes[payer]).payments(count=MAX_ASKED):
             if found["status"] == "settled" and found["parts"] > 1:
                 most_msat = (found["parts"] - 1) * MAX_TRIMMED_MSAT
                 self.returnable_msat[payer] += min(most_msat, found["amount_msat"] + found["fee_msat"])
@@ -226,11 +226,11 @@ class Ledger:
                 if found["amount_msat"] <= MAX_TRIMMED_MSAT and await self._is_keysend(payee, found):
                     self.repeated_msat[payee] += (found["parts"] - 1) * found["amount_msat"]
 
-    async def _is_keysend(self, payee: str, payment: Mapping[str, Any]) -> bool:
+    async def _is_keysend(self, payee: str, payment: PaymentInfo) -> bool:
         if payee not in self.nodes:
             return False
         try:
-            received = await self.nodes[payee].call("received", payment_hash=payment["payment_hash"])
+            received = await calls(self.nodes[payee]).received(payment_hash=payment["payment_hash"])
         except CallFailed:
             return False
         return bool(received["keysend"])
@@ -239,7 +239,7 @@ class Ledger:
         """Ask payers what became of payments that we had no answer for; how many of them had settled."""
         learnt = 0
         for payer in sorted(self._unknown):
-            for found in await self.nodes[payer].call("payments", count=MAX_ASKED):
+            for found in await calls(self.nodes[payer]).payments(count=MAX_ASKED):
                 if found["payment_hash"] in self._known[payer]:
                     continue
                 if found["status"] == "pending" and self.recoverable_msat is not None:

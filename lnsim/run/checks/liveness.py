@@ -1,16 +1,18 @@
 """Once the faults have stopped, everything at the node under test finishes in time, or an alarm names it."""
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.checks.afterwards import AMOUNT_MSAT, can_pay
 from lnsim.run.checks.ledger import MAX_ASKED, Ledger
 from lnsim.scenario.model import OURS
 from lnsim.scenario.stage import Stage, chain_of
 from lnsim.scenario.workloads import HUB
+from node.schema.channels import ChannelInfo
+from node.schema.graph import GraphPolicy
 
 LIVENESS = "everything has finished or has an alarm"
 PATIENCE_S = 90.0  # among sound peers nothing has a reason to wait
@@ -21,8 +23,6 @@ MAX_OBSERVERS, MAX_PUBLIC = 3, 10  # peers whose graphs are asked, and channels 
 ANNOUNCE_DEPTH = 6
 NAMED_BY = 16  # hex digits of an id
 CLOSED_PHASES = ("closing", "force_closed", "closed")  # what is left needs only blocks
-
-View = Mapping[str, Any]
 
 
 class Unfinished(NamedTuple):
@@ -49,7 +49,7 @@ async def unfinished(stage: Stage, ledger: Ledger, patience_s: float, *, mines: 
 
 async def _without_alarm(stage: Stage, ledger: Ledger, *, mines: bool) -> list[str]:
     hub = ledger.nodes[HUB]
-    known = (each for each in await hub.call("channels") if each["node_id"] in ledger.names)
+    known = (each for each in await calls(hub).channels() if each["node_id"] in ledger.names)
     # a funding that was double-spent is waited for in blocks, of which a run has too few
     channels = [each for each in known if each["channel_id"] not in ledger.unfunded]
     if mines and any(map(_needs_blocks, channels)):
@@ -65,20 +65,20 @@ async def _without_alarm(stage: Stage, ledger: Ledger, *, mines: bool) -> list[s
         found += [each async for each in more]
     if not found:
         return []
-    said = " ".join(each["text"] for each in await hub.call("alarms"))
+    said = " ".join(each["text"] for each in await calls(hub).alarms())
     if len(found) > 1:  # beyond a few of one kind, an alarm refers to this list
-        said += " ".join(each["id"] for each in await hub.call("waits", overdue=True))
+        said += " ".join(each["id"] for each in await calls(hub).waits(overdue=True))
     return [each.text for each in found if each.id[:NAMED_BY] not in said]
 
 
-def _needs_blocks(channel: View) -> bool:
+def _needs_blocks(channel: ChannelInfo) -> bool:
     is_open = channel["phase"] in ("funding_confirmed", "normal")
     return is_open and (
         channel["state"].startswith("opening") or (channel["announce"] and channel["depth"] < ANNOUNCE_DEPTH)
     )
 
 
-def _channel(channel: View) -> Unfinished:
+def _channel(channel: ChannelInfo) -> Unfinished:
     state = f"{channel['phase']}, link {channel['link']}, depth {channel['depth']}"
     return Unfinished(
         channel["channel_id"], f"channel {channel['channel_id'][:8]} is neither usable nor closed: {state}"
@@ -88,8 +88,8 @@ def _channel(channel: View) -> Unfinished:
 async def _payments(ledger: Ledger) -> AsyncIterator[Unfinished]:
     hub = ledger.nodes[HUB]
     # one that a restored database has in flight may stay so for good, and its alarm takes longer than a run
-    if ledger.recoverable_msat is None and (await hub.call("getinfo"))["sent"]["pending"]:
-        for payment in await hub.call("payments", count=MAX_ASKED):
+    if ledger.recoverable_msat is None and (await calls(hub).getinfo())["sent"]["pending"]:
+        for payment in await calls(hub).payments(count=MAX_ASKED):
             if payment["status"] not in ("settled", "failed"):
                 yield Unfinished(
                     payment["payment_hash"], f"payment {payment['payment_hash'][:8]} is not final"
@@ -99,14 +99,14 @@ async def _payments(ledger: Ledger) -> AsyncIterator[Unfinished]:
 async def _orders(ledger: Ledger) -> AsyncIterator[Unfinished]:
     """An order that waits for its payment is like an open invoice. So is an unpaid JIT channel, while it is usable."""
     hub = ledger.nodes[HUB]
-    if orders := await hub.call("lsp_orders", state="opened"):
-        usable = {each["channel_id"] for each in await hub.call("channels") if each["usable"]}
+    if orders := await calls(hub).lsp_orders(state="opened"):
+        usable = {each["channel_id"] for each in await calls(hub).channels() if each["usable"]}
         for order in orders:
             if order["protocol"] == "lsps1" or order["channel_id"] not in usable:
                 yield Unfinished(order["order_id"], f"order {order['order_id']} is not final")
 
 
-async def _public(stage: Stage, ledger: Ledger, channels: list[View]) -> AsyncIterator[Unfinished]:
+async def _public(stage: Stage, ledger: Ledger, channels: list[ChannelInfo]) -> AsyncIterator[Unfinished]:
     """Payers can route over the node's public channels only if they have both directions in their graphs."""
     ours = _simulated(stage)
     usable = [each for each in channels if each["usable"] and ledger.names[each["node_id"]] in ours]
@@ -117,12 +117,13 @@ async def _public(stage: Stage, ledger: Ledger, channels: list[View]) -> AsyncIt
     )
     for channel in sorted(public, key=lambda each: int(each["depth"]))[:MAX_PUBLIC]:
         for name in (HUB, *peers[:MAX_OBSERVERS]):
-            known: View = {"terms": [None]}
+            terms: list[GraphPolicy | None] = [None]
             with suppress(CallFailed):
-                known = await ledger.nodes[name].call(
-                    "graphchannel", short_channel_id=channel["short_channel_id"]
+                known = await calls(ledger.nodes[name]).graphchannel(
+                    short_channel_id=channel["short_channel_id"] or ""
                 )
-            if None in known["terms"]:
+                terms = known["terms"]
+            if None in terms:
                 yield Unfinished(
                     channel["channel_id"],
                     f"{name} cannot route over public channel {channel['channel_id'][:8]}",
@@ -134,15 +135,15 @@ async def _offers(stage: Stage, ledger: Ledger) -> AsyncIterator[Unfinished]:
     """By the peer that tries least, of those that have the balance."""
     if HUB not in ledger.offers.values():
         return
-    channels = {name: await node.call("channels") for name, node in ledger.nodes.items()}
+    channels = {name: await calls(node).channels() for name, node in ledger.nodes.items()}
     payers = [name for name in _simulated(stage) if can_pay(name, HUB, channels)]
     for payer in sorted(payers, key=lambda name: name not in ledger.first_path_payers)[:1]:
-        for offer in await ledger.nodes[HUB].call("offers"):
+        for offer in await calls(ledger.nodes[HUB]).offers():
             if offer["state"] != "active" or offer["offer_id"] not in ledger.offers:
                 continue
             try:
-                await ledger.nodes[payer].call(
-                    "fetchinvoice", offer=offer["bolt12"], amount_msat=AMOUNT_MSAT, timeout_s=FETCH_TIMEOUT_S
+                await calls(ledger.nodes[payer]).fetchinvoice(
+                    offer=offer["bolt12"], amount_msat=AMOUNT_MSAT, timeout_s=FETCH_TIMEOUT_S
                 )
             except CallFailed as failure:
                 yield Unfinished(

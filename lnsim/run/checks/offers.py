@@ -2,13 +2,13 @@
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Any
 
+from lnsim.process.api_client import calls
 from lnsim.run.checks.ledger import MAX_ASKED, Ledger
+from node.schema.invoices import InvoiceInfo
+from node.schema.offers import OfferInfo
 
 OFFERS = "each offer was paid what its payers report, and stored nothing unpaid"
-
-View = Mapping[str, Any]
 
 
 async def reconcile_offers(ledger: Ledger) -> list[str]:
@@ -16,9 +16,9 @@ async def reconcile_offers(ledger: Ledger) -> list[str]:
     found: list[str] = []
     for payee in sorted(set(ledger.offers.values())):
         node = ledger.nodes[payee]
-        rows: dict[str, View] = {}
+        rows: dict[str, InvoiceInfo] = {}
         for state in (None, "settled"):
-            listed = await node.call("invoices", state=state, count=MAX_ASKED)
+            listed = await calls(node).invoices(state=state, count=MAX_ASKED)
             rows |= {row["payment_hash"]: row for row in listed if row.get("offer_id") in ledger.offers}
         paid = {key: each for key, each in ledger.offer_payments.items() if ledger.offers[each[0]] == payee}
         for payment_hash, (_, amount_msat) in paid.items():
@@ -26,31 +26,33 @@ async def reconcile_offers(ledger: Ledger) -> list[str]:
                 ledger.overpaid(payee, more_msat)
         has_lost_data = ledger.recoverable_msat is not None
         if len(rows) < MAX_ASKED and not has_lost_data:
-            odd = [*_unpaid(rows), *_miscounted(await node.call("offers"), rows, ledger.offers)]
+            odd = [*_unpaid(rows), *_miscounted(await calls(node).offers(), rows, ledger.offers)]
             if payee not in ledger.stakes_msat:  # a cheater acts behind the back of its own node
                 odd += _unreceived(paid, rows)
             found += (f"{payee}: {each}" for each in odd)
     return found
 
 
-def _got_msat(row: View) -> int:
+def _got_msat(row: InvoiceInfo) -> int:
     return int(row["received_msat"] + row["stranded_msat"])
 
 
-def _unpaid(rows: Mapping[str, View]) -> Iterator[str]:
+def _unpaid(rows: Mapping[str, InvoiceInfo]) -> Iterator[str]:
     for payment_hash, row in rows.items():
         if not row["paid"]:
             yield f"stores invoice {payment_hash[:8]} of an offer, and it is {row['state']}"
 
 
-def _unreceived(paid: Mapping[str, tuple[str, int]], rows: Mapping[str, View]) -> Iterator[str]:
+def _unreceived(paid: Mapping[str, tuple[str, int]], rows: Mapping[str, InvoiceInfo]) -> Iterator[str]:
     for payment_hash, (offer_id, amount_msat) in paid.items():
         row = rows.get(payment_hash)
         if row is None or row["offer_id"] != offer_id or _got_msat(row) < amount_msat:
             yield f"has not received payment {payment_hash[:8]} of {amount_msat:,} msat for offer {offer_id[:8]}"
 
 
-def _miscounted(offers: list[View], rows: Mapping[str, View], made: Mapping[str, str]) -> Iterator[str]:
+def _miscounted(
+    offers: list[OfferInfo], rows: Mapping[str, InvoiceInfo], made: Mapping[str, str]
+) -> Iterator[str]:
     counts = Counter(row["offer_id"] for row in rows.values() if row["paid"])
     for offer in offers:
         if (offer_id := offer["offer_id"]) in made and offer["payments"] != counts[offer_id]:

@@ -1,7 +1,7 @@
 """The end of a world's on-chain workloads: which fundings died, what was deposited, and what the oracle says."""
 
 from lnsim.metrics.recorder import Recorder
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.ledger import Ledger
 from lnsim.run.host import Host
@@ -20,12 +20,12 @@ POLL_S = 0.5
 async def learn_dead_fundings(ledger: Ledger, host: Host, recorder: Recorder) -> None:
     """Channels that can never open, because a block has spent an input of their funding. Raises CallFailed."""
     violations = ledger.violations.setdefault(OWN_FUNDINGS, [])
-    fundings: dict[str, str] = {}
+    fundings: dict[str, str | None] = {}
 
     async def have_answered() -> bool:
         try:
             for node in ledger.nodes.values():
-                fundings.update({c["channel_id"]: c["funding_txid"] for c in await node.call("channels")})
+                fundings.update({c["channel_id"]: c["funding_txid"] for c in await calls(node).channels()})
         except CallFailed:
             return False
         return True
@@ -44,9 +44,9 @@ async def find_frozen_utxos(ledger: Ledger) -> None:
     if not ledger.unfunded:
         return
     hub, violations = ledger.nodes[HUB], ledger.violations.setdefault(NOT_FROZEN, [])
-    for coin in await hub.call("coins"):
+    for coin in await calls(hub).coins():
         try:
-            await hub.call("lease", coin=f"{coin['txid']}:{coin['output']}", holder="lnsim", for_s=1)
+            await calls(hub).lease(coin=f"{coin['txid']}:{coin['output']}", holder="lnsim", for_s=1)
         except CallFailed as error:
             violations.append(f"{HUB}: a UTXO of {coin['sat']:,} sat is frozen after a funding died: {error}")
 
@@ -57,7 +57,7 @@ async def finish_migration(ledger: Ledger, host: Host, chain: Chain) -> None:
     async def is_over() -> bool:
         await chain.mine(1)
         try:
-            status = await ledger.nodes[HUB].call("walletstatus")
+            status = await calls(ledger.nodes[HUB]).walletstatus()
         except CallFailed:
             return False
         if status["kind"] == "builtin":

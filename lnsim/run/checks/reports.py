@@ -6,32 +6,34 @@ What each node says that it sent, received and earned is held against the paymen
 
 import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any
 
 from msgspec import Struct
 
 from lnsim.chain.left_on_chain import Taken
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.api_client import CallFailed, Node, calls
 from lnsim.run.checks.ledger import MAX_ASKED, Ledger
 from lnsim.scenario.workloads import HUB
 from node.crypto.hashes import ripemd160
+from node.schema.events import InvoiceLine, PaymentLine
+from node.schema.invoices import InvoiceInfo
+from node.schema.payments import PaymentInfo
 
-Report = Mapping[str, Any]  # a payment or an invoice, as the API shows it
-Reports = list[tuple[str, Report]]  # with the node that made each, oldest first
+Payments = list[tuple[str, PaymentInfo]]  # with the node that reported each, oldest first
+Invoices = list[tuple[str, InvoiceInfo]]
 
 SETTLED, FAILED, CANCELLED = "settled", "failed", "cancelled"
 
 
 async def false_reports(
-    ledger: Ledger, events: Sequence[Report], taken: Collection[Taken], dust_msat: int
+    ledger: Ledger, events: Sequence[PaymentLine | InvoiceLine], taken: Collection[Taken], dust_msat: int
 ) -> list[str]:
     """`events`: what the hub published during the run. `dust_msat`: an HTLC up to this is not worth an on-chain claim."""
-    payments: Reports = [(HUB, each) for each in events if each["kind"] == "payment"]
-    invoices: Reports = [(HUB, each) for each in events if each["kind"] == "invoice"]
+    payments: Payments = [(HUB, each) for each in events if each["kind"] == "payment"]
+    invoices: Invoices = [(HUB, each) for each in events if each["kind"] == "invoice"]
     for name, node in ledger.nodes.items():
-        payments += [(name, each) for each in await node.call("payments", count=MAX_ASKED)]
+        payments += [(name, each) for each in await calls(node).payments(count=MAX_ASKED)]
         for state in (None, SETTLED):  # keysends are among the settled ones only
-            invoices += [(name, each) for each in await node.call("invoices", state=state, count=MAX_ASKED)]
+            invoices += [(name, each) for each in await calls(node).invoices(state=state, count=MAX_ASKED)]
     found = [
         *_changed_payments(payments),
         *_changed_invoices(invoices, ledger.cancelled_blindly),
@@ -40,7 +42,7 @@ async def false_reports(
     return list(dict.fromkeys(found))
 
 
-def _changed_payments(payments: Reports) -> Iterator[str]:
+def _changed_payments(payments: Payments) -> Iterator[str]:
     first: dict[tuple[str, str, float], str] = {}
     for name, payment in payments:
         status, payment_hash = payment["status"], payment["payment_hash"]
@@ -53,7 +55,7 @@ def _changed_payments(payments: Reports) -> Iterator[str]:
             yield f"{name}: reports payment {payment_hash[:8]} as settled without its preimage"
 
 
-def _changed_invoices(invoices: Reports, excused: Collection[str]) -> Iterator[str]:
+def _changed_invoices(invoices: Invoices, excused: Collection[str]) -> Iterator[str]:
     """`excused`: cancelled on an older database, which could not know that they had been paid since."""
     first: dict[tuple[str, str], tuple[str, int]] = {}
     for name, invoice in invoices:
@@ -68,7 +70,7 @@ def _changed_invoices(invoices: Reports, excused: Collection[str]) -> Iterator[s
 
 
 def _disagreements(
-    ledger: Ledger, payments: Reports, invoices: Reports, taken: Collection[Taken], dust_msat: int
+    ledger: Ledger, payments: Payments, invoices: Invoices, taken: Collection[Taken], dust_msat: int
 ) -> Iterator[str]:
     received = {(name, invoice["payment_hash"]): invoice for name, invoice in invoices}
     last = {(name, payment["payment_hash"]): payment for name, payment in payments}
@@ -129,10 +131,15 @@ async def read_totals(nodes: Mapping[str, Node]) -> dict[str, Totals]:
     found = {}
     for name, node in nodes.items():
         try:
-            days = await node.call("days")
+            days = await calls(node).days()
         except CallFailed:
             continue
-        found[name] = Totals(*(sum(day[field] for day in days) for field in Totals.__struct_fields__))
+        found[name] = Totals(
+            sum(day["sent_msat"] for day in days),
+            sum(day["sent_fees_msat"] for day in days),
+            sum(day["received_msat"] for day in days),
+            sum(day["forward_fees_msat"] for day in days),
+        )
     return found
 
 

@@ -3,7 +3,7 @@
 import math
 import random
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import all_of
 from lnsim.run.context import Context
 from lnsim.scenario.workloads import Payments
@@ -19,7 +19,7 @@ async def capacities_msat(context: Context, spec: Payments) -> dict[str, int]:
     channels: dict[str, list[tuple[str, int]]] = {}
 
     async def ask(name: str) -> None:
-        listed = await context.node(name).call("channels")
+        listed = await calls(context.node(name)).channels()
         channels[name] = [(each["node_id"], 1_000 * each["capacity_sat"]) for each in listed]
 
     await all_of(*map(ask, names))

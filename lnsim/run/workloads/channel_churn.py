@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.context import Entry
 from lnsim.run.timing import ticks
@@ -37,8 +37,7 @@ class Churn(Entry[ChannelChurn]):
         capacity_sat = spec.capacity_sat
         push_msat = capacity_sat // PUSH_SHARE * 1_000  # whole satoshis: Electrum pushes nothing finer
         try:
-            made = await node.call(
-                "open",
+            made = await calls(node).open(
                 node_id=self._stage.hub_id,
                 funding_sat=capacity_sat,
                 push_msat=push_msat,
@@ -66,14 +65,14 @@ class Churn(Entry[ChannelChurn]):
         if self._spec.interrupted and self._draw.random() < self._spec.interrupted:
             await asyncio.sleep(self._draw.uniform(0.0, MAX_EXCHANGE_S))
             with contextlib.suppress(CallFailed):  # it is away already
-                await node.call("disconnect", node_id=self._stage.hub_id)
+                await calls(node).disconnect(node_id=self._stage.hub_id)
 
     async def _close(self, node: PeerNode, channel_id: str) -> None:
         """Again until it took: the link may be down just then."""
 
         async def asked() -> bool:
             try:
-                await node.call("close", channel_id=channel_id)
+                await calls(node).close(channel_id=channel_id)
             except CallFailed as error:
                 return error.error_code == ErrorCode.CHANNEL_NOT_FOUND
             return True
@@ -88,5 +87,5 @@ class Churn(Entry[ChannelChurn]):
 
     async def _usable(self, node: PeerNode, channel_id: str) -> bool:
         return any(
-            each["channel_id"] == channel_id and each["usable"] for each in await node.call("channels")
+            each["channel_id"] == channel_id and each["usable"] for each in await calls(node).channels()
         )

@@ -4,6 +4,7 @@ import asyncio
 from typing import assert_never
 
 from lnsim.peers.gauges import answered
+from lnsim.process.api_client import calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.context import Entry, Repeated
 from lnsim.scenario import workloads as wl
@@ -66,7 +67,7 @@ class Fault(Repeated[Simple]):
 
     async def _busy(self) -> set[str]:
         """Frontends with sessions; none where the backend does not answer."""
-        info = None if self._stage.hub is None else await answered(self._stage.hub.call("getinfo"))
+        info = None if self._stage.hub is None else await answered(calls(self._stage.hub).getinfo())
         return {status["id"] for status in info["frontends"] if status["sessions"]} if info else set()
 
 

@@ -8,7 +8,7 @@ from typing import Any, assert_never
 
 from msgspec import Struct
 
-from lnsim.process.api_client import CallFailed, Node, Unreachable
+from lnsim.process.api_client import CallFailed, Node, Unreachable, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.books import PHASE_OPEN
 from lnsim.run.context import Repeated
@@ -19,6 +19,7 @@ from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import HUB
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.errors import ErrorCode
+from node.schema.payments import PaymentOutcome
 
 ASK_TIMEOUT_S = 60.0  # for a backend to be back
 CHEAT_TIMEOUT_S = 30.0  # for a payment that makes an old state worth more than the newest
@@ -95,7 +96,7 @@ class ByForce(Repeated[wl.ByForce]):
     ) -> tuple[PeerNode, str] | None:
         """Any peer of the group that has a usable channel, or an open one while the hub is away, and one of these."""
         for node in self._draw.sample(self._peers, len(self._peers)):
-            channels = [c for c in await node.call("channels") if c["channel_id"] not in but]
+            channels = [c for c in await calls(node).channels() if c["channel_id"] not in but]
             if found := [c for c in channels if c["usable"] or (may_be_offline and c["phase"] == PHASE_OPEN)]:
                 return node, self._draw.choice(found)["channel_id"]
         return None
@@ -106,7 +107,7 @@ class ByForce(Repeated[wl.ByForce]):
 
         async def asked() -> bool:
             try:
-                await closer.call("forceclose", channel_id=channel_id, reason=REASON)
+                await calls(closer).forceclose(channel_id=channel_id, reason=REASON)
             except CallFailed as error:
                 return error.error_code in OVER
             return True
@@ -160,7 +161,7 @@ class ByForce(Repeated[wl.ByForce]):
         for channel_id in () if spec.silent else held.channels:
             await self._close(node, channel_id, by_hub=False)
         if shows:
-            await node.call("settle", preimage=held.preimage.hex())
+            await calls(node).settle(preimage=held.preimage.hex())
         self._recorder.count("closes.withheld")
 
     async def _entrust(self, node: PeerNode, spec: wl.Withhold | wl.Contest) -> Held | None:
@@ -168,23 +169,22 @@ class ByForce(Repeated[wl.ByForce]):
         payer = self._draw.choice([n for n in self._context.names(spec.payers) if n != node.name])
         preimage, amount_msat = self._draw.randbytes(32), self._draw.randint(*spec.amount_msat)
         payment_hash = hashlib.sha256(preimage).hexdigest()
-        made = await node.call(
-            "invoice",
+        made = await calls(node).invoice(
             amount_msat=amount_msat,
             description="withheld",
             expiry_s=INVOICE_EXPIRY_S,
             hold=True,
             payment_hash=payment_hash,
         )
-        call = partial(self._context.node(payer).call, "pay", bolt11=made["bolt11"])
+        call = partial(calls(self._context.node(payer)).pay, bolt11=made["bolt11"])
         paying = self._pay(payer, node.name, amount_msat, call)
         self._context.background.begin(paying, "withheld payment")
         try:
             await wait_until(lambda: _holds(node, payment_hash), HELD_TIMEOUT_S, "held", POLL_S)
         except CallFailed:
-            await node.call("cancel", payment_hash=payment_hash)
+            await calls(node).cancel(payment_hash=payment_hash)
             return None
-        htlcs = (await node.call("htlcs", payment_hash=payment_hash))["htlcs"]
+        htlcs = (await calls(node).htlcs(payment_hash=payment_hash))["htlcs"]
         return Held(preimage, payment_hash, tuple(dict.fromkeys(htlc["channel_id"] for htlc in htlcs)))
 
     async def _contest(self, spec: wl.Contest) -> None:
@@ -218,8 +218,8 @@ class ByForce(Repeated[wl.ByForce]):
             return
         node, channel_id = found
         payer, payee = (node.name, HUB) if spec.direction == "incoming" else (HUB, node.name)
-        (channel,) = (c for c in await node.call("channels") if c["channel_id"] == channel_id)
-        hop = {
+        (channel,) = (c for c in await calls(node).channels() if c["channel_id"] == channel_id)
+        hop: dict[str, Any] = {
             "node_id": self._ledger.node_ids[payee],
             "short_channel_id": channel["short_channel_id"],
             "cltv_expiry": await chain_of(self._stage).height() + spec.expiry_blocks,
@@ -252,9 +252,9 @@ class ByForce(Repeated[wl.ByForce]):
         while True:
             await asyncio.sleep(POLL_S)
             try:
-                left = expiry_height - (await hub.call("getinfo"))["block_height"]
-                alarms = await hub.call("alarms") if left <= ALARM_BLOCKS else []
-                closes = (await hub.call("closes"))["closes"]
+                left = expiry_height - (await calls(hub).getinfo())["block_height"]
+                alarms = await calls(hub).alarms() if left <= ALARM_BLOCKS else []
+                closes = (await calls(hub).closes())["closes"]
             except CallFailed:
                 continue
             depths = [close["depth"] for close in closes if close["channel_id"] == channel_id]
@@ -270,14 +270,13 @@ class ByForce(Repeated[wl.ByForce]):
         """One HTLC over this hop for a hold invoice; whether it has arrived."""
         payment_hash, node = hashlib.sha256(preimage).hexdigest(), self._context.node(payee)
         try:
-            made = await node.call(
-                "invoice",
+            made = await calls(node).invoice(
                 amount_msat=hop["amount_msat"],
                 hold=True,
                 payment_hash=payment_hash,
                 min_final_cltv_expiry_delta=MIN_FINAL_BLOCKS,
             )
-            secret = (await node.call("decode", bolt11=made["bolt11"]))["payment_secret"]
+            secret = (await calls(node).decode(bolt11=made["bolt11"]))["payment_secret"]
             order = {"payment_hash": payment_hash, "hops": [hop], "payment_secret": secret}
             call = partial(self._context.node(payer).call, "sendtoroute", **order)
             paying = self._context.background.begin(
@@ -311,7 +310,7 @@ class ByForce(Repeated[wl.ByForce]):
 
     async def _vanish(self, node: PeerNode, holding: Collection[str]) -> None:
         """Gone until its channels are history. Those without the HTLC would wait for ever: the operator closes them."""
-        channels = {c["channel_id"]: None for c in await node.call("channels")}
+        channels = {c["channel_id"]: None for c in await calls(node).channels()}
         for channel_id in holding:
             self._ledger.ended_by_force(node.name, channel_id)
         await node.call("fall_silent")
@@ -337,8 +336,10 @@ class ByForce(Repeated[wl.ByForce]):
     async def _left(self, node: PeerNode, channels: frozenset[str]) -> bool:
         """Whether the hub has any of them. For an HTLC worth less than a close no node makes one: the operator does."""
         hub = self._context.node(HUB)
-        left = [c for c in await hub.call("channels") if c["channel_id"] in channels]
-        for htlc in (await hub.call("htlcs"))["htlcs"] if any(c["phase"] == PHASE_OPEN for c in left) else ():
+        left = [c for c in await calls(hub).channels() if c["channel_id"] in channels]
+        for htlc in (
+            (await calls(hub).htlcs())["htlcs"] if any(c["phase"] == PHASE_OPEN for c in left) else ()
+        ):
             if htlc["channel_id"] in channels and htlc["blocks_left"] < -PATIENCE_BLOCKS:
                 await self._close(node, htlc["channel_id"], by_hub=True)
                 break
@@ -347,13 +348,13 @@ class ByForce(Repeated[wl.ByForce]):
     async def _connected(self, node: PeerNode) -> bool:
         stage = self._stage
         try:
-            await node.call("connect", node_id=stage.hub_id, address=stage.hub_address)
+            await calls(node).connect(node_id=stage.hub_id, address=stage.hub_address)
         except CallFailed:
             return False
         return True
 
     async def _pay(
-        self, payer: str, payee: str, amount_msat: int, call: Callable[[], Awaitable[Any]]
+        self, payer: str, payee: str, amount_msat: int, call: Callable[[], Awaitable[PaymentOutcome]]
     ) -> None:
         try:
             self._ledger.book(payer, payee, amount_msat, await call())
@@ -362,4 +363,4 @@ class ByForce(Repeated[wl.ByForce]):
 
 
 async def _holds(node: Node, payment_hash: str) -> bool:
-    return bool((await node.call("received", payment_hash=payment_hash))["held_msat"])
+    return bool((await calls(node).received(payment_hash=payment_hash))["held_msat"])

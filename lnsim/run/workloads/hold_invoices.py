@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 
-from lnsim.process.api_client import CallFailed, Unreachable
+from lnsim.process.api_client import CallFailed, Unreachable, calls
 from lnsim.run.context import Entry
 from lnsim.scenario.workloads import Hodl
 from node.errors import ErrorCode
@@ -50,8 +50,7 @@ class Holding(Entry[Hodl]):
         self._recorder.count("hodl.attempted")
         ended = asyncio.Event()
         try:
-            made = await self._context.node(payee).call(
-                "invoice",
+            made = await calls(self._context.node(payee)).invoice(
                 amount_msat=amount_msat,
                 description="held",
                 expiry_s=INVOICE_EXPIRY_S,
@@ -62,7 +61,7 @@ class Holding(Entry[Hodl]):
                 self._release(payee, payment_hash, preimage.hex() if claims else "", ended), "release"
             )
             timeout_s = self._spec.hold_s + TIMEOUT_MARGIN_S
-            result = await self._context.node(payer).call("pay", bolt11=made["bolt11"], timeout_s=timeout_s)
+            result = await calls(self._context.node(payer)).pay(bolt11=made["bolt11"], timeout_s=timeout_s)
         except CallFailed:
             ledger.unknown(payer)
             self._recorder.count("hodl.unknown")
@@ -83,9 +82,9 @@ class Holding(Entry[Hodl]):
         while True:
             try:
                 if preimage:
-                    await node.call("settle", preimage=preimage)
+                    await calls(node).settle(preimage=preimage)
                 else:
-                    await node.call("cancel", payment_hash=payment_hash)
+                    await calls(node).cancel(payment_hash=payment_hash)
             except CallFailed as error:
                 if preimage and error.error_code == ErrorCode.INVOICE_NOT_HELD:
                     # After a loss of data, "not held" does not mean "not yet".

@@ -1,9 +1,9 @@
 """Faults of the hub's host as workloads: of its bitcoind, its wallet and its disk. Only a world has them."""
 
 import asyncio
-from typing import Any, assert_never
+from typing import assert_never
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.books import PHASE_FORCED, PHASE_OPEN
 from lnsim.run.context import Entry, Repeated
@@ -11,6 +11,7 @@ from lnsim.run.host import host_of
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.workloads import HUB, DataLoss
 from node.channel.model import State
+from node.schema.channels import ChannelInfo
 
 ALARMED = "an unusable wallet raises an alarm"
 ALARM_S = 12.0  # for a hub that is up all the time: it looks at bitcoind every five seconds
@@ -59,7 +60,7 @@ class BitcoindFault(Repeated[wl.BitcoindFault]):
         while waited_s < FAILOVER_S:
             await asyncio.sleep(ALARM_POLL_S)
             try:
-                shown = (await self._context.node(HUB).call("getinfo"))["bitcoinds"]
+                shown = (await calls(self._context.node(HUB)).getinfo())["bitcoinds"]
             except CallFailed:
                 waited_s = 0.0
                 continue
@@ -76,7 +77,7 @@ class BitcoindFault(Repeated[wl.BitcoindFault]):
         while quiet_s < ALARM_S:
             await asyncio.sleep(ALARM_POLL_S)
             try:
-                alarms = await self._context.node(wl.HUB).call("alarms")
+                alarms = await calls(self._context.node(wl.HUB)).alarms()
             except CallFailed:
                 quiet_s = 0.0
                 continue
@@ -117,30 +118,30 @@ class Recovering(Entry[DataLoss]):
     async def _being_removed_msat(self, channel_ids: set[str]) -> int:
         """HTLCs that a channel's balances count as resolved, while a commitment may still hold them."""
         peers = (node for name, node in self._ledger.nodes.items() if name != HUB)
-        htlcs = [htlc for node in peers for htlc in (await node.call("htlcs"))["htlcs"]]
+        htlcs = [htlc for node in peers for htlc in (await calls(node).htlcs())["htlcs"]]
         return sum(
             h["amount_msat"] for h in htlcs if h["channel_id"] in channel_ids and h["state"] in REMOVING
         )
 
-    async def _peers_channels(self) -> list[tuple[str, dict[str, Any]]]:
+    async def _peers_channels(self) -> list[tuple[str, ChannelInfo]]:
         """With the hub, as the peers see them."""
         ledger = self._ledger
         return [
             (name, channel)
             for name, node in ledger.nodes.items()
             if name != HUB
-            for channel in await node.call("channels", node_id=ledger.node_ids[HUB])
+            for channel in await calls(node).channels(node_id=ledger.node_ids[HUB])
         ]
 
     async def _is_decided(self) -> bool:
         ledger = self._ledger
         try:
             channels = await self._peers_channels()
-            own = {c["channel_id"]: c for c in await ledger.nodes[HUB].call("channels")}
+            usable = {c["channel_id"] for c in await calls(ledger.nodes[HUB]).channels() if c["usable"]}
         except CallFailed:
             return False
         for name, channel in channels:
             if channel["phase"] == PHASE_FORCED:
                 ledger.ended_by_force(name, channel["channel_id"])
         undecided = (channel for _, channel in channels if channel["channel_id"] not in ledger.closed)
-        return all(c["usable"] and own.get(c["channel_id"], {}).get("usable") for c in undecided)
+        return all(c["usable"] and c["channel_id"] in usable for c in undecided)

@@ -7,12 +7,13 @@ import msgspec
 from msgspec.structs import replace
 
 from lnsim.peers.worker.offer import Offer, OnionHop
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import Context, Entry
 from lnsim.run.timing import ticks
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB, InvalidHtlcs
 from node.runtime.config.model import FeeConfig
+from node.schema.channels import ChannelInfo
 
 ENFORCED = "the hub fails invalid HTLCs with the right code"
 AMOUNT_MSAT = 2_345_678  # no round number, so that a fee's rounding shows
@@ -86,12 +87,12 @@ class InvalidOffers(Entry[InvalidHtlcs]):
         ledger, fees = self._ledger, self._fees
         onward = [
             c
-            for c in await self._hub.call("channels")
+            for c in await calls(self._hub).channels()
             if c["node_id"] in ledger.names.keys() - {peer.node_id}
         ]
         channel, height = self._usable(onward), await self._height()
         blocks = -REORG_BLOCKS if way == "expiry_too_soon" else FINAL_BLOCKS
-        last = OnionHop(channel["node_id"], channel["short_channel_id"], AMOUNT_MSAT, height + blocks)
+        last = OnionHop(channel["node_id"], channel["short_channel_id"] or "", AMOUNT_MSAT, height + blocks)
         fee_msat = fees.base_msat + AMOUNT_MSAT * fees.ppm // 1_000_000
         fee_msat += -1 if way == "low_fee" else SPARE_FEE_MSAT
         expiry = height + FINAL_BLOCKS + fees.cltv_delta - (way == "low_cltv_delta")
@@ -105,8 +106,8 @@ class InvalidOffers(Entry[InvalidHtlcs]):
     async def _final(self, peer: PeerNode, way: str) -> Offer:
         """For an invoice of the hub, wrong in this way. Raises CallFailed."""
         preimage = self._draw.randbytes(32).hex()
-        made = await self._hub.call("invoice", amount_msat=AMOUNT_MSAT, preimage=preimage)
-        invoice = await peer.call("decode", bolt11=made["bolt11"])
+        made = await calls(self._hub).invoice(amount_msat=AMOUNT_MSAT, preimage=preimage)
+        invoice = await calls(peer).decode(bolt11=made["bolt11"])
         too_soon = invoice["min_final_cltv_expiry_delta"] - REORG_BLOCKS
         expiry = await self._height() + (too_soon if way == "final_expiry_too_soon" else FINAL_BLOCKS)
         offer = await self._to_hub(peer, made["payment_hash"], AMOUNT_MSAT - (way == "underpay"), expiry)
@@ -118,7 +119,7 @@ class InvalidOffers(Entry[InvalidHtlcs]):
         if way == "known_preimage":
             offer = replace(offer, payment_secret=None, keysend_preimage=preimage)
         if way == "cancelled_invoice":
-            await self._hub.call("cancel", payment_hash=made["payment_hash"])
+            await calls(self._hub).cancel(payment_hash=made["payment_hash"])
         return replace(
             offer,
             amount_msat=offer.amount_msat - (way == "final_amount"),
@@ -128,13 +129,13 @@ class InvalidOffers(Entry[InvalidHtlcs]):
     async def _to_hub(self, peer: PeerNode, payment_hash: str, amount_msat: int, cltv_expiry: int) -> Offer:
         """An HTLC whose onion ends at the hub. Raises CallFailed."""
         hub_id = self._stage.hub_id
-        channel = self._usable(await peer.call("channels", node_id=hub_id))
+        channel = self._usable(await calls(peer).channels(node_id=hub_id))
         return Offer(
             channel_id=channel["channel_id"],
             amount_msat=amount_msat,
             cltv_expiry=cltv_expiry,
             payment_hash=payment_hash,
-            hops=(OnionHop(hub_id, channel["short_channel_id"], amount_msat, cltv_expiry),),
+            hops=(OnionHop(hub_id, channel["short_channel_id"] or "", amount_msat, cltv_expiry),),
             session_key=self._draw.randbytes(32).hex(),
         )
 
@@ -147,9 +148,9 @@ class InvalidOffers(Entry[InvalidHtlcs]):
         ledger.settled(peer.name, payee, AMOUNT_MSAT, offer.amount_msat - AMOUNT_MSAT, offer.payment_hash)
 
     async def _height(self) -> int:
-        return int((await self._hub.call("getinfo"))["block_height"])
+        return int((await calls(self._hub).getinfo())["block_height"])
 
-    def _usable(self, channels: list[dict[str, Any]]) -> dict[str, Any]:
+    def _usable(self, channels: list[ChannelInfo]) -> ChannelInfo:
         usable = [channel for channel in channels if channel["usable"] and channel["short_channel_id"]]
         if not usable:
             raise CallFailed("no usable channel")

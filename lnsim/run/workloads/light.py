@@ -5,7 +5,7 @@ from typing import Any, assert_never
 
 import msgspec
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import Entry
 from lnsim.run.timing import repeat
 from lnsim.scenario import workloads as wl
@@ -80,4 +80,4 @@ class Crowd(Entry[Light]):
         count = round(spec.share * len(group.nodes))
         for node in self._draw.sample(list(group.nodes), count):
             with contextlib.suppress(CallFailed):  # one that is not connected just now has nothing to be cut
-                await node.call("disconnect", node_id=self._stage.hub_id)
+                await calls(node).disconnect(node_id=self._stage.hub_id)

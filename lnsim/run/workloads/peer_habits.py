@@ -2,15 +2,17 @@
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
-from lnsim.process.api_client import CallFailed, Node
+from lnsim.process.api_client import CallFailed, Node, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.afterwards import pay
 from lnsim.run.checks.liveness import HABIT_PATIENCE_S, LIVENESS, unfinished
 from lnsim.run.context import Entry
 from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import HUB, IN_USE, PeerHabit
+from node.schema.api import AsyncApi
 
 CAPACITY_SAT = 200_000
 TRIES, RETRY_S = 20, 1.0  # of a call: other faults may go on meanwhile
@@ -86,14 +88,14 @@ class Habit(Entry[PeerHabit]):
             self._ledger.first_path_payers.add(node.name)
 
     async def _open(self, node: PeerNode, *, announce: bool = False) -> str:
-        made = await _insist(
-            node, "open", node_id=self._stage.hub_id, funding_sat=CAPACITY_SAT, announce=announce
+        made = await _insisting(node).open(
+            node_id=self._stage.hub_id, funding_sat=CAPACITY_SAT, announce=announce
         )
         self._ledger.opened.add(made["channel_id"])
         return str(made["channel_id"])
 
     async def _reconnect(self, node: PeerNode) -> None:
-        await _insist(node, "disconnect", node_id=self._stage.hub_id)
+        await _insisting(node).disconnect(node_id=self._stage.hub_id)
         await asyncio.sleep(REST_S)
 
     async def _open_slowly(self, node: PeerNode) -> None:
@@ -133,7 +135,7 @@ class Habit(Entry[PeerHabit]):
         channel_id = await self._open(node)
 
         async def is_usable() -> bool:
-            (channel,) = (each for each in await node.call("channels") if each["channel_id"] == channel_id)
+            (channel,) = (each for each in await calls(node).channels() if each["channel_id"] == channel_id)
             if channel["state"].startswith("opening"):
                 await chain_of(self._stage).mine(1)
             return bool(channel["usable"])
@@ -145,12 +147,12 @@ class Habit(Entry[PeerHabit]):
         """The hub publishes a blinded offer: the peers of the group at which its first `paths` paths begin."""
         hub = self._context.node(HUB)
         try:
-            made = await _insist(hub, "createoffer", description="lnsim", blinded=True)
+            made = await _insisting(hub).createoffer(description="lnsim", blinded=True)
         except CallFailed:  # no peer is public
             return []
         self._ledger.offers[made["offer_id"]] = HUB
         by_id = {node.node_id: node for node in self._context.whole(self._spec.group)}
-        firsts = (await _insist(hub, "decodebolt12", bolt12=made["bolt12"]))["introduction_nodes"]
+        firsts = (await _insisting(hub).decodebolt12(bolt12=made["bolt12"]))["introduction_nodes"]
         return [by_id[each] for each in firsts[: self._spec.paths] if each in by_id]
 
     async def _leave(self, nodes: list[PeerNode]) -> None:
@@ -158,7 +160,7 @@ class Habit(Entry[PeerHabit]):
             await self._vanish(nodes)
             return
         for node in nodes:
-            for channel in await _insist(node, "channels", node_id=self._stage.hub_id):
+            for channel in await _insisting(node).channels(node_id=self._stage.hub_id):
                 self._ledger.closed.add(channel["channel_id"])
                 await _close(node, channel["channel_id"])
         await self._judge()
@@ -182,14 +184,18 @@ async def _close(node: Node, channel_id: str) -> None:
     """An earlier try may have taken effect."""
     for _ in range(TRIES):
         with suppress(CallFailed):
-            await node.call("close", channel_id=channel_id)
+            await calls(node).close(channel_id=channel_id)
         phases = [
-            each["phase"] for each in await _insist(node, "channels") if each["channel_id"] == channel_id
+            each["phase"] for each in await _insisting(node).channels() if each["channel_id"] == channel_id
         ]
         if phases not in (["normal"], ["funding_confirmed"]):
             return
         await asyncio.sleep(RETRY_S)
     raise CallFailed(f"channel {channel_id[:8]} could not be closed")
+
+
+def _insisting(node: Node) -> AsyncApi:
+    return AsyncApi(partial(_insist, node))
 
 
 async def _insist(node: Node, name: str, **arguments: Any) -> Any:

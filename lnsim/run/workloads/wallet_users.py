@@ -7,7 +7,7 @@ from typing import Any
 
 from lnsim.chain.chain_control import FIRST_TIP, nobody
 from lnsim.chain.model import COIN, in_coins
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import Entry, Repeated
 from lnsim.run.host import Host, host_of
 from lnsim.scenario import workloads as wl
@@ -15,6 +15,7 @@ from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB
 from node.bitcoin.transaction import txid as txid_of
+from node.schema.opening import ChannelRequest
 
 REPLACEMENT_FACTOR = 5  # times the feerate of what it replaces
 
@@ -34,7 +35,7 @@ class Depositing(Repeated[wl.Deposit]):
     async def _deposit(self, payer: str) -> None:
         spec, host, hub = self._spec, host_of(self._stage), self._context.node(HUB)
         for _ in range(spec.unused_addresses + 1):
-            address = (await hub.call("newaddress"))["address"]
+            address = (await calls(hub).newaddress())["address"]
         sat_per_vbyte = _lowest_sat_per_vbyte(host)
         txid, raw = _signed(host, payer, [], address, spec.amount_sat, sat_per_vbyte)
         self._ledger.deposits[txid] = payer, spec.amount_sat
@@ -71,9 +72,8 @@ class Opening(Repeated[wl.Open]):
 
     async def _by_wallet(self, peer: PeerNode) -> None:
         spec, hub = self._spec, self._context.node(HUB)
-        coins = await hub.call("coins") if spec.funds == "every_utxo" else []
-        await hub.call(
-            "open",
+        coins = await calls(hub).coins() if spec.funds == "every_utxo" else []
+        await calls(hub).open(
             node_id=peer.node_id,
             funding_sat=spec.capacity_sat,
             announce=False,
@@ -85,25 +85,25 @@ class Opening(Repeated[wl.Open]):
     async def _by_psbt(self, peer: PeerNode) -> None:
         spec, hub, host = self._spec, self._context.node(HUB), host_of(self._stage)
         assert spec.capacity_sat is not None, "the file's check lets no other through"
-        wanted = [{"node_id": peer.node_id, "funding_sat": spec.capacity_sat, "announce": False}]
+        wanted = [ChannelRequest(peer.node_id, spec.capacity_sat, announce=False)]
         utxo = max(host.rpc(peer.name, "listunspent"), key=lambda each: each["amount"])
         first = max(_lowest_sat_per_vbyte(host), (spec.feerate_per_kw or 0) // 250)
         opens: list[tuple[str, str]] = []
         try:
             for sat_per_vbyte in (first, REPLACEMENT_FACTOR * first):
-                opened = await hub.call("openpsbt", channels=wanted)
-                address = opened["outputs"][0]["address"]
+                opened = await calls(hub).openpsbt(channels=wanted)
+                address = opened["outputs"][0]["address"] or ""
                 txid, raw = _signed(host, peer.name, [utxo], address, spec.capacity_sat, sat_per_vbyte)
                 self._ledger.deposits[txid] = peer.name, spec.capacity_sat
                 opens.append((opened["open_id"], raw))
             while opens:
-                await hub.call("fundpsbt", open_id=opens[0][0], psbt=opens[0][1])
+                await calls(hub).fundpsbt(open_id=opens[0][0], psbt=opens[0][1])
                 del opens[0]
                 self._recorder.count("fundings.sent")
         finally:
             for open_id, _ in opens:
                 with suppress(CallFailed):  # it has ended by itself
-                    await hub.call("cancelpsbt", open_id=open_id)
+                    await calls(hub).cancelpsbt(open_id=open_id)
 
 
 class Migrating(Entry[wl.MigrateWallet]):
@@ -114,7 +114,7 @@ class Migrating(Entry[wl.MigrateWallet]):
         self._mark("wallet migration")
         self._ledger.has_migrated = True
         try:
-            await self._context.node(HUB).call("migratewallet", feerate_per_kw=self._spec.feerate_per_kw)
+            await calls(self._context.node(HUB)).migratewallet(feerate_per_kw=self._spec.feerate_per_kw)
         except CallFailed as error:
             self._recorder.fail(f"migrate_wallet: {error}")
 

@@ -3,9 +3,8 @@
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import Any
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.cashier import INVOICE_EXPIRY_S, Cashier, Payment
 from lnsim.run.context import Context, Entry
 from lnsim.run.timing import ticks
@@ -13,6 +12,8 @@ from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.network import buyers
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import Wallets
+from node.schema.invoices import CreatedInvoice
+from node.schema.lsp import JitInvoiceInfo
 
 CONNECT_S = 1.0  # after which a wallet that is back asks for payments
 
@@ -52,7 +53,7 @@ class Coming(Entry[Wallets]):
             await node.call("speak_again")
             await asyncio.sleep(CONNECT_S)
             with contextlib.suppress(CallFailed):  # its own reconnection may be faster, or the hub is away
-                await node.call("connect", node_id=self._stage.hub_id, address=self._stage.hub_address)
+                await calls(node).connect(node_id=self._stage.hub_id, address=self._stage.hub_address)
 
     def _spell_s(self, mean_s: float) -> float:
         return min(self._spells.uniform(0.0, 2 * mean_s), self._left_s())
@@ -98,10 +99,10 @@ class WalletCashier(Cashier):
         self._invoice_made = invoice_made
         self.buyers = set(buyers(context.stage.scenario))
 
-    async def _invoice(self, payee: str, amount_msat: int) -> dict[str, Any]:
+    async def _invoice(self, payee: str, amount_msat: int) -> CreatedInvoice | JitInvoiceInfo:
+        made: CreatedInvoice | JitInvoiceInfo
         if payee in self.buyers:
-            made: dict[str, Any] = await self._context.node(payee).call(
-                "lsp_invoice",
+            made = await calls(self._context.node(payee)).lsp_invoice(
                 node_id=self._context.stage.hub_id,
                 amount_msat=amount_msat,
                 max_fee_msat=amount_msat,

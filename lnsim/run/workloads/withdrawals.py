@@ -1,15 +1,17 @@
 """On-chain withdrawals as a workload: they may take everything but the anchor reserve."""
 
 import asyncio
+from collections.abc import Awaitable
 from contextlib import suppress
-from typing import Any
 
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import Repeated
 from lnsim.run.host import Hosted
 from lnsim.scenario.check import needs
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.workloads import HUB, FeeMarket, Withdraw
+from node.schema.transactions import SentTransaction
+from node.schema.wallet import WalletBalance
 
 RESERVE_KEPT = "withdrawals keep the anchor reserve"
 POLL_S = 1.0
@@ -25,12 +27,12 @@ class Withdrawing(Repeated[Withdraw]):
         spec, hub = self._spec, self._context.node(HUB)
         peer = self._draw.choice(self._context.whole(spec.group))
         try:
-            address = (await (hub if spec.to_self else peer).call("newaddress"))["address"]
-            before = await hub.call("wallet")
+            address = (await calls(hub if spec.to_self else peer).newaddress())["address"]
+            before = await calls(hub).wallet()
             self._ledger.withdrawals[address] = HUB if spec.to_self else peer.name
             amount_sat = spec.amount_sat or (None if spec.subtract_fee else before["free_sat"])
-            order = {"address": address, "amount_sat": amount_sat, "feerate_per_kw": spec.feerate_per_kw}
-            txid = await self._spend("withdraw", before, order)
+            sending = calls(hub).withdraw(address, amount_sat, feerate_per_kw=spec.feerate_per_kw)
+            txid = await self._spend("withdraw", before, sending)
         except CallFailed as error:
             self._recorder.count("withdrawals.refused")
             self._recorder.fail(f"withdraw: {error}")
@@ -38,9 +40,12 @@ class Withdrawing(Repeated[Withdraw]):
         self._recorder.count("withdrawals.sent")
         if spec.rbf_feerate_per_kw is not None:
             await asyncio.sleep(spec.rbf_after_s)
-            order = {"txid": txid, "feerate_per_kw": spec.rbf_feerate_per_kw, "less_fee": spec.rbf_less_fee}
             try:
-                txid = await self._spend("rbf", await hub.call("wallet"), order)
+                before = await calls(hub).wallet()
+                sending = calls(hub).rbf(
+                    txid=txid, feerate_per_kw=spec.rbf_feerate_per_kw, less_fee=spec.rbf_less_fee
+                )
+                txid = await self._spend("rbf", before, sending)
             except CallFailed as error:
                 self._recorder.fail(f"rbf: {error}")
             else:
@@ -48,16 +53,16 @@ class Withdrawing(Repeated[Withdraw]):
         if needs(self._stage.scenario, FeeMarket):
             self._context.background.begin(self._watch(txid, address), "withdrawal")
 
-    async def _spend(self, command: str, before: dict[str, Any], order: dict[str, Any]) -> str:
+    async def _spend(self, command: str, before: WalletBalance, sending: Awaitable[SentTransaction]) -> str:
         """Returns the txid. Raises CallFailed."""
         hub, violations = self._context.node(HUB), self._ledger.violations.setdefault(RESERVE_KEPT, [])
-        txid: str = (await hub.call(command, **order))["txid"]
+        txid = (await sending)["txid"]
         with suppress(CallFailed):
-            after = await hub.call("wallet")
+            after = await calls(hub).wallet()
             had_sat, left_sat = (each["confirmed_sat"] + each["unconfirmed_sat"] for each in (before, after))
             reserve_sat = min(before["kept_for_closes_sat"], after["kept_for_closes_sat"])
             # force closes are what the reserve is spent on
-            if left_sat < min(reserve_sat, had_sat) and not (await hub.call("closes"))["closes"]:
+            if left_sat < min(reserve_sat, had_sat) and not (await calls(hub).closes())["closes"]:
                 violations.append(
                     f"{HUB}: `{command}` left {left_sat:,} sat of an anchor reserve of {reserve_sat:,} sat"
                 )
@@ -71,7 +76,7 @@ class Withdrawing(Repeated[Withdraw]):
             if stage.host.double_spender(txid) is None:
                 continue
             with suppress(CallFailed):
-                shown = await context.node(HUB).call("transactions")
+                shown = await calls(context.node(HUB)).transactions()
                 if any(address in each["addresses"] and each["confirmations"] > 0 for each in shown):
                     return
                 if any(each["txid"] == txid and each["replaced"] for each in shown):

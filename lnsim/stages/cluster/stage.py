@@ -18,7 +18,7 @@ from lnsim.peers.gauges import Measured, answered
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB, MINER, Hub, Purse, peer_config
 from lnsim.peers.worker.fleet import Host
 from lnsim.peers.worker.pool import ClusteredPeer, groups_of
-from lnsim.process.api_client import CallFailed, NodeApi
+from lnsim.process.api_client import CallFailed, NodeApi, calls
 from lnsim.process.clock import SharedClock
 from lnsim.process.json_lines import Remote
 from lnsim.process.ports import LOOPBACK, ReservedPort
@@ -151,7 +151,7 @@ class ClusterStage(RealStage):
         self._tell_marks()
         if self.onion is not None:
             self.onion.sample()
-        if (info := await answered(self._api.call("getinfo"))) is not None:
+        if (info := await answered(calls(self._api).getinfo())) is not None:
             self.gauges.backend(info, self.frontends)
             self.gauges.memory({name: self._child(name) for name in self.frontends}, info)
 

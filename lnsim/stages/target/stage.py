@@ -14,7 +14,7 @@ from lnsim.metrics.recorder import Recorder
 from lnsim.peers.gauges import answered
 from lnsim.peers.hub import FLUSH_INTERVAL_S, Purse, peer_config
 from lnsim.peers.worker.fleet import Host
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.scenario.check import needs
 from lnsim.scenario.model import PeersSpec, Scenario
@@ -175,10 +175,10 @@ class TargetStage(RealStage):
         nodes = [node for group in self.groups.values() for node in group.nodes]
 
         async def closed() -> bool:
-            answers = await asyncio.gather(*(node.call("channels") for node in nodes))
+            answers = await asyncio.gather(*(calls(node).channels() for node in nodes))
             pairs = [(node, c) for node, own in zip(nodes, answers, strict=True) for c in own if c["usable"]]
             for node, channel in pairs:
-                await node.call("close", channel_id=channel["channel_id"])
+                await calls(node).close(channel_id=channel["channel_id"])
             return not pairs
 
         if nodes and self._chain is not None:

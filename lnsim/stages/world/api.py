@@ -13,9 +13,9 @@ from lnsim.process.api_client import CALL_TIMEOUT_S, CallFailed, Unreachable
 from lnsim.stages.world.database import LeasedStore
 from lnsim.stages.world.runtime import Moment, WorldRuntime
 from lnsim.stages.world.trace import Trace
-from node.backend.api.commands import CALLS, READS
 from node.backend.backend import Backend
 from node.errors import Refused
+from node.schema.api import CALLS, is_read_only
 
 LATENCY_S = (0.000_2, 0.002)  # each way
 CALLER = "api"
@@ -81,7 +81,7 @@ class WorldApi:
 async def _and_die(answering: Callable[[], Awaitable[None]], name: str, runtime: WorldRuntime) -> None:
     """Where that is the moment that a kill waits for: whoever has the answer relies on it."""
     await answering()
-    if name not in READS and runtime.is_due(Moment.AFTER_ANSWER):
+    if not is_read_only(name) and runtime.is_due(Moment.AFTER_ANSWER):
         runtime.process.kill()
 
 

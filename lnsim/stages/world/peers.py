@@ -13,13 +13,13 @@ from lnsim.stages.world.process import Process
 from lnsim.stages.world.runtime import Moment, WorldRuntime
 from lnsim.stages.world.service import BOOT_S, RESTART_PAUSE_S, kill_sometime
 from lnsim.stages.world.world import World
-from node.backend.api.commands import READS
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.watch.chain_watcher import Hints
 from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
 from node.runtime.config.model import BackendConfig
+from node.schema.api import is_read_only
 
 
 class Peers:
@@ -48,10 +48,10 @@ class Peers:
             finally:
                 asked.cancel()
             if not asked.cancelled():
-                if name not in READS and runtime.is_due(Moment.AFTER_ANSWER):
+                if not is_read_only(name) and runtime.is_due(Moment.AFTER_ANSWER):
                     runtime.process.kill()
                 return asked.result()
-            if name not in READS:
+            if not is_read_only(name):
                 raise Unreachable(f"{target}/{name}: connection reset")
         return await self.worker.call(target, name, arguments)
 

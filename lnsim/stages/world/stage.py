@@ -16,6 +16,7 @@ from lnsim.peers.gauges import Gauges, answered
 from lnsim.peers.hub import FLUSH_INTERVAL_S, HUB
 from lnsim.peers.worker.pool import ClusteredPeer, Crew, groups_of, hosted, populate
 from lnsim.peers.worker.worker import RUNTIME, WORKER
+from lnsim.process.api_client import calls
 from lnsim.scenario.background_graph import deltas, plant
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import clustered
@@ -213,7 +214,7 @@ class WorldStage(Stage):
 
     async def sample(self) -> None:
         """Whoever does not answer has no figures this time."""
-        info = await answered(self._hub.api.call("getinfo"))
+        info = await answered(calls(self._hub.api).getinfo())
         if info is not None:
             self._gauges.backend(info, self.frontends)
         self._gauges.chain(self._chain.node.chain.height)

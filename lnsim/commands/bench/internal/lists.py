@@ -15,6 +15,7 @@ from lnsim.commands.bench import forwards
 from lnsim.commands.bench.internal import scale
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.peers.hub import HUB
+from lnsim.process.api_client import calls
 from lnsim.run.context import Context
 from lnsim.scenario.workloads import BACKEND
 from node.backend.api.views import short_channel_id
@@ -37,11 +38,11 @@ async def run(plan: Plan) -> Figures:
 
     async def measure(context: Context, found: Figures) -> None:
         cluster, count = forwards.cluster_of(context), plan.past_forwards
-        await cluster.api.call(
-            "keysend", node_id=context.stage.groups["payee"].nodes[0].node_id, amount_msat=1_000
+        await calls(cluster.api).keysend(
+            node_id=context.stage.groups["payee"].nodes[0].node_id, amount_msat=1_000
         )
-        await cluster.api.call("invoice", amount_msat=1_000, description="a cup of tea")
-        first_s = int((await cluster.api.call("invoices"))[0]["created_s"]) - 2 * count
+        await calls(cluster.api).invoice(amount_msat=1_000, description="a cup of tea")
+        first_s = int((await calls(cluster.api).invoices())[0]["created_s"]) - 2 * count
         await cluster.supervisor.stop([BACKEND])
         _fill(cluster.directory / HUB / DATABASE, count, first_s)
         await cluster.supervisor.start_again(BACKEND)

@@ -8,6 +8,7 @@ from statistics import fmean, median
 from lnsim.commands.bench import forwards
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.peers.peer_socket import PeerSocket
+from lnsim.process.api_client import calls
 from lnsim.run.context import Context
 from node.errors import Refused
 from node.payment.onion_messages import build_message, path_over
@@ -65,7 +66,7 @@ async def run(plan: Plan) -> Figures:
 
     async def measure(context: Context) -> Figures:
         cluster = forwards.cluster_of(context)
-        node_id = bytes.fromhex((await cluster.api.call("getinfo"))["node_id"])
+        node_id = bytes.fromhex((await calls(cluster.api).getinfo())["node_id"])
         sockets = [await PeerSocket.open(cluster.address, node_id) for _ in range(FLOODERS)]
         for socket in sockets:
             await socket.greet(INIT)

@@ -13,6 +13,7 @@ from lnsim.commands.bench.fixtures import watched_backend
 from lnsim.commands.bench.fixtures.channels import add_stored
 from lnsim.commands.bench.plan import Figures, Plan
 from lnsim.peers.hub import HUB, Hub
+from lnsim.process.api_client import calls
 from lnsim.process.process import Child
 from lnsim.process.waiting import wait_until
 from lnsim.run.context import Context
@@ -59,8 +60,8 @@ async def _restart(context: Context) -> tuple[Child, Figures]:
 
     async def is_there() -> bool:
         peers = [node for group in context.stage.groups.values() for node in group.nodes]
-        views = [view for peer in peers for view in await peer.call("channels")]
-        known = (await cluster.api.call("getinfo"))["block_height"]
+        views = [view for peer in peers for view in await calls(peer).channels()]
+        known = (await calls(cluster.api).getinfo())["block_height"]
         return known >= height and all(view["usable"] for view in views)
 
     await wait_until(is_there, START_TIMEOUT_S, "payer and payee back, and a block heard of")
@@ -210,5 +211,5 @@ def _forwarded(count: int, days: int = DAYS) -> Iterator[Parameters]:
 async def _list_a_day(cluster: Hub) -> float:
     day_us = time.time_ns() // 1_000 - DAYS // 2 * DAY_US
     began_s = time.monotonic()
-    await cluster.api.call("forwards", after=day_us, before=day_us + DAY_US)
+    await calls(cluster.api).forwards(after=day_us, before=day_us + DAY_US)
     return time.monotonic() - began_s

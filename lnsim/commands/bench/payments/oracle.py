@@ -1,7 +1,6 @@
 """What senders cannot see: balances and offline nodes, and what becomes of each HTLC."""
 
 import heapq
-import inspect
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -11,13 +10,13 @@ from scipy.sparse.csgraph import maximum_flow
 
 from lnsim.commands.bench.payments.network import Network
 from node.backend.api import given
-from node.backend.api.calls.payment_calls import PaymentCalls
 from node.pathfinding.topology import Bools, Ints
 from node.payment.send import MAX_SENT_PARTS
+from node.schema.payments import PaymentCalls
 
-_PAY = inspect.signature(PaymentCalls.pay).parameters  # every sender has the limits that `pay` has by default
-MAX_PARTS: int = _PAY["max_parts"].default
-TIMEOUT_S: float = _PAY["timeout_s"].default
+_PAY = PaymentCalls.pay.defaults  # every sender has the limits that `pay` has by default
+MAX_PARTS: int = _PAY["max_parts"]
+TIMEOUT_S: float = _PAY["timeout_s"]
 FINAL_EXPIRY_DELTA = 93  # an invoice's 18 blocks, with the payer's margins
 
 MODELS = ("uniform", "bimodal")

@@ -1,12 +1,13 @@
 """A running node of ours, over its HTTP API."""
 
-from typing import Any
+from collections.abc import Awaitable
 
 from lnsim.peers.foreign.running.client import Client, Info, Result, failure, password_of
-from lnsim.process.api_client import CallFailed, NodeApi, Unreachable
+from lnsim.process.api_client import CallFailed, NodeApi, Unreachable, calls
 from lnsim.scenario.model import NodeSpec
 from node.errors import Refused
 from node.rpc.errors import InvalidArgument
+from node.schema.payments import PaymentOutcome
 
 PAGE = 10_000  # the most that the API returns at once
 
@@ -25,33 +26,32 @@ class OurClient(Client):
         if not self._is_kept_alive:
             self._is_kept_alive = True
             await self._api.keep_alive()
-        info = await self._api.call("getinfo")
+        info = await calls(self._api).getinfo()
         return Info(info["node_id"], info["alias"], info["network"], f"lnnode {info['version']}")
 
     async def channels(self) -> list[tuple[str, int]]:
-        listed = await self._api.call("channels")
+        listed = await calls(self._api).channels()
         return [(each["node_id"], each["capacity_sat"]) for each in listed if each["phase"] == "normal"]
 
     async def aliases(self) -> dict[str, str]:
-        return {
-            node["node_id"]: node.get("alias") or ""
-            for node in (await self._api.call("graphdetails"))["nodes"]
-        }
+        return {node["node_id"]: node["alias"] for node in (await calls(self._api).graphdetails())["nodes"]}
 
     async def invoice(self, amount_msat: int, description: str) -> str:
         return str(
-            (await self._api.call("invoice", amount_msat=amount_msat, description=description))["bolt11"]
+            (await calls(self._api).invoice(amount_msat=amount_msat, description=description))["bolt11"]
         )
 
     async def pay(self, bolt11: str, timeout_s: float) -> Result:
-        return await self._send("pay", bolt11=bolt11, timeout_s=timeout_s)
+        return await self._send(calls(self._api).pay(bolt11=bolt11, timeout_s=timeout_s))
 
     async def keysend(self, node_id: str, amount_msat: int, timeout_s: float) -> Result:
-        return await self._send("keysend", node_id=node_id, amount_msat=amount_msat, timeout_s=timeout_s)
+        return await self._send(
+            calls(self._api).keysend(node_id=node_id, amount_msat=amount_msat, timeout_s=timeout_s)
+        )
 
-    async def _send(self, call: str, **arguments: Any) -> Result:
+    async def _send(self, call: Awaitable[PaymentOutcome]) -> Result:
         try:
-            answer = await self._api.call(call, **arguments)
+            answer = await call
         except CallFailed as error:
             if isinstance(error, Unreachable) or not error.error_code:
                 raise
@@ -64,7 +64,7 @@ class OurClient(Client):
 
     async def settled(self) -> set[str]:
         hashes, after = set[str](), 0
-        while page := await self._api.call("payments", after=after, count=PAGE):
+        while page := await calls(self._api).payments(after=after, count=PAGE):
             hashes |= {each["payment_hash"] for each in page if each["status"] == "settled"}
             after = page[-1]["number"]
         return hashes
