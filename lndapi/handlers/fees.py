@@ -20,7 +20,7 @@ DAY_S = 86_400
 LND_MIN_DELTA_BLOCKS = 24
 
 
-class Change(TypedDict, total=False):
+class SetFeesArguments(TypedDict, total=False):
     """Arguments of the node's `setfees`."""
 
     base_msat: int
@@ -94,7 +94,7 @@ async def update_channel_policy(node: Node, request: ln.PolicyUpdateRequest) -> 
 
 
 async def _update(
-    node: Node, view: ChannelDetails | None, wanted: Change
+    node: Node, view: ChannelDetails | None, wanted: SetFeesArguments
 ) -> tuple[ln.UpdateFailure.ValueType, str] | None:
     """Why it failed, if it did."""
     if view is not None and stages.stage(view) is Stage.PENDING_OPEN:
@@ -110,7 +110,7 @@ async def _update(
     return None
 
 
-def _beyond_limits(wanted: Change, terms: LocalPolicy, limits: ChannelLimits) -> str:
+def _beyond_limits(wanted: SetFeesArguments, terms: LocalPolicy, limits: ChannelLimits) -> str:
     """The node would announce the nearest amounts that the peer allows, instead of those asked for."""
     least = wanted.get("htlc_minimum_msat", terms["htlc_minimum_msat"])
     most = wanted.get("htlc_maximum_msat", terms["htlc_maximum_msat"])
@@ -121,7 +121,7 @@ def _beyond_limits(wanted: Change, terms: LocalPolicy, limits: ChannelLimits) ->
     return f"min_htlc {least} mSAT greater than max_htlc {most} mSAT" if least > most else ""
 
 
-def _wanted(request: ln.PolicyUpdateRequest) -> Change:
+def _wanted(request: ln.PolicyUpdateRequest) -> SetFeesArguments:
     """As LND has it: fees are always set, limits where they are named."""
     if request.fee_rate and request.fee_rate_ppm:
         raise invalid("cannot set both FeeRate and FeeRatePpm at the same time")
@@ -135,7 +135,7 @@ def _wanted(request: ln.PolicyUpdateRequest) -> Change:
     for name, value in (("base fee msat", inbound.base_fee_msat), ("fee rate ppm", inbound.fee_rate_ppm)):
         if value > 0:
             raise wrong(f"positive values for inbound {name} are not supported: {value}")
-    wanted: Change = {
+    wanted: SetFeesArguments = {
         "base_msat": request.base_fee_msat,
         "ppm": request.fee_rate_ppm or round(request.fee_rate * PPM),
     }

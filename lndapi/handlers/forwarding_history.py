@@ -15,7 +15,7 @@ PAGE = 10_000
 NO_ALIAS = "unable to lookup peer alias: edge not found"  # LND's text, in place of the alias
 
 
-class _Filters(TypedDict, total=False):
+class _ForwardsArguments(TypedDict, total=False):
     """Arguments of the node's `forwards`. Only those in use are sent: 0.3.0 refuses the channels."""
 
     in_channels: list[str]
@@ -49,7 +49,7 @@ async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[Fo
     after = min(max(0, request.start_time * US - 1), MAX_INDEX)
     before = min(request.end_time * US + 1, MAX_INDEX) if request.end_time else None
     most, skip = min(request.num_max_events or DEFAULT_EVENTS, MAX_EVENTS), request.index_offset
-    filters = _Filters()
+    filters = _ForwardsArguments()
     if request.incoming_chan_ids:
         filters["in_channels"] = list(map(channel_name, request.incoming_chan_ids))
     if request.outgoing_chan_ids:
@@ -57,7 +57,7 @@ async def _forwards(node: Node, request: ln.ForwardingHistoryRequest) -> list[Fo
     dropped, found = skip if filters else 0, list[ForwardInfo]()  # the node skips only without a filter
     while len(found) < most:
         count = min(PAGE, dropped + most - len(found))
-        narrowed = filters or _Filters(skip=skip)
+        narrowed = filters or _ForwardsArguments(skip=skip)
         page = await node.api.forwards(after=after, before=before, count=count, **narrowed)
         found += page[dropped:]
         if len(page) < count:

@@ -15,7 +15,7 @@ from node.schema.forwards import InterceptedHtlc
 Ended = asyncio.Task[None]
 
 
-class Decision(TypedDict):
+class AnswerForwardArguments(TypedDict):
     """Arguments of the node's `answerforward`."""
 
     action: str
@@ -97,7 +97,7 @@ async def _hear(
                 raise
 
 
-def _decided(answer: router_pb2.ForwardHtlcInterceptResponse) -> Decision:
+def _decided(answer: router_pb2.ForwardHtlcInterceptResponse) -> AnswerForwardArguments:
     """Raises Failed for what the node can't promise."""
     match answer.action:
         case router_pb2.SETTLE:

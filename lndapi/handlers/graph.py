@@ -31,7 +31,7 @@ T = TypeVar("T")
 Policy = GraphPolicy | LocalPolicy | AnnouncedPolicy
 
 
-class Edge(NamedTuple):
+class LndEdge(NamedTuple):
     """A channel of the graph, or one of ours."""
 
     short_channel_id: str
@@ -152,10 +152,10 @@ def _ends(channel: GraphChannelDetails) -> tuple[str, str]:
     return channel["node_1"], channel["node_2"]
 
 
-def _unspent(channels: Iterable[GraphChannelDetails]) -> list[Edge]:
+def _unspent(channels: Iterable[GraphChannelDetails]) -> list[LndEdge]:
     """The node keeps a closed channel for some blocks."""
     return [
-        Edge(
+        LndEdge(
             each["short_channel_id"],
             _ends(each),
             each["capacity_sat"],
@@ -168,7 +168,7 @@ def _unspent(channels: Iterable[GraphChannelDetails]) -> list[Edge]:
     ]
 
 
-async def _with_ours(node: Node, own_id: str, public: list[Edge], of: str | None = None) -> list[Edge]:
+async def _with_ours(node: Node, own_id: str, public: list[LndEdge], of: str | None = None) -> list[LndEdge]:
     """By short channel id. What gossip lacks of our own channels is added; `of`: only those of this node."""
     edges = {each.short_channel_id: each for each in public}
     for view in await node.api.channeldetails(node_id=None if of == own_id else of):
@@ -177,7 +177,7 @@ async def _with_ours(node: Node, own_id: str, public: list[Edge], of: str | None
             continue
         peer, ours, theirs = view["node_id"], terms["local"], terms["remote"]
         ends, direct = ((own_id, peer), [ours, theirs]) if own_id < peer else ((peer, own_id), [theirs, ours])
-        edge = edges.get(name) or Edge(name, ends, 0, None, direct, is_announced=False)
+        edge = edges.get(name) or LndEdge(name, ends, 0, None, direct, is_announced=False)
         edges[name] = edge._replace(
             capacity_sat=view["capacity_sat"],
             funding_txid=view["funding_txid"],
@@ -206,7 +206,7 @@ def _described(view: GraphNodeDetails | NodeInfo, *, updated_s: int) -> ln.Light
     )
 
 
-def _edge(view: Edge, *, proof: bool) -> ln.ChannelEdge:
+def _edge(view: LndEdge, *, proof: bool) -> ln.ChannelEdge:
     name, terms = view.short_channel_id, view.policies
     edge = ln.ChannelEdge(
         channel_id=short_channel_id(name),

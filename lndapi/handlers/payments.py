@@ -37,7 +37,7 @@ Start = Callable[[], Awaitable[PaymentDetails]]
 _cancelling: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
 
-class Payee(NamedTuple):
+class PaymentTarget(NamedTuple):
     """Whom to pay, and how much: from an invoice, or from the request's own fields."""
 
     node_id: str
@@ -129,7 +129,7 @@ def _prepared(node: Node, request: router_pb2.SendPaymentRequest) -> tuple[str, 
     )
 
 
-def _of_invoice(request: router_pb2.SendPaymentRequest) -> Payee:
+def _of_invoice(request: router_pb2.SendPaymentRequest) -> PaymentTarget:
     amount_msat = terms.msat(request.amt, request.amt_msat)
     stated = {
         "dest": request.dest,
@@ -146,7 +146,7 @@ def _of_invoice(request: router_pb2.SendPaymentRequest) -> Payee:
         raise wrong("amount must not be specified when paying a non-zero amount invoice")
     if not invoice.amount_msat and not amount_msat:
         raise wrong("amount must be specified when paying a zero amount invoice")
-    return Payee(
+    return PaymentTarget(
         node_id=invoice.node_id.hex(),
         payment_hash=invoice.payment_hash.hex(),
         amount_msat=invoice.amount_msat or amount_msat,
@@ -155,13 +155,13 @@ def _of_invoice(request: router_pb2.SendPaymentRequest) -> Payee:
     )
 
 
-def _of_dest(request: router_pb2.SendPaymentRequest) -> Payee:
+def _of_dest(request: router_pb2.SendPaymentRequest) -> PaymentTarget:
     """A keysend, a probe, or the terms of an invoice one by one."""
     amount_msat, node_id = terms.msat(request.amt, request.amt_msat), terms.vertex(request.dest)
     if not amount_msat:
         raise wrong("amount must be specified")
     takes_parts = not {ln.MPP_OPT, ln.MPP_REQ}.isdisjoint(request.dest_features)
-    return Payee(
+    return PaymentTarget(
         node_id=node_id,
         payment_hash=terms.sized(request.payment_hash),
         payment_secret=terms.sized(request.payment_addr, "payment_addr") if request.payment_addr else None,
@@ -173,7 +173,7 @@ def _of_dest(request: router_pb2.SendPaymentRequest) -> Payee:
     )
 
 
-def _check_shards(request: router_pb2.SendPaymentRequest, payee: Payee) -> None:
+def _check_shards(request: router_pb2.SendPaymentRequest, payee: PaymentTarget) -> None:
     size_msat, parts = request.max_shard_size_msat, payee.max_parts
     if 0 < size_msat * parts < payee.amount_msat:
         raise wrong(

@@ -28,7 +28,7 @@ route.hops.chan_capacity route.hops.amt_to_forward route.hops.fee route.hops.fee
 NOT_BLINDED = "blinded paths are paid only as part of an invoice, with SendPaymentV2"
 
 
-class Building(TypedDict):
+class BuildRouteArguments(TypedDict):
     """Arguments of the node's `buildroute`."""
 
     amount_msat: int | None
@@ -37,7 +37,7 @@ class Building(TypedDict):
     out_channel: str | None
 
 
-class LastHop(terms.PayeeRecords):
+class LastHopArguments(terms.PayeeRecords):
     """Arguments of the node's `startpart` for the last hop's payload."""
 
     payment_metadata: str | None
@@ -172,7 +172,7 @@ async def build_route(node: Node, request: router_pb2.BuildRouteRequest) -> rout
     if not request.hop_pubkeys:
         raise wrong("no hops specified")
     nodes = [terms.vertex(each) for each in request.hop_pubkeys]
-    asked: Building = {
+    asked: BuildRouteArguments = {
         "amount_msat": terms.msat(0, request.amt_msat) or None,
         "final_expiry_delta": terms.final_blocks(request.final_cltv_delta),
         "padding": 0,
@@ -195,7 +195,7 @@ async def build_route(node: Node, request: router_pb2.BuildRouteRequest) -> rout
     return router_pb2.BuildRouteResponse(route=route)
 
 
-async def _built(node: Node, nodes: list[str], asked: Building) -> RouteInfo | None:
+async def _built(node: Node, nodes: list[str], asked: BuildRouteArguments) -> RouteInfo | None:
     if not all(is_valid_point(bytes.fromhex(each)) for each in nodes):
         return None
     try:
@@ -253,7 +253,7 @@ async def send_to_route(node: Node, request: router_pb2.SendToRouteRequest) -> l
                 raise wrong(view["reason"])
 
 
-def _for_payee(route: ln.Route) -> LastHop:
+def _for_payee(route: ln.Route) -> LastHopArguments:
     """Raises Failed."""
     *others, last = route.hops
     if any(hop.HasField("mpp_record") for hop in others):
@@ -263,7 +263,7 @@ def _for_payee(route: ln.Route) -> LastHop:
             "route.hops.custom_records", "the node sends records and metadata to the last hop only"
         )
     records = terms.payee_records(last.custom_records)
-    found = LastHop(
+    found = LastHopArguments(
         preimage=records["preimage"],
         custom_records=records["custom_records"],
         payment_metadata=last.metadata.hex() or None,
@@ -311,7 +311,7 @@ async def _far_end(node: Node, chan_id: int, sender: str | None) -> str:
     return ends[1] if sender == ends[0] else ends[0]
 
 
-def _check_part(arguments: LastHop, amount_msat: int, payment: PaymentDetails) -> None:
+def _check_part(arguments: LastHopArguments, amount_msat: int, payment: PaymentDetails) -> None:
     """Raises Failed with LND's reason why the payment in flight did not take this part."""
     if not payment["given_routes"] or payment["status"] != "running":
         return

@@ -41,7 +41,7 @@ ANY_DEPTH = 1 << 31
 DUST_SAT = 294  # of a P2WPKH output, the lowest
 
 
-class Spending(TypedDict):
+class WithdrawArguments(TypedDict):
     """Arguments of the node's `withdraw` and `withdrawmany`."""
 
     feerate_per_kw: int | None
@@ -306,8 +306,8 @@ async def send_many(node: Node, request: ln.SendManyRequest) -> ln.SendManyRespo
     return ln.SendManyResponse(txid=sent["txid"])
 
 
-async def _purse(node: Node, request: ln.SendCoinsRequest | ln.SendManyRequest) -> Spending:
-    return Spending(
+async def _purse(node: Node, request: ln.SendCoinsRequest | ln.SendManyRequest) -> WithdrawArguments:
+    return WithdrawArguments(
         feerate_per_kw=await spending.rate(
             node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf
         ),

@@ -39,7 +39,7 @@ class NoInvoice(TypedDict):
     reason: str
 
 
-class Measured(PaymentOutcome):
+class MeasuredOutcome(PaymentOutcome):
     """An outcome, with what the payer's worker may add to it."""
 
     latency_ms: NotRequired[float]
@@ -190,12 +190,12 @@ class Cashier:
         route = ""
         try:
             if outcome.settled and self._context.payment_log is not None and self._context.logs_routes:
-                route = await self._route(payment.payer, cast(Measured, result))
+                route = await self._route(payment.payer, cast(MeasuredOutcome, result))
         finally:
             self._log(tale.at_s, payment, outcome, route)
         return outcome
 
-    async def _route(self, payer: str, result: Measured) -> str:
+    async def _route(self, payer: str, result: MeasuredOutcome) -> str:
         """Asked for after the payment was timed. Empty where the payer cannot say, as other implementations."""
         paths = [result["path"]] if "path" in result else []
         if not paths:
@@ -302,5 +302,5 @@ async def _timed(call: Awaitable[Result]) -> tuple[Result, float]:
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     result = await call
-    latency_ms = cast(Measured, result).get("latency_ms")
+    latency_ms = cast(MeasuredOutcome, result).get("latency_ms")
     return result, loop.time() - began_s if latency_ms is None else float(latency_ms) / 1_000

@@ -14,7 +14,7 @@ from node.errors import Ended, Invalid
 from node.operations.asking import Node, asks
 from node.operations.daily import PIPED_WIDTH
 from node.operations.durations import seconds
-from node.schema.cluster import MembershipInfo, TokenRole
+from node.schema.cluster import FormerMember, MembershipInfo, TokenRole
 
 POLL_S = 0.25
 SHOWN_DEPARTED = 5
@@ -25,7 +25,7 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 Wait = Annotated[str, typer.Option(help="How long to wait for every member: 60s, 5m. With 0, do not wait.")]
 
 
-class _Scope(TypedDict, total=False):
+class _TokenArguments(TypedDict, total=False):
     """Arguments of `token` that 0.3.0 refuses, so they are sent only when given."""
 
     max_members: int
@@ -71,7 +71,7 @@ def token(
     if role not in ROLES:
         raise Invalid(f"--role: {role!r:.80} is not a role; use one of {', '.join(ROLES)}")
     ttl_s = None if ttl is None else seconds(ttl)
-    scope = _Scope()
+    scope = _TokenArguments()
     if max_members is not None:
         scope["max_members"] = max_members
     if subnet:
@@ -137,10 +137,10 @@ def _notes(view: MembershipInfo) -> list[str]:
         notes.append(f"the newest static channel backup is on: {keepers or 'no frontend'}")
     if view["balancers"]:
         notes.append(f"balancers: {', '.join(view['balancers'])}")
-    if removed := [each["name"] for each in view["removed"] if not each.get("departed")]:
+    if removed := [each["name"] for each in view["removed"] if not _has_departed(each)]:
         notes.append(f"removed: {', '.join(removed)}")
     if departed := sorted(
-        (each["removed_s"], each["name"]) for each in view["removed"] if each.get("departed")
+        (each["removed_s"], each["name"]) for each in view["removed"] if _has_departed(each)
     ):
         more = f" and {len(departed) - SHOWN_DEPARTED} earlier" if len(departed) > SHOWN_DEPARTED else ""
         notes.append(f"left by themselves: {', '.join(name for _, name in departed[-SHOWN_DEPARTED:])}{more}")
@@ -163,6 +163,10 @@ def _notes(view: MembershipInfo) -> list[str]:
     return notes
 
 
+def _has_departed(member: FormerMember) -> bool:
+    return member.get("departed", False)  # new in 0.4.0
+
+
 def remove(
     node: Node, name: Annotated[str, typer.Argument(help="Its name, as in `lnnode members`.")]
 ) -> None:
@@ -172,7 +176,8 @@ def remove(
     typer.echo(f"{name}: removed, and its certificates are revoked")
     if role == "frontend" and node.balancers()["balancers"]:
         typer.echo("a balancer that has not joined needs a new file: `lnnode render haproxy`, then reload")
-    if token_id := removed.get("token_id"):
+    token_id: str = removed.get("token_id", "")
+    if token_id:
         typer.echo(f"its reusable token can admit it again; `lnnode revoke-token {token_id}` ends that")
     if role == "backend":
         typer.echo(

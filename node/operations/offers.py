@@ -100,8 +100,12 @@ def create_offer(
     _publish(made, qr=qr, qr_file=qr_file, as_json=as_json)
 
 
+def _problem(offer: OfferInfo) -> str:
+    return offer.get("problem", "")  # new in 0.4.0
+
+
 def _warn_of_problem(offer: OfferInfo) -> None:
-    if problem := offer.get("problem"):
+    if problem := _problem(offer):
         typer.secho(f"this offer may fail to be paid: {problem}", fg="yellow", err=True)
 
 
@@ -120,7 +124,7 @@ def list_offers(node: Node, count: Count = SHOWN, as_json: AsJson = False) -> No
                 "any" if each["amount_msat"] is None else shown_sat(each["amount_msat"]),
                 f"{each['payments']:,}",
                 shown_sat(each["received_msat"]),
-                "see alarms" if each.get("problem") else each["state"],
+                "see alarms" if _problem(each) else each["state"],
                 each["description"],
             )
             for each in reversed(seen)

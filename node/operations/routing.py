@@ -39,7 +39,7 @@ SHORT = {
 }
 
 
-class Scope(NamedTuple):
+class PolicyScope(NamedTuple):
     """Whose policy is meant: a channel's, a peer's, or with neither the default."""
 
     channel_id: str | None = None
@@ -162,15 +162,17 @@ def rebalance(
         raise typer.Exit(1)
 
 
-def _scope(seen: FeePolicies, name: str) -> Scope:
+def _scope(seen: FeePolicies, name: str) -> PolicyScope:
     """What a user's word stands for. Raises Refused where it could be several, or none."""
     if name == DEFAULT:
-        return Scope()
-    channels = [Scope(channel_id=each["channel_id"]) for each in seen["channels"] if is_named(each, name)]
+        return PolicyScope()
+    channels = [
+        PolicyScope(channel_id=each["channel_id"]) for each in seen["channels"] if is_named(each, name)
+    ]
     peers = {each["node_id"] for each in seen["channels"]} | {each["node_id"] for each in seen["peers"]}
     if len(name) == NODE_ID_DIGITS:  # of whom there is no channel yet
         peers.add(name)
-    found = [*channels, *(Scope(node_id=each) for each in peers if name and each.startswith(name))]
+    found = [*channels, *(PolicyScope(node_id=each) for each in peers if name and each.startswith(name))]
     if len(found) != 1:
         raise Refused(f'"{name}" matches {len(found) or "no"} channels or peers; see `lnnode fees`')
     return found[0]
@@ -180,7 +182,7 @@ def _all(seen: FeePolicies) -> Policies:
     return {"default": seen["default"], "peers": seen["peers"], "channels": seen["channels"]}
 
 
-def _only(seen: FeePolicies, scope: Scope) -> Policies:
+def _only(seen: FeePolicies, scope: PolicyScope) -> Policies:
     """What concerns a channel, or a peer; the default, where neither is named."""
     if not any(scope):
         return {"default": seen["default"], "channels": []}

@@ -62,7 +62,9 @@ async def _member(
     member: MemberInfo, info: NodeInfo, links: dict[str, str], now_s: float
 ) -> AsyncIterator[Finding]:
     name = member["name"]
-    if member["state"] == "down" and (after_s := member.get("remove_after_s")):
+    after_s: int | None = member.get("remove_after_s")
+    has_backup: bool | None = member.get("has_backup")
+    if member["state"] == "down" and after_s:
         remedy = f"expected after a scale-in; otherwise run `lnnode doctor` on {member['host']}"
         yield warn(f"{name}: is down, and leaves the membership after {after_s} s", remedy)
         return
@@ -73,9 +75,9 @@ async def _member(
         yield warn(f"{name}: its certificate expires in {days:.0f} days", f"lnnode certs renew {name}")
     if member.get("warning"):
         yield warn(f"{name}: {printable(member['warning'])}", "fix that on its host; it retries by itself")
-    if member.get("has_backup"):
+    if has_backup:
         yield good(f"{name}: keeps the newest static channel backup")
-    elif member.get("has_backup") is not None:
+    elif has_backup is not None:
         yield warn(
             f"{name}: lacks the newest static channel backup", "it takes seconds; otherwise upgrade it"
         )
