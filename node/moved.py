@@ -169,6 +169,46 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "lnsim.world.stored": "lnsim.stages.world.checks.audit",
     "lnsim.world.stutter": "lnsim.stages.world.cluster",
     "lnsim.world.waiting": "lnsim.stages.world.loop",
+    "node.backend.api.api": "node.backend.api.server",
+    "node.backend.api.calls": "node.backend.api.handlers",
+    "node.backend.api.calls.attempt_calls": "node.backend.api.handlers.attempts",
+    "node.backend.api.calls.backup_calls": "node.backend.api.handlers.backup",
+    "node.backend.api.calls.book_calls": "node.backend.api.handlers.forwards",
+    "node.backend.api.calls.calls": "node.backend.api.handlers.base",
+    "node.backend.api.calls.channel_calls": "node.backend.api.handlers.opening",
+    "node.backend.api.calls.cluster_calls": "node.backend.api.handlers.status",
+    "node.backend.api.calls.coin_calls": "node.backend.api.handlers.transactions",
+    "node.backend.api.calls.detail_calls": "node.backend.api.handlers.channels",
+    "node.backend.api.calls.fee_calls": "node.backend.api.handlers.forwards",
+    "node.backend.api.calls.forward_calls": "node.backend.api.handlers.forwards",
+    "node.backend.api.calls.ledger_calls": "node.backend.api.handlers.accounting",
+    "node.backend.api.calls.lookup_calls": "node.backend.api.handlers.graph",
+    "node.backend.api.calls.lsp_calls": "node.backend.api.handlers.lsp",
+    "node.backend.api.calls.member_calls": "node.backend.api.handlers.members",
+    "node.backend.api.calls.message_calls": "node.backend.api.handlers.peers",
+    "node.backend.api.calls.offer_calls": "node.backend.api.handlers.offers",
+    "node.backend.api.calls.pair_calls": "node.backend.api.handlers.routes",
+    "node.backend.api.calls.payment_calls": "node.backend.api.handlers.payments",
+    "node.backend.api.calls.psbt_calls": "node.backend.api.handlers.opening",
+    "node.backend.api.calls.refund_calls": "node.backend.api.handlers.offers",
+    "node.backend.api.calls.route_calls": "node.backend.api.handlers.routes",
+    "node.backend.api.calls.signing_calls": "node.backend.api.handlers.signing",
+    "node.backend.api.calls.upkeep_calls": "node.backend.api.handlers.wallet",
+    "node.backend.api.calls.wallet_calls": "node.backend.api.handlers.transactions",
+    "node.backend.api.cluster": "node.backend.api.handlers.cluster",
+    "node.backend.api.given": "node.backend.api.arguments",
+    "node.backend.api.given_routes": "node.backend.api.route_arguments",
+    "node.backend.api.graph_details": "node.backend.api.handlers.graph",
+    "node.backend.api.htlc_views": "node.backend.api.handlers.attempts",
+    "node.backend.api.listing": "node.backend.api.chunked",
+    "node.backend.api.lsp_views": "node.backend.api.handlers.lsp",
+    "node.backend.api.members": ("node.backend.api.handlers.members", "node.backend.api.member_alarms"),
+    "node.backend.api.news": "node.backend.api.handlers.events",
+    "node.backend.api.offer_views": "node.backend.api.handlers.offers",
+    "node.backend.api.page": "node.backend.api.web_page",
+    "node.backend.api.spending": "node.backend.api.payer",
+    "node.backend.api.views": "node.backend.api.formats",
+    "node.backend.api.wanted": ("node.schema.opening", "node.backend.api.funding_arguments"),
     "node.backend.channels.arrears": "node.backend.waits.monitor",
     "node.backend.books.once": "node.backend.books.idempotency",
     "node.backend.chain.bidder": "node.backend.chain.sweep.fee_bumper",
@@ -234,6 +274,8 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "node.runtime.tor_config": "node.runtime.config.tor",
     "node.runtime.web_config": "node.runtime.config.web",
 }
+# Classes that were renamed when their module was split.
+RENAMED = {"node.backend.api.wanted": {"Options": "ChannelOptions", "Wanted": "ChannelRequest"}}
 
 
 def places_of(old: str) -> tuple[str, ...]:
@@ -265,11 +307,12 @@ def _lookup(old: str, places: Sequence[str], *, warns: bool) -> Callable[[str], 
 
     def find(name: str) -> object:
         if not name.startswith("__") and not (warns and find_spec(f"{old}.{name}")):
+            new_name = RENAMED.get(old, {}).get(name, name)
             for module in map(import_module, places):
-                if hasattr(module, name):
+                if hasattr(module, new_name):
                     if warns:
                         _warn(f"{old}.{name}", f"it from {module.__name__}")
-                    return getattr(module, name)
+                    return getattr(module, new_name)
         raise AttributeError(f"module {old!r} has no attribute {name!r}")
 
     return find

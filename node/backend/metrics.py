@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from prometheus_client.metrics_core import Metric
 
 from node.backend.api.bitcoinds import statuses
-from node.backend.api.cluster import graph_sequence, sessions
-from node.backend.api.lsp_views import state_of
+from node.backend.api.handlers.cluster import graph_sequence, sessions
+from node.backend.api.handlers.lsp import state_of
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.failover import STANDINGS
 from node.backend.chain.outlook import CAUSES

@@ -2,11 +2,12 @@
 
 import asyncio
 
-from node.backend.api.api import Api, Limited
+from node.backend.api.commands import Commands
 from node.backend.api.forwarded import ForwardedCalls
-from node.backend.api.page import Page
-from node.backend.api.spending import SPENDS, LimitedCommands
+from node.backend.api.payer import AllowancePayer
+from node.backend.api.server import AllowanceAccess, ApiServer
 from node.backend.api.standby_api import StandbyApi
+from node.backend.api.web_page import WebPage
 from node.backend.backend import Backend
 from node.backend.wait_table import Wait
 from node.errors import Refused
@@ -64,16 +65,18 @@ class Servers:
         """Take the addresses before the node starts. Raises Refused."""
         config, self._node = self._config, node
         self._standby.follow(None)
-        limited = Limited(config.allowance.password, SPENDS, LimitedCommands(node, node.allowance))
+        limited = AllowanceAccess(
+            config.allowance.password, Commands(node, AllowancePayer(node, node.allowance))
+        )
         passwords = (config.api_password, config.api_read_password, config.api_onion_password)
-        self._api = Api(node.commands, *passwords, limited=limited)
+        self._api = ApiServer(node.commands, *passwords, limited=limited)
         self._api.starting = lambda: node.waits_for or "it is loading its state"
         self._early = self._runtime.spawn(self._answer_early(), "early API")
         if not self.has_api:
             self._closed_api = HttpServer(self._api.application, config.api_address, self._tls)
         if config.web.listen:
             self._bound.append(
-                HttpServer(Page(node.commands, config.web).application, config.web.listen, self._tls)
+                HttpServer(WebPage(node.commands, config.web).application, config.web.listen, self._tls)
             )
 
     async def _answer_early(self) -> None:

@@ -20,7 +20,7 @@ IMPORTED = (
         "node.standalone",
         "node.runtime.http.admin",
         "node.backend.store.leadership",
-        "node.backend.api.api",
+        "node.backend.api.server",
     ),
     *(
         "node.operations.launch.init",

@@ -22,10 +22,8 @@ from strangers import Strangers
 from world_line import on_a_line
 
 from lnsim.chain.embedded import EmbeddedNode
-from node.backend.api.calls.route_calls import GivenHop
-from node.backend.api.commands import CALLS, READS, TELLS, Commands
-from node.backend.api.spending import SPENDS
-from node.backend.api.wanted import Wanted
+from node.backend.api.commands import Commands
+from node.backend.api.server import ALLOWANCE_CALLS, ONION_CALLS, READ_CALLS
 from node.backend.backend import Backend
 from node.backend.books import idempotency
 from node.backend.recovery import recovery
@@ -39,6 +37,9 @@ from node.runtime.config.lsp import LspConfig
 from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig
 from node.runtime.membership.joining import join, parse_token
 from node.runtime.runtime import SystemRuntime
+from node.schema.api import CALLS
+from node.schema.opening import ChannelRequest
+from node.schema.routes import RouteHop
 from node.standalone import open_store
 
 HEAD = f"""
@@ -72,7 +73,11 @@ TITLES = {
     "ForwardCalls": "HTLC interceptor", "LedgerCalls": "Accounts", "LspCalls": "LSP",
     "OfferCalls": "Offers", "RefundCalls": "Refunds",
 }  # fmt: skip
-PASSWORDS = {"api_read_password": READS, "allowance.password": SPENDS, "api_onion_password": TELLS}
+PASSWORDS = {
+    "api_read_password": READ_CALLS,
+    "allowance.password": ALLOWANCE_CALLS,
+    "api_onion_password": ONION_CALLS,
+}
 # These return the result of the same function as another call does.
 LIKE = {
     "pay": "keysend",
@@ -294,7 +299,7 @@ async def _wallet_and_peers(road: Road, ask) -> object:
     await ask("lease", coin=coin, holder="me")
     await ask("release", coin=coin, holder="me")
     await ask("cpfp", coin=coin, feerate_per_kw=5_000)
-    waiting = await ask("openpsbt", channels=[Wanted(road.bob.node_id.hex(), 500_000)])
+    waiting = await ask("openpsbt", channels=[ChannelRequest(road.bob.node_id.hex(), 500_000)])
     await ask("psbtopens")
     await ask("cancelpsbt", open_id=waiting["open_id"])
     await ask("peerdetails")
@@ -315,7 +320,7 @@ async def _payment_attempts(ask, road: Road, invoice_hash: str) -> None:
     await ask("deletepayments", failed=True)
     await ask("routes", node_id=bob, amount_msat=5_000)
     route = await ask("buildroute", node_ids=[bob], amount_msat=5_000)
-    hops = [GivenHop(**hop) for hop in route["hops"]]
+    hops = [RouteHop(**hop) for hop in route["hops"]]
     await ask("startpart", payment_hash=sha256(b"a" * 32).hex(), hops=hops)
     await ask("startpayment", node_id=bob, amount_msat=5_000, payment_hash="0d" * 32)
     await ask("cancelpayment", payment_hash="0d" * 32)

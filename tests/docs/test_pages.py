@@ -17,10 +17,11 @@ import lnsim.commands.cli
 import node.cli
 import tor.cli
 import tor.config
-from node.backend.api.commands import CALLS, Commands
+from node.backend.api.commands import Commands
 from node.backend.store.store import SCHEMA_VERSION
 from node.channel import deadlines
 from node.runtime.config import loading
+from node.schema.api import CALLS
 
 DOCS = ROOT / "docs"
 PAGES = {path: path.read_text() for path in markdown_files()}

@@ -2,7 +2,7 @@
 
 from markup import page, table
 
-from node.backend.api.wait_views import MAX_ALARMS
+from node.backend.api.wait_alarms import MAX_ALARMS
 from node.backend.wait_table import MAX_BACKOFF, Limit, Wait
 
 HEAD = f"""

@@ -16,7 +16,7 @@ from bolt12_forms import (
     changed,
 )
 
-from node.backend.api import offer_views
+from node.backend.api.handlers.offers import bolt12_info
 from node.crypto.keys import public_key
 from node.errors import MalformedMessage, Refused
 from node.payment.bolt12 import invoice, invoice_error, offer, origin, pasted, paying, records, request
@@ -36,7 +36,7 @@ def bolt12_streams(data: bytes) -> None:
     assert "\n" not in invoice_error.reason(data)
     with suppress(*REFUSALS):
         wanted = offer.read(data)
-        offer_views.decoded(wanted)
+        bolt12_info(wanted)
         asked = ask(wanted, amount_msat=None if wanted.fields.offer_amount else 1)
         _request(asked.raw)
     with suppress(*REFUSALS):
@@ -47,7 +47,7 @@ def bolt12_streams(data: bytes) -> None:
         with suppress(*REFUSALS):
             _request(records.signed(request.NAME, unsigned, PAYER))
         found = invoice.read(records.signed(invoice.NAME, unsigned, ISSUER))
-        offer_views.decoded(found)
+        bolt12_info(found)
         limits = {"max_fee_msat": 10_000, "max_parts": 8, "now_s": NOW_S, "deadline_s": NOW_S + 60}
         payment = paying.payment(found, source=public_key(PAYER), **limits)
         assert request.asked_msat(found.fields) in (None, payment.amount_msat)
@@ -55,7 +55,7 @@ def bolt12_streams(data: bytes) -> None:
 
 def _request(raw: bytes) -> None:
     asked = request.read(raw)
-    offer_views.decoded(asked)
+    bolt12_info(asked)
     assert len(origin.encode(asked)) <= 300
     check = request.refund_msat if asked.is_refund else request.amount_to_invoice
     assert check(asked, REGTEST, NOW_S) > 0

@@ -9,8 +9,8 @@ import pytest
 from lndapi import backend as backend_module
 from lndapi.backend import MAX_STREAMS, Backend
 from lndapi.errors import Code, Failed
-from node.backend.api.api import Api
 from node.backend.api.commands import Commands
+from node.backend.api.server import ApiServer
 from node.errors import Already, Missing, Refused
 from node.runtime.http.server import HttpServer
 from node.runtime.tls.certificates import Role, issue, new_authority
@@ -52,7 +52,7 @@ async def place(request, tmp_path):
         for name, data in (("a", vouching.certificate), ("c", backend.certificate), ("k", backend.key)):
             (tmp_path / name).write_bytes(data)
         tls, authority = (str(tmp_path / "c"), str(tmp_path / "k")), str(tmp_path / "a")
-    server = HttpServer(Api(FewCommands(), "pass word").application, address, tls)
+    server = HttpServer(ApiServer(FewCommands(), "pass word").application, address, tls)
     await server.start()
     yield server.address, "pass word", authority
     await server.stop()

@@ -99,8 +99,8 @@ REVERTS = (
     ),
     Bug(
         "close takes any feerate",
-        "backend/api/calls/channel_calls.py",
-        "rate = given.feerate(feerate_per_kw)",
+        "backend/api/handlers/closing.py",
+        "rate = arguments.feerate(feerate_per_kw)",
         "rate = feerate_per_kw",
         needs="channel_churn",
     ),

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from node.backend.api.views import short_channel_id
+from node.backend.api.formats import format_scid
 from node.backend.chain.wallet.stored import stored_state, stored_transactions
 from node.backend.offers.issuing import OwnOffer
 from node.backend.offers.refunding import OwnRefund
@@ -61,7 +61,7 @@ def _channel(ch: Channel, names: dict[bytes, str]) -> dict[str, object]:
         "type": f"{kind}, scid_alias" if ch.type.scid_alias else kind,
         "opened by us": ch.is_opener,
         "announced": ch.announce,
-        "short_channel_id": short_channel_id(ch.short_channel_id),
+        "short_channel_id": format_scid(ch.short_channel_id),
         "capacity_sat": ch.funding_sat,
         "balance_msat": f"{ch.local_msat} ours, {ch.remote_msat} theirs",
         "htlcs_msat": f"{ch.local_view.offered_msat} offered, {ch.local_view.received_msat} received",

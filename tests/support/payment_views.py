@@ -1,6 +1,6 @@
 """A payment as the node's API shows it."""
 
-from node.backend.api.htlc_views import payment_details
+from node.backend.api.handlers.attempts import payment_details
 from node.crypto.hashes import sha256
 from node.payment import send
 

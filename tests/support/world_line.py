@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from lnsim.chain.embedded import EmbeddedNode
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.world import World
-from node.backend.api.views import short_channel_id
+from node.backend.api.formats import format_scid
 from node.gossip import raw as gossip
 from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.standalone import Standalone, open_store
@@ -106,4 +106,4 @@ def on_a_line(story):
 
 
 def views_id(update):
-    return short_channel_id(update.short_channel_id)
+    return format_scid(update.short_channel_id)

@@ -12,8 +12,8 @@ from starlette.routing import Route
 from typer.testing import CliRunner
 
 from node import certs
-from node.backend.api.api import Api
 from node.backend.api.commands import Commands
+from node.backend.api.server import ApiServer
 from node.errors import Refused as Refusal
 from node.runtime.http.server import HttpServer
 from tor import backend
@@ -217,7 +217,7 @@ async def serving(application, place, certificate, address="127.0.0.1:0"):
 
 
 def api_of(node):
-    return Api(node, "pass word", "eyes only", "tor alone").application
+    return ApiServer(node, "pass word", "eyes only", "tor alone").application
 
 
 def settings_for(place, *apis, authority="authority.pem", password="password"):

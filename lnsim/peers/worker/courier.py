@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from lnsim.peers.worker.offer import Offer
-from node.backend.api import given
+from node.backend.api import arguments
 from node.backend.backend import Backend
 from node.backend.channels.channels import Record
 from node.backend.relay.channel_htlcs import INTERNAL
@@ -167,12 +167,12 @@ class Courier:
         known = self._ways.get(bolt11)
         if known is not None and known.route[-1].amount_msat >= amount_msat:
             return known
-        backend, invoice = self._backend, given.invoice(bolt11)
+        backend, invoice = self._backend, arguments.invoice(bolt11)
         found = backend.pathfinding.find(
             FindRoutes(
                 destination=invoice.node_id,
                 amount_msat=amount_msat,
-                max_fee_msat=given.fee_limit(amount_msat),
+                max_fee_msat=arguments.fee_limit(amount_msat),
                 max_parts=1,
                 final_expiry_delta=invoice.min_final_cltv_expiry_delta + BLOCK_MARGIN,
                 route_hints=invoice.route_hints,
@@ -270,7 +270,7 @@ def _as_offered(offer: Offer) -> Letter:
     route = tuple(
         Hop(
             bytes.fromhex(hop.node_id),
-            given.short_channel_id(hop.short_channel_id, "hops"),
+            arguments.short_channel_id(hop.short_channel_id, "hops"),
             hop.amount_msat,
             hop.cltv_expiry,
         )

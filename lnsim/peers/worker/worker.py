@@ -168,11 +168,11 @@ class Worker:
             await self._serve_api(name)
 
     async def _serve_api(self, name: str) -> "HttpServer":
-        from node.backend.api.api import Api  # noqa: PLC0415 - few runs need it
+        from node.backend.api.server import ApiServer  # noqa: PLC0415 - few runs need it
         from node.runtime.http.server import HttpServer  # noqa: PLC0415 - likewise
 
         address = self._started[name].config.backend.api_address
-        server = self._apis[name] = HttpServer(Api(self._nodes[name].commands, "").application, address)
+        server = self._apis[name] = HttpServer(ApiServer(self._nodes[name].commands, "").application, address)
         await server.start()
         return server
 

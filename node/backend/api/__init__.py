@@ -1,1 +1,1 @@
-"""What a user can ask, and how things are shown."""
+"""The backend's API: its HTTP server, and the handlers of the calls in `node.schema`."""

@@ -1,15 +1,15 @@
-"""What an operator has to see to now, each with its remedy. Prometheus knows more: what grows, and for how long."""
+"""The node's alarms, each with its remedy. Alerts on rates and durations are left to Prometheus."""
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from node.backend.api.bitcoinds import bitcoind_troubles
-from node.backend.api.members import troubles
+from node.backend.api.bitcoinds import bitcoind_alarms
+from node.backend.api.formats import View
+from node.backend.api.member_alarms import member_alarms
 from node.backend.api.node import Node
-from node.backend.api.offer_alarms import offer_troubles
-from node.backend.api.views import View
-from node.backend.api.wait_views import wait_troubles
-from node.backend.api.wallet_alarms import reserve_remedy, wallet_troubles
+from node.backend.api.offer_alarms import offer_alarms
+from node.backend.api.wait_alarms import wait_alarms
+from node.backend.api.wallet_alarms import reserve_remedy, wallet_alarms
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
 from node.channel.model import ENDED, SAT, Phase
 from node.payment.lsps.order import State
@@ -28,7 +28,7 @@ def alarms(node: Node) -> Iterator[View]:
     yield from _closes(node)
     yield from _zero_conf(node)
     yield from _lsp(node)
-    yield from (_alarm(text, remedy, urgent=urgent) for text, remedy, urgent in offer_troubles(node))
+    yield from (_alarm(text, remedy, urgent=urgent) for text, remedy, urgent in offer_alarms(node))
     for node_id in node.switchboard.link_resets.persistent:
         yield _alarm(
             f"peer {node_id.hex()} keeps sending errors for a channel that it has not closed",
@@ -37,12 +37,12 @@ def alarms(node: Node) -> Iterator[View]:
         )
     if not node.switchboard.links:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
-    for text, remedy, is_urgent in (*bitcoind_troubles(node), *troubles(node), *wallet_troubles(node)):
+    for text, remedy, is_urgent in (*bitcoind_alarms(node), *member_alarms(node), *wallet_alarms(node)):
         yield _alarm(text, remedy, urgent=is_urgent)
     for text, remedy, is_urgent in node.settings.troubles():
         yield _alarm(text, remedy, urgent=is_urgent)
     yield from _stale(node)
-    for text, remedy, is_urgent in wait_troubles(node):
+    for text, remedy, is_urgent in wait_alarms(node):
         yield _alarm(text, remedy, urgent=is_urgent)
     if failure := node.recovery.backups.failure:
         yield _alarm(

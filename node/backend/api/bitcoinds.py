@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
+from node.backend.api.formats import View
 from node.backend.api.node import Node
-from node.backend.api.views import View
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds, Status
 from node.backend.chain.chain_start import UNSEEN
 
@@ -34,7 +34,7 @@ def bitcoinds(node: Node) -> list[View]:
     ]
 
 
-def bitcoind_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
+def bitcoind_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
     """Text, remedy and urgency. One that is missing costs only redundancy; two that disagree may mean an attack."""
     for each in statuses(node):
         if each.is_alarming:

@@ -1,10 +1,11 @@
-"""Everything that the API tells of one channel, beyond `views.channel`."""
+"""Builds the result of `channeldetails` for one channel."""
 
 from msgspec.structs import asdict
 
-from node.backend.api import graph_details, views
+from node.backend.api.channel_state import channel_info
+from node.backend.api.formats import View, format_scid
+from node.backend.api.handlers.graph import node_details
 from node.backend.api.node import Node
-from node.backend.api.views import View
 from node.backend.chain.wallet.fundings import named
 from node.backend.channels.channels import Record
 from node.backend.graph.own_terms import amounts_msat
@@ -22,20 +23,20 @@ from node.payment.htlc import HtlcKey
 FUNDING_WITNESS_WEIGHT = 224  # BOLT 3, expected weight of a commitment
 
 
-def details(record: Record, node: Node) -> View:
+def channel_details(record: Record, node: Node) -> View:
     ch = record.channel
     funding, close_script = ch.funding, ch.local.upfront_shutdown_script
     uptime_s, lifetime_s = node.switchboard.uptime_s(record)
     peer = node.graph.nodes.get(record.node_id)
     return {
-        **views.channel(record, node.channels),
+        **channel_info(record, node.channels),
         "funding_outpoint": named((funding.txid, funding.output_index)) if funding else None,
         "funding_height": funding.height if funding else 0,
         "first_height": funding.first_height if funding else 0,
         "minimum_depth": ch.minimum_depth,
         "height": node.chain.height,
         "chain_hash": ch.chain_hash[::-1].hex(),
-        "peer_alias": graph_details.node_of(peer)["alias"] if peer and peer.announcement else None,
+        "peer_alias": node_details(peer)["alias"] if peer and peer.announcement else None,
         "memo": ch.memo,
         "push_msat": ch.push_msat,
         "sent_total_msat": ch.sent_msat,
@@ -49,7 +50,7 @@ def details(record: Record, node: Node) -> View:
         "remote_limits": _limits(ch.remote, set_by=ch.local),
         "commitment": _commitment(record),
         "htlcs": _htlcs(ch, node),
-        "terms": _terms(record, node) if ch.ready_sent and ch.phase is not Phase.CLOSED else None,
+        "terms": _policies(record, node) if ch.ready_sent and ch.phase is not Phase.CLOSED else None,
         "close": _close(record, node),
     }
 
@@ -126,12 +127,12 @@ def _htlc(htlc: Htlc, key: HtlcKey, node: Node) -> View:
         "payment_hash": htlc.payment_hash.hex(),
         "amount_msat": htlc.amount_msat,
         "cltv_expiry": htlc.cltv_expiry,
-        "forward_channel": views.short_channel_id(number),
+        "forward_channel": format_scid(number),
         "forward_id": None if other is None else other.htlc_id,
     }
 
 
-def _terms(record: Record, node: Node) -> View:
+def _policies(record: Record, node: Node) -> View:
     """Both routing policies; the peer's only as it told us directly, which it does while the channel is unannounced."""
     ours, theirs = node.announcer.own_terms.of(record), node.announcer.peer_terms(record)
     least_msat, most_msat = amounts_msat(record, ours)

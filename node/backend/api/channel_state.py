@@ -1,8 +1,12 @@
-"""A channel's state for people. `Phase` does not serve: it names what is awaited, and ignores the chain and the peer."""
+"""A channel's summary, and its state in words. `Phase` alone ignores the chain and the peer's connection."""
 
+from node.backend.api.formats import View, format_scid
+from node.backend.channels.channels import Channels, Record
 from node.backend.waits.channel_waits import channel_waits
-from node.channel.balance import is_close_confirmed
-from node.channel.model import OPENING, Channel, Link, Phase
+from node.bitcoin.transaction import txid
+from node.channel.balance import is_close_confirmed, owned_msat
+from node.channel.limits import receivable_msat, spendable_msat
+from node.channel.model import ENDED, OPENING, Channel, Link, Phase
 
 COOPERATIVE = frozenset({Phase.SHUTTING_DOWN, Phase.NEGOTIATING})
 
@@ -52,3 +56,39 @@ def _opening(ch: Channel) -> str:
     if ch.depth < ch.minimum_depth:
         return f"opening, {ch.depth}/{ch.minimum_depth} blocks"
     return "awaiting peer" if ch.phase is Phase.FUNDING_CONFIRMED else ""
+
+
+def channel_info(record: Record, channels: Channels) -> View:
+    ch = record.channel
+    usable = ch.is_usable
+    return {
+        "channel_id": ch.channel_id.hex(),
+        "short_channel_id": format_scid(ch.short_channel_id),
+        "alias": None if ch.is_recovered else format_scid(ch.alias),
+        "remote_alias": format_scid(ch.remote_alias),
+        "node_id": record.node_id.hex(),
+        "phase": ch.phase.value,
+        "state": channel_state(ch),
+        "status": channel_status(ch),
+        "link": ch.link.value,
+        "is_opener": ch.is_opener,
+        "announce": ch.announce,
+        "type": ch.form.name,
+        "scid_alias": ch.type.scid_alias,
+        "zero_conf": ch.is_zero_conf,
+        "capacity_sat": ch.funding_sat,
+        "local_msat": ch.local_msat,
+        "remote_msat": ch.remote_msat,
+        "balance_msat": 0 if ch.is_pending or ch.phase in ENDED or is_close_confirmed(ch) else owned_msat(ch),
+        "spendable_msat": spendable_msat(ch, channels.policy) if usable else 0,
+        "receivable_msat": receivable_msat(ch) if usable else 0,
+        "offered": len(ch.offered),
+        "received": len(ch.received),
+        "offered_msat": ch.local_view.offered_msat,
+        "received_msat": ch.local_view.received_msat,
+        "usable": usable,
+        "depth": ch.depth,
+        "funding_txid": ch.funding.txid[::-1].hex() if ch.funding else None,
+        "closing_txid": txid(ch.closing.txs[-1])[::-1].hex() if ch.closing and ch.closing.txs else None,
+        "failure": ch.failure or ch.to_close,
+    }

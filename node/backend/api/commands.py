@@ -1,124 +1,68 @@
-"""What a user can ask of the node. The HTTP API, the simulator and the tests all come through here."""
+"""Dispatches API calls to their handlers. The HTTP server, the simulator and the tests all come through here."""
 
-from node.backend.api.calls.attempt_calls import AttemptCalls
-from node.backend.api.calls.backup_calls import BackupCalls
-from node.backend.api.calls.book_calls import BookCalls
-from node.backend.api.calls.channel_calls import ChannelCalls
-from node.backend.api.calls.cluster_calls import ClusterCalls
-from node.backend.api.calls.coin_calls import CoinCalls
-from node.backend.api.calls.detail_calls import DetailCalls
-from node.backend.api.calls.fee_calls import FeeCalls
-from node.backend.api.calls.forward_calls import ForwardCalls
-from node.backend.api.calls.ledger_calls import LedgerCalls
-from node.backend.api.calls.lookup_calls import LookupCalls
-from node.backend.api.calls.lsp_calls import LspCalls
-from node.backend.api.calls.member_calls import MemberCalls
-from node.backend.api.calls.message_calls import MessageCalls
-from node.backend.api.calls.offer_calls import OfferCalls
-from node.backend.api.calls.pair_calls import PairCalls
-from node.backend.api.calls.payment_calls import PaymentCalls
-from node.backend.api.calls.psbt_calls import PsbtCalls
-from node.backend.api.calls.refund_calls import RefundCalls
-from node.backend.api.calls.route_calls import RouteCalls
-from node.backend.api.calls.settings_calls import SettingsCalls
-from node.backend.api.calls.signing_calls import SigningCalls
-from node.backend.api.calls.stress_calls import StressCalls
-from node.backend.api.calls.upkeep_calls import UpkeepCalls
-from node.backend.api.calls.wallet_calls import WalletCalls
+from typing import Any
 
+from node.backend.api.handlers.accounting import AccountingHandlers
+from node.backend.api.handlers.attempts import AttemptHandlers
+from node.backend.api.handlers.backup import BackupHandlers
+from node.backend.api.handlers.base import Handlers
+from node.backend.api.handlers.channels import ChannelHandlers
+from node.backend.api.handlers.closing import ClosingHandlers
+from node.backend.api.handlers.cluster import ClusterHandlers
+from node.backend.api.handlers.events import EventHandlers
+from node.backend.api.handlers.forwards import ForwardHandlers
+from node.backend.api.handlers.graph import GraphHandlers
+from node.backend.api.handlers.invoices import InvoiceHandlers
+from node.backend.api.handlers.lsp import LspHandlers
+from node.backend.api.handlers.members import MemberHandlers
+from node.backend.api.handlers.offers import OfferHandlers
+from node.backend.api.handlers.opening import OpeningHandlers
+from node.backend.api.handlers.payments import PaymentHandlers
+from node.backend.api.handlers.peers import PeerHandlers
+from node.backend.api.handlers.routes import RouteHandlers
+from node.backend.api.handlers.signing import SigningHandlers
+from node.backend.api.handlers.status import StatusHandlers
+from node.backend.api.handlers.transactions import TransactionHandlers
+from node.backend.api.handlers.wallet import WalletHandlers
+from node.backend.api.node import Node
+from node.backend.api.payer import Payer
+from node.schema.api import CALLS, Calls
+from node.schema.call import Dispatcher
 
-class Commands(
-    ClusterCalls,
-    MemberCalls,
-    SettingsCalls,
-    PsbtCalls,
-    ChannelCalls,
-    PaymentCalls,
-    OfferCalls,
-    RefundCalls,
-    AttemptCalls,
-    RouteCalls,
-    PairCalls,
-    FeeCalls,
-    BookCalls,
-    LedgerCalls,
-    WalletCalls,
-    SigningCalls,
-    CoinCalls,
-    UpkeepCalls,
-    StressCalls,
-    LookupCalls,
-    DetailCalls,
-    BackupCalls,
-    MessageCalls,
-    ForwardCalls,
-    LspCalls,
-):
-    """Every method raises Refused with a sentence for the user."""
-
-
-CALLS = tuple(name for kind in Commands.__bases__ for name in vars(kind) if not name.startswith("_"))
-# What may be asked with the password for reading: nothing that moves money, changes a state, or is a secret.
-READS = frozenset(
-    {
-        "getinfo",
-        "blocks",
-        "cluster",
-        "members",
-        "backends",
-        "role",
-        "alarms",
-        "waits",
-        "channelbackup",
-        "exportbackup",
-        "verifybackup",
-        "peers",
-        "peerdetails",
-        "channeldetails",
-        "graphdetails",
-        "transactiondetails",
-        "addresses",
-        "channels",
-        "psbtopens",
-        "lsp_orders",
-        "closes",
-        "htlcs",
-        "invoices",
-        "payments",
-        "payment",
-        "paymentdetails",
-        "countpayments",
-        "pairs",
-        "probability",
-        "graphnode",
-        "graphchannel",
-        "forwards",
-        "days",
-        "ledger",
-        "events",
-        "wallet",
-        "walletstatus",
-        "stress",
-        "transactions",
-        "coins",
-        "verifymessage",
-        "verifywithaddress",
-        "received",
-        "decode",
-        "decodebolt12",
-        "offers",
-        "offer",
-        "offerqr",
-        "fees",
-        "routes",
-        "buildroute",
-        "feerate",
-        "graph",
-    }
+SUBJECTS: tuple[type[Handlers], ...] = (
+    AccountingHandlers,
+    AttemptHandlers,
+    BackupHandlers,
+    ChannelHandlers,
+    ClosingHandlers,
+    ClusterHandlers,
+    EventHandlers,
+    ForwardHandlers,
+    GraphHandlers,
+    InvoiceHandlers,
+    LspHandlers,
+    MemberHandlers,
+    OfferHandlers,
+    OpeningHandlers,
+    PaymentHandlers,
+    PeerHandlers,
+    RouteHandlers,
+    SigningHandlers,
+    StatusHandlers,
+    TransactionHandlers,
+    WalletHandlers,
 )
+HANDLERS = {name: subject for subject in SUBJECTS for name in vars(subject) if not name.startswith("_")}
 
-# Answers so long that one is made after the other.
-LISTS = frozenset({"graph", "graphdetails", "payments", "invoices", "forwards", "ledger"})
 
-# What may be asked with the password of a host that runs lntor, which strangers may reach and even take over.
-TELLS = frozenset({"onion_address"})
+class Commands(Calls, Dispatcher):
+    """The API of one backend, with a typed method for each declared call. A call raises Refused for the user."""
+
+    def __init__(self, node: Node, payer: Payer | None = None) -> None:
+        self._node = node
+        self._payer = payer or Payer(node)
+
+    async def call(self, name: str, /, **arguments: Any) -> Any:
+        """A handler gets every argument: the declaration has the defaults."""
+        handler = getattr(HANDLERS[name](self._node, self._payer), name)
+        return await handler(**CALLS[name].defaults | arguments)

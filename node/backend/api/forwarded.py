@@ -1,4 +1,4 @@
-"""The leader's side of the API calls that standbys pass on."""
+"""Serves the API calls that standbys forward to the leader."""
 
 import asyncio
 from contextlib import suppress
@@ -6,8 +6,8 @@ from contextlib import suppress
 from msgspec import msgpack
 from starlette.types import Message
 
-from node.backend.api.api import Api, Rights
 from node.backend.api.node import Node
+from node.backend.api.server import ApiServer, Rights
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.http.forwarding import BEAT_S, FAILURES, MAX_FRAME_BYTES, Call, Frames, Head, Kind
@@ -22,7 +22,7 @@ log = logs.get("api")
 class ForwardedCalls:
     """A standby holds the seed, so it is believed about its caller's rights. No other member is heard."""
 
-    def __init__(self, node: Node, api: Api) -> None:
+    def __init__(self, node: Node, api: ApiServer) -> None:
         self._node = node
         self._api = api
         self._calls: set[asyncio.Task[None]] = set()

@@ -1,4 +1,4 @@
-"""The parts of a backend, as its API and its operators see them."""
+"""The parts of a backend that API handlers use."""
 
 from asyncio import Event
 from typing import Protocol

@@ -9,14 +9,14 @@ from node.backend.offers.shelf import Entry
 MAX_NAMED = 20  # in one alarm; the list of offers shows the others
 
 
-def offer_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
+def offer_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
     """Text, remedy and urgency, one for each cause."""
     unclaimed = (each for each in node.offers.refunding.shelf.kept.values() if each.payment_hash is None)
-    yield from _troubles(node, "offer", "paid", node.offers.issuing.shelf.kept.values())
-    yield from _troubles(node, "refund", "claimed", unclaimed)
+    yield from _alarms(node, "offer", "paid", node.offers.issuing.shelf.kept.values())
+    yield from _alarms(node, "refund", "claimed", unclaimed)
 
 
-def _troubles(node: Node, kind: str, verb: str, entries: Iterable[Entry]) -> Iterator[tuple[str, str, bool]]:
+def _alarms(node: Node, kind: str, verb: str, entries: Iterable[Entry]) -> Iterator[tuple[str, str, bool]]:
     reach, now_s = node.offers.reach(), node.runtime.now()
     found: dict[Problem, list[bytes]] = {}
     for entry in entries:

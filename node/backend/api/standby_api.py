@@ -8,8 +8,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
-from node.backend.api import passing_on
-from node.backend.api.api import Api, Passwords, Rights, error_response
+from node.backend.api import leader_client
+from node.backend.api.server import ApiServer, Passwords, Rights, error_response
 from node.errors import ErrorCode, Refused
 from node.runtime.config.model import BackendConfig
 from node.runtime.http.body import read_body
@@ -35,10 +35,10 @@ class StandbyApi:
             config.api_onion_password,
             config.allowance.password,
         )
-        self._join_port = passing_on.OverJoinPort(config)
+        self._join_port = leader_client.JoinPortDialler(config)
         self._leader: Leader | None = None  # none once this backend holds the lease
         self._under_way: set[asyncio.Timeout] = set()
-        self._own: Api | None = None
+        self._own: ApiServer | None = None
 
     def follow(self, leader: Leader | None) -> None:
         """A former leader may be frozen or cut off, and would never answer the calls that it has."""
@@ -47,7 +47,7 @@ class StandbyApi:
                 self._under_way.pop().reschedule(0)
         self._leader = leader
 
-    def lead(self, api: Api) -> None:
+    def lead(self, api: ApiServer) -> None:
         """From now on this backend answers by itself, also the calls that are waiting."""
         self._own, self._application = api, api.application
 
@@ -75,8 +75,8 @@ class StandbyApi:
         name = request.scope["path"].removeprefix("/")
         if request.method not in ("GET", "POST"):
             return Response("Method Not Allowed", 405, {"Allow": "GET, POST"})
-        if passing_on.PASSED_ON in request.headers:
-            return Response(status_code=503, headers={passing_on.NOT_LEADER: "1"})
+        if leader_client.FORWARDED in request.headers:
+            return Response(status_code=503, headers={leader_client.NOT_LEADER: "1"})
         if (rights := await self._passwords.rights(request)) is None:
             return error_response("unauthorized", ErrorCode.UNAUTHORIZED, 401)
         if name == "role" and rights is not Rights.ONION:
@@ -124,15 +124,15 @@ class StandbyApi:
                 return frames
             if self._leader is None or self._leader.holder != leader.holder:
                 return "another backend has taken over"
-            sending = passing_on.over_frames(call, frames)
+            sending = leader_client.over_frames(call, frames)
         else:
             password = request.headers.get("authorization", "")
-            endpoint = passing_on.endpoint_of(leader.api, self._config, Rights(call.rights), password)
-            sending = passing_on.over_http(call, endpoint, held)
+            endpoint = leader_client.endpoint_of(leader.api, self._config, Rights(call.rights), password)
+            sending = leader_client.over_http(call, endpoint, held)
         with suppress(TimeoutError):
             async with self._while_it_leads():
                 return await sending
-        return passing_on.outcome_unknown(call.name)
+        return leader_client.outcome_unknown(call.name)
 
     @asynccontextmanager
     async def _while_it_leads(self) -> AsyncIterator[None]:

@@ -27,7 +27,7 @@ def reserve_remedy(node: Node) -> tuple[str, str]:
     return "", DEPOSIT
 
 
-def wallet_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
+def wallet_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
     builtin, migration = node.wallets.builtin, node.migration
     if builtin is not None and (progress := builtin.progress).failure:
         yield (

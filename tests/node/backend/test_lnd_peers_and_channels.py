@@ -12,7 +12,7 @@ from lndapi.handlers.channel_stages import point_of
 from lndapi.news import News
 from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
-from node.backend.api.api import Api
+from node.backend.api.server import ApiServer
 from node.backend.peers.dialler import MAX_PAUSE_S
 from node.link.messages import Dial, DialFailed, Status, Traffic
 from node.runtime.http.server import HttpServer
@@ -44,7 +44,9 @@ async def rig(ledger, tmp_path):
 
 @pytest.fixture
 async def node(rig, tmp_path):
-    server = HttpServer(Api(rig.bench.backend.commands, "").application, f"unix:{tmp_path / 'api'}", None)
+    server = HttpServer(
+        ApiServer(rig.bench.backend.commands, "").application, f"unix:{tmp_path / 'api'}", None
+    )
     await server.start()
     async with Recording(server.address) as backend:
         yield Node(backend, News(backend))

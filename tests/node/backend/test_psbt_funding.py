@@ -9,13 +9,13 @@ from backend_bench import ask
 from in_process_cli import lnnode
 from msgspec.structs import replace
 
-from node.backend.api.wanted import Wanted
 from node.backend.channels.external_funding import MAX_WAITING
 from node.bitcoin.transaction import parse
 from node.channel import effects as fx
 from node.channel.model import Phase
 from node.errors import Invalid, Missing, Refused
 from node.operations import psbt as commands
+from node.schema.opening import ChannelRequest
 from node.wire import bolt2
 
 SAT = 700_000
@@ -31,12 +31,15 @@ async def bench(rig):
 
 
 async def begin(bench, count=1, **more):
-    channels = [Wanted(peer.node_id.hex(), SAT + n) for n, peer in enumerate(bench.peers[:count])]
+    channels = [ChannelRequest(peer.node_id.hex(), SAT + n) for n, peer in enumerate(bench.peers[:count])]
     return await ask(bench, "openpsbt", channels=channels, **more)
 
 
 async def begin_apart(bench):
-    return [await ask(bench, "openpsbt", channels=[Wanted(peer.node_id.hex(), SAT)]) for peer in bench.peers]
+    return [
+        await ask(bench, "openpsbt", channels=[ChannelRequest(peer.node_id.hex(), SAT)])
+        for peer in bench.peers
+    ]
 
 
 def coin(ledger, kind, btc):
@@ -275,7 +278,7 @@ async def test_the_addresses_of_an_open_that_a_restart_ended_are_still_refused(r
 async def test_the_commands_open_list_cancel_and_fund(rig, bench, ledger, tmp_path, form):
     async def typed_ask(name, **given):
         if "channels" in given:
-            given["channels"] = [Wanted(**each) for each in given["channels"]]
+            given["channels"] = [ChannelRequest(**each) for each in given["channels"]]
         return await rig.ask(name, **given)
 
     wanted, file = [bench.peers[0].node_id.hex(), "700k"], tmp_path / "signed"

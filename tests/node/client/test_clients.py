@@ -12,7 +12,7 @@ from few_commands import FewCommands
 
 from lnsim import client as ln
 from lnsim.client import AsyncClient, Client, ErrorCode
-from node.backend.api.api import Api
+from node.backend.api.server import ApiServer
 from node.errors import Already, Refused
 from node.runtime.http.server import HttpServer
 from node.runtime.tls.certificates import Role, issue, new_authority
@@ -60,7 +60,7 @@ def node():
 
 @pytest.fixture
 async def address(node, tmp_path):
-    server = HttpServer(Api(node, "sesame", "eyes").application, f"unix:{tmp_path}/api.sock")
+    server = HttpServer(ApiServer(node, "sesame", "eyes").application, f"unix:{tmp_path}/api.sock")
     await server.start()
     yield server.address
     await server.stop()
@@ -209,7 +209,7 @@ async def test_any_stream_can_be_read_as_plain_data(address, node):
 
 
 async def test_within_async_with_calls_share_a_connection(node):
-    server = HttpServer(Api(node, "").application, "127.0.0.1:0")
+    server = HttpServer(ApiServer(node, "").application, "127.0.0.1:0")
     await server.start()
     async with AsyncClient(server.address) as client:
         await client.wallet()
@@ -229,7 +229,9 @@ async def test_a_configuration_gives_address_password_and_ca(kind, node, tmp_pat
     files["certificate"].write_bytes(backend.certificate)
     files["key"].write_bytes(backend.key)
     tls = {name: str(path) for name, path in files.items()}
-    server = HttpServer(Api(node, "sesame").application, "127.0.0.1:0", (tls["certificate"], tls["key"]))
+    server = HttpServer(
+        ApiServer(node, "sesame").application, "127.0.0.1:0", (tls["certificate"], tls["key"])
+    )
     await server.start()
     config = {"api": server.address, "api_password": "sesame", "api_tls": True, "tls": tls}
     (tmp_path / "node.yaml").write_text(json.dumps(config | {"bitcoind": {"user": "u"}}))

@@ -18,7 +18,7 @@ from lnsim.peers.hub import HUB
 from lnsim.process.api_client import calls
 from lnsim.run.context import Context
 from lnsim.scenario.workloads import BACKEND
-from node.backend.api.views import short_channel_id
+from node.backend.api.formats import format_scid
 from node.backend.books.numbers import PER_S
 from node.backend.payments.receiving import Received, invoice_row
 from node.backend.payments.sending import payment_row
@@ -55,7 +55,7 @@ async def run(plan: Plan) -> Figures:
             "invoices_by_date": ("invoices", {"after": middle, "before": middle + 3_600 * PER_S}),
             "payments_settled": ("paymentdetails", {"settled": True}),
             "payments_by_date": ("paymentdetails", {"after": middle, "before": middle + 3_600 * PER_S}),
-            "forwards_of_channel": ("forwards", {"out_channels": [short_channel_id(QUIET_CHANNEL)]}),
+            "forwards_of_channel": ("forwards", {"out_channels": [format_scid(QUIET_CHANNEL)]}),
         }
         for name, (call, arguments) in pages.items():
             took_s = []

@@ -9,7 +9,7 @@ from scipy.sparse import csr_array
 from scipy.sparse.csgraph import maximum_flow
 
 from lnsim.commands.bench.payments.network import Network
-from node.backend.api import given
+from node.backend.api import arguments
 from node.pathfinding.topology import Bools, Ints
 from node.payment.send import MAX_SENT_PARTS
 from node.schema.payments import PaymentCalls
@@ -70,7 +70,7 @@ def orders(
     rng, amount_msat, us = np.random.default_rng([seed, amount_sat]), amount_sat * 1000, network.nodes
     good = network.enabled & ~hidden.is_offline[network.source] & ~hidden.is_offline[network.target]
     good &= network.minimum_msat <= amount_msat
-    good &= network.base_msat + network.ppm * (amount_msat / 1e6) <= given.fee_limit(amount_msat)
+    good &= network.base_msat + network.ppm * (amount_msat / 1e6) <= arguments.fee_limit(amount_msat)
     most_msat = np.minimum(network.maximum_msat, amount_msat) * MAX_PARTS
     sizes_sat = np.minimum(np.minimum(hidden.balance_msat, most_msat), amount_msat)[good] // 1000
     source, target = network.source[good], network.target[good]
@@ -94,7 +94,7 @@ class Oracle:
     def __init__(self, network: Network, hidden: Hidden, order: Order, now_s: float) -> None:
         self.network, self.hidden = network, hidden
         self.payee, self.amount_msat = order.payee, order.amount_msat
-        self.max_fee_msat = given.fee_limit(order.amount_msat)
+        self.max_fee_msat = arguments.fee_limit(order.amount_msat)
         self.now_s, self.deadline_s = now_s, now_s + TIMEOUT_S
         self.local_msat = dict.fromkeys(order.peers, LOCAL_MSAT)
         self.sent = 0

@@ -19,7 +19,7 @@ from lnsim.scenario.model import (
     Topology,
     WalletSpec,
 )
-from node.backend.api.calls.cluster_calls import ClusterCalls
+from node.backend.api.handlers.status import StatusHandlers
 from node.backend.chain.bitcoind import failover
 from node.backend.recovery.recovery import Recovery
 from node.errors import Refused
@@ -111,7 +111,7 @@ async def nothing(*_):
 def test_a_locked_wallet_must_raise_an_alarm():
     locked = wl.WalletFault(how="locked", for_s=14)
     assert run(locked).complaints == []
-    with planted(ClusterCalls, "alarms", nothing):
+    with planted(StatusHandlers, "alarms", nothing):
         assert violated(run(locked)) == ["an unusable wallet raises an alarm"]
 
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from world_line import elapse, on_a_line, views_id
 
-from node.backend.api.calls.route_calls import GivenHop
 from node.errors import Refused
+from node.schema.routes import RouteHop
 
 SAT = 1_000
 
@@ -84,7 +84,7 @@ def test_a_payment_to_ourselves_moves_balance_from_one_channel_to_another():
         invoice = await line["alice"].decode(bolt11=asked["bolt11"])
         ends = {"out_channel": out["channel_id"], "in_channel": into["channel_id"]}
         (round_,) = await line["alice"].routes(node_id=own_id, amount_msat=1_000 * SAT, **ends)
-        hops = [GivenHop(**hop) for hop in round_["hops"]]
+        hops = [RouteHop(**hop) for hop in round_["hops"]]
         names = {name: invoice[name] for name in ("payment_hash", "payment_secret")}
         assert (await line["alice"].sendtoroute(hops=hops, **names))["status"] == "settled"
         assert (await line["alice"].received(payment_hash=asked["payment_hash"]))["paid"]
@@ -153,7 +153,7 @@ def test_a_payment_goes_by_the_route_that_was_asked_for():
         names = {name: invoice[name] for name in ("payment_hash", "payment_secret")}
 
         def hops(route):
-            return [GivenHop(**hop) for hop in route["hops"]]
+            return [RouteHop(**hop) for hop in route["hops"]]
 
         part = asyncio.ensure_future(alice.sendtoroute(hops=hops(round_), total_msat=8_000 * SAT, **names))
         (rest,) = await line["bob"].routes(node_id=carol, amount_msat=3_000 * SAT)

@@ -8,17 +8,17 @@ import pytest
 from few_commands import FewCommands
 
 from lnsim.process.api_client import NodeApi, Unreachable
-from node.backend.api.api import Api
-from node.backend.api.commands import CALLS, READS, TELLS
+from node.backend.api.server import ONION_CALLS, READ_CALLS, ApiServer
 from node.runtime.http.body import MAX_BODY
 from node.runtime.http.server import HttpServer
+from node.schema.api import CALLS
 
 
 @pytest.fixture
 async def api(tmp_path):
     """`await api("getinfo", {...})`: the status and the answer."""
     server = HttpServer(
-        Api(FewCommands(), "pass word", "eyes only", "tor alone").application,
+        ApiServer(FewCommands(), "pass word", "eyes only", "tor alone").application,
         f"unix:{tmp_path / 'api.sock'}",
     )
     await server.start()
@@ -47,7 +47,7 @@ async def test_who_waits_when_the_node_ends_is_told_so_without_a_traceback(tmp_p
             begun.set()
             await asyncio.Event().wait()
 
-    server = HttpServer(Api(Paying(), "").application, f"unix:{tmp_path / 'api.sock'}")
+    server = HttpServer(ApiServer(Paying(), "").application, f"unix:{tmp_path / 'api.sock'}")
     await server.start()
     waiting = asyncio.create_task(NodeApi(server.address).call("getinfo"))
     await begun.wait()
@@ -67,7 +67,7 @@ async def test_a_call_answers_in_json(api) -> None:
 
 @pytest.fixture
 def guessing(monkeypatch) -> None:
-    monkeypatch.setattr("node.backend.api.api.WRONG_PASSWORD_S", 0.0)
+    monkeypatch.setattr("node.backend.api.server.WRONG_PASSWORD_S", 0.0)
 
 
 async def test_a_wrong_password_is_answered_late_and_holds_up_nobody(api) -> None:
@@ -92,7 +92,7 @@ async def test_the_password_for_reading_opens_what_changes_nothing(api) -> None:
 @pytest.mark.usefixtures("guessing")
 @pytest.mark.parametrize(
     ("password", "opens"),
-    [("pass word", set(CALLS)), ("eyes only", READS), ("tor alone", TELLS), ("no", set())],
+    [("pass word", set(CALLS)), ("eyes only", READ_CALLS), ("tor alone", ONION_CALLS), ("no", set())],
 )
 async def test_each_password_opens_its_calls_and_no_other(api, password, opens) -> None:
     """An argument that no call knows: what is open says so, and nothing happens."""
@@ -107,12 +107,12 @@ async def test_the_password_of_a_tor_host_opens_what_it_needs_alone(api) -> None
     status, answer = await api("getinfo", password="tor alone")
     assert status == 403
     assert answer["error"] == "getinfo: this password opens only onion_address; use api_password"
-    assert READS.isdisjoint(TELLS)
+    assert READ_CALLS.isdisjoint(ONION_CALLS)
 
 
 def test_only_these_calls_are_not_for_reading() -> None:
     """A new call is for the owner alone until somebody decides otherwise, here."""
-    assert set(CALLS) - READS == {
+    assert set(CALLS) - READ_CALLS == {
         "backup", "drain", "undrain", "stop", "connect", "disconnect", "open", "close", "forceclose",
         "invoice", "settle", "cancel", "pay", "keysend", "onion_address", "bump", "recover",
         "newaddress", "withdraw", "signmessage", "signwithaddress", "setfees", "rebalance", "sendtoroute", "note", "openmany",
@@ -125,7 +125,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",
         "sendmessage", "messages", "token", "remove", "balancers", "firewall", "renew", "rotate_ca",
     }  # fmt: skip
-    assert set(CALLS) >= READS
+    assert set(CALLS) >= READ_CALLS
 
 
 async def test_a_stream_ends_with_the_server_without_a_traceback(tmp_path, caplog) -> None:
@@ -137,7 +137,7 @@ async def test_a_stream_ends_with_the_server_without_a_traceback(tmp_path, caplo
 
             return told()
 
-    server = HttpServer(Api(Silent(), "").application, "127.0.0.1:0")
+    server = HttpServer(ApiServer(Silent(), "").application, "127.0.0.1:0")
     await server.start()
     async with aiohttp.ClientSession() as http, http.post(f"http://{server.address}/events") as stream:
         assert json.loads(await stream.content.readline())["kind"] == "missed"
@@ -195,7 +195,7 @@ async def test_no_more_is_read_of_a_request_than_it_may_have(ending) -> None:
         said.append(message)
 
     scope = {"type": "http", "method": "POST", "path": "/onion_address", "query_string": b"", "headers": []}
-    await Api(FewCommands(), "").application(scope, receive, send)
+    await ApiServer(FewCommands(), "").application(scope, receive, send)
     assert said[0]["status"] == 400
     assert ending == "hangs up" or b"the request is too large" in said[1]["body"]
 
@@ -217,7 +217,7 @@ async def test_every_call_refuses_an_argument_that_it_does_not_know(api, name: s
 
 
 async def test_a_stream_comes_line_by_line(tmp_path) -> None:
-    server = HttpServer(Api(FewCommands(), "").application, f"unix:{tmp_path / 'api.sock'}")
+    server = HttpServer(ApiServer(FewCommands(), "").application, f"unix:{tmp_path / 'api.sock'}")
     await server.start()
     connector = aiohttp.UnixConnector(str(tmp_path / "api.sock"))
     async with aiohttp.ClientSession(connector=connector) as http, http.post("http://node/events") as answer:

@@ -8,8 +8,8 @@ from backend_bench import Bench
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from node.backend.api.api import Api
-from node.backend.api.commands import CALLS
+from node.backend.api.server import ApiServer
+from node.schema.api import CALLS
 
 NODE_ID = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
 NUMBERS = st.sampled_from([0, 1, -1, 546, 20_000, 2**31, 2**32, 2**63 - 1, 2**63, 2**64, 2**70, -(2**63)])
@@ -32,7 +32,7 @@ VALUES["Literal"] = st.sampled_from(["frontend", "standby", "tor", "", "backend"
 LEFT_OUT = {"stop"}
 
 
-def arguments(api: Api, name: str):
+def arguments(api: ApiServer, name: str):
     required, optional = {}, {}
     for key, parameter in api._signatures[name].parameters.items():
         kinds = [kind for kind in VALUES if kind in str(parameter.annotation)]
@@ -53,7 +53,7 @@ def api(chain, tmp_path_factory):
             return alice
 
         alice = runner.run(prepare())
-        yield runner.run, bench, Api(bench.backend.commands, ""), alice
+        yield runner.run, bench, ApiServer(bench.backend.commands, ""), alice
         runner.run(bench.drop())
 
 

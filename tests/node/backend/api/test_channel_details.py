@@ -5,12 +5,12 @@ import asyncio
 import pytest
 from contract_kit import ELSEWHERE
 
-from node.backend.api.wanted import Options
 from node.backend.chain.wallet import health as wallet_health
 from node.backend.store.store import StoreAway
 from node.backend.store.tables import META
 from node.bitcoin.addresses import address_of
 from node.channel.model import Phase
+from node.schema.opening import ChannelOptions
 
 pytestmark = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 
@@ -39,7 +39,7 @@ async def test_our_signed_commitment_is_shown_only_once_the_force_close_is_store
 async def test_a_close_address_never_stands_in_for_the_wallet(rig):
     """It may be somebody else's, and the sweeps of all channels would pay it."""
     rig.ledger.give(2_000_000)
-    options = Options(close_address=address_of(ELSEWHERE, "regtest"))
+    options = ChannelOptions(close_address=address_of(ELSEWHERE, "regtest"))
     await rig.ask("open", node_id=rig.bob.node_id.hex(), funding_sat=600_000, options=options)
     rig.bench.backend.journal.write(META.delete, wallet_health.KEY)
     await rig.bench.settle()

@@ -6,7 +6,7 @@ import pytest
 from link_bench import HELLO, Bench
 from rich.console import Console
 
-from node.backend.api import cluster
+from node.backend.api.handlers import cluster
 from node.backend.graph.graph_ages import GraphAges
 from node.errors import Refused
 from node.link import messages as m
@@ -32,11 +32,11 @@ def newer() -> Bench:
 
 def test_a_frontend_that_understands_it_is_asked_to_drain():
     bench = newer()
-    seen = cluster.drain(FakeNode(bench), "f1", 30.0)
+    seen = cluster.set_drain(FakeNode(bench), "f1", 30.0)
     assert bench.told(m.Drain) == [m.Drain(30.0)]
     assert (seen["state"], bench.link.draining) == ("drained", True)
 
-    seen = cluster.drain(FakeNode(bench), "f1", None)
+    seen = cluster.set_drain(FakeNode(bench), "f1", None)
     assert bench.told(m.Drain)[-1] == m.Drain(None)
     assert seen["state"] == "serving"
 
@@ -44,7 +44,7 @@ def test_a_frontend_that_understands_it_is_asked_to_drain():
 def test_an_older_frontend_never_hears_what_it_would_not_know():
     bench = Bench(HELLO)
     with pytest.raises(Refused, match="stop it instead"):
-        cluster.drain(FakeNode(bench), bench.link.frontend_id, 30.0)
+        cluster.set_drain(FakeNode(bench), bench.link.frontend_id, 30.0)
     assert not bench.told(m.Drain)
     assert not bench.link.draining
 
@@ -57,7 +57,7 @@ def test_a_frontend_that_ends_by_itself_is_not_dialled_through():
 
 def test_who_is_not_there_is_named_with_who_is():
     with pytest.raises(Refused, match="connected are: f1"):
-        cluster.drain(FakeNode(newer()), "f2", 30.0)
+        cluster.set_drain(FakeNode(newer()), "f2", 30.0)
 
 
 def test_times_as_people_write_them():

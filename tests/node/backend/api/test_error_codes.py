@@ -7,7 +7,7 @@ from sending_node import invoice
 
 from lndapi.handlers.attempts import shown_payment
 from lndapi.protos.lightning_pb2 import PaymentFailureReason
-from node.backend.api.htlc_views import payment_details
+from node.backend.api.handlers.attempts import payment_details
 from node.backend.store import migrations
 from node.backend.store.tables import PAYMENTS, PaymentRow
 from node.errors import ErrorCode

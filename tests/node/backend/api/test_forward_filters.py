@@ -3,12 +3,12 @@
 import pytest
 from backend_bench import Bench, ask
 
-from node.backend.api.calls import book_calls
+from node.backend.api.handlers import forwards
 from node.errors import Invalid
 
 
 async def test_forwards_of_several_channels_come_in_order(chain, tmp_path, monkeypatch):
-    monkeypatch.setattr(book_calls, "ROWS_AT_ONCE", 2)
+    monkeypatch.setattr(forwards, "ROWS_AT_ONCE", 2)
     bench = await Bench(tmp_path / "node", chain).start()
     for number in range(1, 25):
         bench.backend.books.forwarded(1 + number % 3, 7 + number % 2, number + 1, number, bench.runtime.now())

@@ -15,7 +15,7 @@ from lndapi.news import News
 from lndapi.node import Node
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.table import CALLS
-from node.backend.api.api import Api
+from node.backend.api.server import ApiServer
 from node.bitcoin.addresses import address_of
 from node.errors import Refused
 from node.runtime.http.server import HttpServer
@@ -27,7 +27,9 @@ EMBEDDED = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 @pytest.fixture
 async def lnd(rig, tmp_path):
     """Makes a call by its name. A stream gives its first message."""
-    server = HttpServer(Api(rig.bench.backend.commands, "").application, f"unix:{tmp_path / 'api'}", None)
+    server = HttpServer(
+        ApiServer(rig.bench.backend.commands, "").application, f"unix:{tmp_path / 'api'}", None
+    )
     await server.start()
     async with Backend(server.address) as backend:
 

@@ -6,10 +6,10 @@ import pytest
 from backend_bench import Bench, ask
 from msgspec.structs import replace
 
-from node.backend.api.calls.channel_calls import Wanted
 from node.channel import effects as fx
 from node.channel.model import Phase
 from node.errors import Refused
+from node.schema.opening import ChannelRequest
 from node.wire import bolt2
 
 NAMES = ("alice", "bob", "carol")
@@ -29,7 +29,7 @@ async def bench(chain, tmp_path):
 
 
 def begin(bench):
-    channels = [Wanted(peer.node_id.hex(), SAT, 1_000) for peer in bench.peers]
+    channels = [ChannelRequest(peer.node_id.hex(), SAT, 1_000) for peer in bench.peers]
     return asyncio.ensure_future(bench.backend.commands.openmany(channels=channels))
 
 
@@ -121,7 +121,7 @@ async def test_killed_before_the_last_signature_nothing_was_published(bench):
 
 
 async def test_more_than_the_wallet_has_is_refused_before_anybody_is_asked(bench):
-    channels = [Wanted(peer.node_id.hex(), 10**12) for peer in bench.peers]
+    channels = [ChannelRequest(peer.node_id.hex(), 10**12) for peer in bench.peers]
     with pytest.raises(Refused, match="anchor reserve"):
         await bench.backend.commands.openmany(channels=channels)
     assert not any(

@@ -6,11 +6,12 @@ import aiohttp
 import pytest
 from few_commands import FewCommands
 
-from node.backend.api.commands import CALLS, READS
-from node.backend.api.page import CONTROLS, Page
+from node.backend.api.server import READ_CALLS
+from node.backend.api.web_page import CONTROLS, WebPage
 from node.errors import Refused
 from node.runtime.config.web import WebConfig, check_web
 from node.runtime.http.server import HttpServer
+from node.schema.api import CALLS
 
 OURS = {"X-Asked-By": "page"}
 
@@ -18,9 +19,9 @@ OURS = {"X-Asked-By": "page"}
 @pytest.fixture(params=[False, True])
 async def page(request, monkeypatch):
     """`await page(path, headers, password)`: the answer's status and text."""
-    monkeypatch.setattr("node.backend.api.api.WRONG_PASSWORD_S", 0.0)
+    monkeypatch.setattr("node.backend.api.server.WRONG_PASSWORD_S", 0.0)
     web = WebConfig(listen="127.0.0.1:0", password="sesame", controls=request.param)
-    server = HttpServer(Page(FewCommands(), web).application, web.listen)
+    server = HttpServer(WebPage(FewCommands(), web).application, web.listen)
     await server.start()
     async with aiohttp.ClientSession() as http:
 
@@ -38,7 +39,7 @@ async def page(request, monkeypatch):
 async def test_what_the_page_may_ask(page):
     statuses = {name: (await page("POST", f"call/{name}", OURS))[0] for name in CALLS}
     opened = {name for name, status in statuses.items() if status != 403}
-    assert opened == (READS | CONTROLS if page.controls else READS)
+    assert opened == (READ_CALLS | CONTROLS if page.controls else READ_CALLS)
 
 
 async def test_another_site_can_not_have_a_browser_ask(page):
@@ -53,7 +54,7 @@ async def test_nothing_is_seen_without_the_password(page):
 
 
 async def test_no_place_of_it_is_faster_to_guess_at(page, monkeypatch):
-    monkeypatch.setattr("node.backend.api.api.WRONG_PASSWORD_S", 0.05)
+    monkeypatch.setattr("node.backend.api.server.WRONG_PASSWORD_S", 0.05)
     clock = asyncio.get_running_loop().time
     for method, path in (("POST", "call/getinfo"), ("GET", ""), ("GET", "page.js")):
         began_s = clock()

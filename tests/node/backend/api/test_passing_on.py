@@ -4,8 +4,8 @@ import socket
 
 import pytest
 
-from node.backend.api.api import Rights
-from node.backend.api.passing_on import NoWay, endpoint_of
+from node.backend.api.leader_client import CannotForward, endpoint_of
+from node.backend.api.server import Rights
 from node.runtime.config.model import BackendConfig
 from node.runtime.config.stored import LeadersApi
 
@@ -37,5 +37,5 @@ def test_the_call_carries_the_callers_own_password(api, address):
     ],
 )
 def test_a_call_goes_neither_to_the_wrong_host_nor_with_more_rights(api, says):
-    with pytest.raises(NoWay, match=says):
+    with pytest.raises(CannotForward, match=says):
         endpoint_of(api, BackendConfig(), Rights.READ, "Basic cmVhZA==")

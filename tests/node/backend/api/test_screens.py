@@ -8,12 +8,12 @@ from chain_rig import Rig
 from in_process_cli import EPOCH, Terminal, exported, lnnode
 from offered_htlcs import keysend
 
-from node.backend.api.calls.channel_calls import Wanted
 from node.channel import events as ev
 from node.crypto.hashes import sha256
 from node.errors import Invalid
 from node.operations import daily, history, maintenance, routing, wallet
 from node.operations.records import custom_records, purpose
+from node.schema.opening import ChannelRequest
 
 LONG = "a description that is far too long for one line of any terminal, 漢字 included " * 2
 
@@ -70,7 +70,7 @@ async def test_no_table_loses_a_cell_in_80_columns(rig):
 
 
 async def test_channels_of_one_funding_have_names_that_commands_take(rig):
-    both = [Wanted(rig.bob.node_id.hex(), sat) for sat in (1_000_000, 2_000_000)]
+    both = [ChannelRequest(rig.bob.node_id.hex(), sat) for sat in (1_000_000, 2_000_000)]
     await rig.ask("openmany", channels=both)
     listed = [line.split() for line in (await lnnode(rig.ask, daily.channels)).splitlines()[1:]]
     assert [row[2] for row in listed] == ["opening", "opening"]

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from backend_bench import Bench
 
-from node.backend.api.calls.calls import Calls
-from node.backend.api.spending import LimitedCommands
+from node.backend.api.commands import Commands
+from node.backend.api.payer import AllowancePayer, Payer
 from node.errors import Already, Refused
 from node.runtime.config.allowance import AllowanceConfig
 
@@ -15,18 +15,19 @@ DAY_S = 86_400
 LIMITS = AllowanceConfig(password="shop", per_payment_sat=1_000, per_day_sat=2_500)
 
 
-class Ends(Calls):
+class Ends(Payer):
     """Payments end as told, each with a sat of fees."""
 
     outcome = ""
 
-    async def _run(self, payment, **_):
+    async def run(self, payment, **_):
         if self.outcome == "refused":
             raise Already("this has been paid already")
-        return {"status": self.outcome, "fee_msat": 1_000}
+        known = {"payment_hash": payment.payment_hash.hex(), "preimage": None, "parts": 1, "reason": ""}
+        return {"status": self.outcome, "fee_msat": 1_000, "duration_ms": 1.0, **known}
 
 
-class Shop(LimitedCommands, Ends):
+class Shop(AllowancePayer, Ends):
     """Somebody with the password."""
 
 
@@ -41,7 +42,9 @@ async def pay(bench, sat, outcome="settled", **more):
     shop = Shop(bench.backend, bench.backend.allowance)
     shop.outcome = outcome
     paying = asyncio.ensure_future(
-        shop.keysend(node_id=BOB, amount_msat=sat * 1_000, max_fee_msat=10_000, **more)
+        Commands(bench.backend, shop).keysend(
+            node_id=BOB, amount_msat=sat * 1_000, max_fee_msat=10_000, **more
+        )
     )
     await bench.until(paying.done)
     return paying.result()

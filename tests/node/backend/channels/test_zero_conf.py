@@ -7,12 +7,12 @@ from backend_bench import CONFIG
 from ledgers import sat
 from msgspec.structs import replace
 
-from node.backend.api.wanted import Wanted
 from node.bitcoin.transaction import parse
 from node.channel import events as ev
 from node.channel.model import Phase
 from node.crypto.hashes import sha256
 from node.errors import Refused
+from node.schema.opening import ChannelRequest
 from node.wire import bolt1
 
 SECRET = b"s" * 32
@@ -292,12 +292,14 @@ class TestOnOneChain:
             {"node_id": peer.node_id.hex(), "funding_sat": 500_000, "zero_conf": True}
             for peer in (road.alice, road.bob)
         ]
-        await road.ask("openmany", channels=[Wanted(**each) for each in wanted])
+        await road.ask("openmany", channels=[ChannelRequest(**each) for each in wanted])
         assert [road.channel(peer).phase for peer in (road.alice, road.bob)] == [Phase.NORMAL] * 2
 
     async def test_what_others_could_replace_does_not_fund_it(self, road):
         with pytest.raises(Refused, match="zero_conf: an external wallet"):
-            await road.ask("openpsbt", channels=[Wanted(road.bob.node_id.hex(), 500_000, zero_conf=True)])
+            await road.ask(
+                "openpsbt", channels=[ChannelRequest(road.bob.node_id.hex(), 500_000, zero_conf=True)]
+            )
         txid = road.ledger.rpc("sendtoaddress", road.ledger.address(), 0.02)
         outputs = parse(bytes.fromhex(road.ledger.rpc("getrawtransaction", txid))).outputs
         index = [each.sat for each in outputs].index(2_000_000)

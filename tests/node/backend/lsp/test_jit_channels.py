@@ -10,8 +10,7 @@ from wallets import rpc
 from world_line import elapse
 
 from node.backend import metrics
-from node.backend.api.calls.route_calls import GivenHop
-from node.backend.api.given import short_channel_id
+from node.backend.api.arguments import short_channel_id
 from node.backend.chain.sweep.sweeper import OpenClaims
 from node.backend.lsp import jit, supply
 from node.backend.lsp.supply import FORCE_CLOSE_BLOCKS
@@ -23,6 +22,7 @@ from node.errors import Refused
 from node.operations.lsp import orders
 from node.payment.invoice_fields import HintHop
 from node.payment.lsps.rpc import scid_text
+from node.schema.routes import RouteHop
 
 
 async def bought(line, amount_msat, size_msat, *, agreed_msat=10**7, cltv_delta=80):
@@ -53,8 +53,8 @@ async def send_part(line, hints, payment_hash, amount_msat, payer="alice"):
     """One HTLC for an order of Dave's."""
     (first,), expiry = await line[payer].channels(), line.chain.chain.height + 60
     hops = [
-        GivenHop(line.id("bob").hex(), first["short_channel_id"], amount_msat, expiry + 80),
-        GivenHop(line.id("dave").hex(), scid_text(hints[0][0].short_channel_id), amount_msat, expiry),
+        RouteHop(line.id("bob").hex(), first["short_channel_id"], amount_msat, expiry + 80),
+        RouteHop(line.id("dave").hex(), scid_text(hints[0][0].short_channel_id), amount_msat, expiry),
     ]
     await line[payer].startpart(
         payment_hash=payment_hash.hex(), hops=hops, payment_secret="00" * 32, total_msat=2 * AMOUNT_MSAT

@@ -6,7 +6,7 @@ import json
 import pytest
 from joined_cluster import refusal, until
 
-from node.backend.api.members import troubles
+from node.backend.api.member_alarms import member_alarms
 from node.runtime.membership import files, joining
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
@@ -50,7 +50,7 @@ async def test_a_balancer_gets_ip_addresses_and_is_missed_when_it_stops(cluster)
     await join_from(cluster, "balancer", "lb", "10.0.0.5")
     assert [each.proxy_listen for each in roster(cluster, "lb").frontends] == [f"{LOCAL}:9738"]
     cluster.runtime.shift_s = 11
-    assert any('balancer "lb" does not follow' in text for text, _, _ in troubles(cluster.leader))
+    assert any('balancer "lb" does not follow' in text for text, _, _ in member_alarms(cluster.leader))
 
 
 async def test_prometheus_is_told_every_admin_port(cluster):
@@ -70,4 +70,4 @@ async def test_a_firewall_that_fails_on_a_members_host_is_an_alarm(cluster, tmp_
     await cluster.add_frontend("f1")
     (tmp_path / "failure").write_text("nft: no memory")
     cluster.runtime.shift_s = 11
-    await until(lambda: sum("nft: no memory" in text for text, _, _ in troubles(cluster.leader)) == 2)
+    await until(lambda: sum("nft: no memory" in text for text, _, _ in member_alarms(cluster.leader)) == 2)

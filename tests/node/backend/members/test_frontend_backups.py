@@ -6,7 +6,7 @@ import shutil
 import pytest
 from joined_cluster import refusal, until
 
-from node.backend.api.members import troubles
+from node.backend.api.member_alarms import member_alarms
 from node.backend.store.identity import backup_secret
 from node.channel.static_backup import Remains, StaticBackup, unpack
 from node.crypto.keys import public_key
@@ -95,7 +95,7 @@ async def test_a_restarted_leader_offers_its_backup_and_a_frontend_that_cannot_k
     cluster.runtime.shift_s = 61
 
     def alarms():
-        return [text for text, _, _ in troubles(cluster.leader) if "static channel backup" in text]
+        return [text for text, _, _ in member_alarms(cluster.leader) if "static channel backup" in text]
 
     await until(lambda: len(alarms()) == 2)
     (cluster.directory / "f1" / "backups").unlink()

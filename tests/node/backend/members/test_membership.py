@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 
 from lndapi import backend as lndapi
 from node.backend import metrics
-from node.backend.api.api import Api
+from node.backend.api.server import ApiServer
 from node.backend.members import tokens
 from node.backend.store.tables import MEMBERS, TOKENS
 from node.errors import ErrorCode, Refused
@@ -341,7 +341,9 @@ async def test_a_removed_standby_ends_and_never_leads(on_postgres):
 async def test_the_commands_over_an_api_whose_ca_is_rotated(cluster):
     frontend = await cluster.add_frontend("f1")
     files = cluster.leader.config.tls
-    server = HttpServer(Api(cluster.api, "pw").application, "127.0.0.1:0", (files.certificate, files.key))
+    server = HttpServer(
+        ApiServer(cluster.api, "pw").application, "127.0.0.1:0", (files.certificate, files.key)
+    )
     await server.start()
 
     async def lnnode(*words: str) -> str:

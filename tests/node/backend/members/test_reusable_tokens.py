@@ -6,7 +6,7 @@ import pytest
 from joined_cluster import refusal, until
 from msgspec.structs import replace
 
-from node.backend.api.members import troubles
+from node.backend.api.member_alarms import member_alarms
 from node.backend.store.tables import MEMBERS
 from node.errors import ErrorCode
 from node.runtime.membership import joining
@@ -127,7 +127,7 @@ async def test_an_alarm_comes_before_the_token_in_use_expires(cluster):
     await cluster.join(await cluster.token(**SCOPE, remove_after_s=30 * DAY_S), "f1")
 
     def alarms():
-        return [text for text, _, _ in troubles(cluster.leader) if "reusable token" in text]
+        return [text for text, _, _ in member_alarms(cluster.leader) if "reusable token" in text]
 
     assert not alarms()
     cluster.runtime.shift_s = 24 * DAY_S

@@ -9,7 +9,8 @@ from in_process_cli import lnnode
 from msgspec.structs import replace
 from world_line import elapse, on_a_line
 
-from node.backend.api.spending import LimitedCommands
+from node.backend.api.commands import Commands
+from node.backend.api.payer import AllowancePayer
 from node.backend.offers.exchanges import RESEND_S
 from node.backend.store.tables import TABLES
 from node.crypto.hashes import sha256
@@ -461,7 +462,7 @@ def test_the_commands_and_the_allowance(tmp_path):
         assert await lnnode(carol, offers.show_offer, made["offer_id"][:4]) == printed
 
         node = backend(line, "alice")
-        limited = LimitedCommands(node, node.allowance)
+        limited = Commands(node, AllowancePayer(node, node.allowance))
         assert (await limited.payoffer(offer=printed))["status"] == "settled"
         dear = limited.payoffer(offer=printed, amount_msat=20_000_000)
         assert (await refusal(dear)).error_code is ErrorCode.ALLOWANCE_EXCEEDED

@@ -8,8 +8,7 @@ from bolt12_forms import an_invoice, changed
 from in_process_cli import lnnode
 from world_line import elapse, on_a_line
 
-from node.backend.api.commands import READS
-from node.backend.api.spending import SPENDS
+from node.backend.api.server import ALLOWANCE_CALLS
 from node.backend.store.sqlite_store import DATABASE
 from node.errors import ErrorCode, Refused
 from node.operations import offers
@@ -152,7 +151,7 @@ def test_a_refund_ends_when_a_peer_shows_that_the_machine_was_rolled_back():
 
 
 def test_only_the_owner_makes_or_sees_a_refund():
-    assert not {"createrefund", "refunds", "disablerefund"} & (READS | SPENDS)
+    assert not {"createrefund", "refunds", "disablerefund"} & ALLOWANCE_CALLS
 
 
 def invoice_for(line, name, made, **changes):

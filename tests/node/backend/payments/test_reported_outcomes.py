@@ -14,7 +14,7 @@ from lndapi.news import News
 from lndapi.node import Node
 from lndapi.protos import invoices_pb2, router_pb2
 from lndapi.protos import lightning_pb2 as ln
-from node.backend.api.api import Api
+from node.backend.api.server import ApiServer
 from node.backend.chain.watch import look_back
 from node.channel import deadlines
 from node.channel import effects as fx
@@ -36,7 +36,9 @@ pytestmark = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 @pytest.fixture
 async def lnd(rig, tmp_path):
     """Calls a handler of LND's API, which reaches the backend over HTTP. A stream gives its first message."""
-    server = HttpServer(Api(rig.bench.backend.commands, "").application, f"unix:{tmp_path / 'api'}", None)
+    server = HttpServer(
+        ApiServer(rig.bench.backend.commands, "").application, f"unix:{tmp_path / 'api'}", None
+    )
     await server.start()
     async with Backend(server.address) as backend:
 

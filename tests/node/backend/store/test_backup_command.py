@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from backend_bench import Bench
 
-from node.backend.api.api import Api
+from node.backend.api.server import ApiServer
 from node.backend.store.backup import take
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import COPY
@@ -28,7 +28,7 @@ def config(tmp_path):
 
 async def test_a_running_backend_makes_the_copy_itself(chain, tmp_path, config):
     bench = await Bench(tmp_path / "node", chain).start()
-    server = HttpServer(Api(bench.backend.commands, "pass word").application, config.api_address)
+    server = HttpServer(ApiServer(bench.backend.commands, "pass word").application, config.api_address)
     await server.start()
     said = await asyncio.to_thread(take, config, tmp_path / "copy")
     with pytest.raises(Refused, match="exists"):

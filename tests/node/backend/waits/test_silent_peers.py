@@ -190,7 +190,7 @@ async def test_an_opener_has_the_ten_minutes_that_its_wallet_is_given(bench):
 
 
 async def test_offline_peers_are_named_up_to_a_limit_and_listed_in_full(bench, monkeypatch):
-    monkeypatch.setattr("node.backend.api.wait_views.MAX_ALARMS", 1)
+    monkeypatch.setattr("node.backend.api.wait_alarms.MAX_ALARMS", 1)
     road = await Road(bench).build()
     for peer in (road.alice, road.bob):
         await road.ask("disconnect", node_id=peer.node_id.hex())

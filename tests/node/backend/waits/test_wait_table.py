@@ -9,7 +9,7 @@ import typer.main
 
 import node.cli
 from node.backend import waits
-from node.backend.api import wait_views
+from node.backend.api import wait_alarms
 from node.backend.wait_table import Limit, Wait
 from node.channel.updates import debts
 
@@ -18,7 +18,7 @@ NODE = Path(node.cli.__file__).parent
 
 def test_something_finds_each_row():
     sources = "".join(
-        path.read_text() for path in (*Path(waits.__file__).parent.glob("*.py"), Path(wait_views.__file__))
+        path.read_text() for path in (*Path(waits.__file__).parent.glob("*.py"), Path(wait_alarms.__file__))
     )
     named = {
         *re.findall(r"Wait\.([A-Z_]+)", sources),

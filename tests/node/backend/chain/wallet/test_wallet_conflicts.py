@@ -13,12 +13,12 @@ from wallets import ON_BOTH_WALLETS, ONLY_BUILTIN, answer
 
 from lndapi.handlers.pending import summary
 from lndapi.protos.lightning_pb2 import ChannelCloseSummary
-from node.backend.api.wanted import Wanted
 from node.bitcoin.block import serialize_transaction
 from node.bitcoin.transaction import Input, Output, parse
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.errors import Refused
+from node.schema.opening import ChannelRequest
 
 EMBEDDED = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 
@@ -159,7 +159,7 @@ async def test_an_evicted_deposit_is_broadcast_again_for_the_funding_that_spends
 
 
 async def signed_psbt(rig, peer, coin, sat_per_vbyte):
-    opened = await rig.ask("openpsbt", channels=[Wanted(peer.node_id.hex(), 2_000_000)])
+    opened = await rig.ask("openpsbt", channels=[ChannelRequest(peer.node_id.hex(), 2_000_000)])
     outputs = [{each["address"]: each["sat"] / 1e8} for each in opened["outputs"]]
     inputs = [{"txid": coin["txid"], "vout": coin["vout"]}]
     psbt = rig.ledger.rpc("walletcreatefundedpsbt", inputs, outputs, 0, {"fee_rate": sat_per_vbyte})["psbt"]

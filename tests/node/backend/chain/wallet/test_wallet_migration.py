@@ -13,13 +13,13 @@ from in_process_cli import exported, lnnode, total, wallet_sat
 from ledgers import EmbeddedLedger
 from wallets import Watcher, answer, setting
 
-from node.backend.api.wanted import Options
 from node.channel import events as ev
 from node.channel.feerates import for_close
 from node.channel.model import Phase
 from node.errors import Already, Refused
 from node.operations.wallet import wallet
 from node.operations.wallet_upkeep import migrate_wallet
+from node.schema.opening import ChannelOptions
 
 EMBEDDED = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 RESERVE_SAT, MAX_FEES_SAT, MAX_BLOCKS = 10_000, 2_000, 5
@@ -89,7 +89,7 @@ async def test_what_still_pays_the_old_wallet_is_named_and_swept(rig):
     rig.ledger.give(600_000, 400_000)
     await rig.seen()
     deposit, closing = [(await rig.ask("newaddress"))["address"] for _ in range(2)]
-    options = Options(close_address=closing)
+    options = ChannelOptions(close_address=closing)
     opened = await rig.ask(
         "open", node_id=rig.bob.node_id.hex(), funding_sat=300_000, announce=False, options=options
     )

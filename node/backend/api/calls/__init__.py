@@ -1,1 +1,0 @@
-"""What can be asked, by what it is about."""

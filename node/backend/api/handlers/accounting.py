@@ -1,0 +1,130 @@
+"""API handlers: the on-chain ledger and the daily totals."""
+
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+
+from msgspec.structs import replace
+
+from node.backend.api.chunked import CHUNK_SIZE, collect
+from node.backend.api.formats import View
+from node.backend.api.handlers.base import Handlers
+from node.backend.api.handlers.invoices import invoice_info
+from node.backend.books.entries import Entry, Kind
+from node.backend.books.ledger import Ledger
+from node.backend.books.totals import DAY_S
+from node.backend.chain.bitcoind.chain_client import RpcError
+from node.backend.store.tables import CLOSED_CHANNELS, DAYS, LABELS, ChannelRow, DayRow, Rows
+from node.bitcoin.addresses import address_of
+from node.bitcoin.wallet_transaction import WalletTransaction
+from node.channel.model import Channel, decode
+from node.channel.onchain.claims import outputs
+from node.runtime.in_turns import in_turns
+from node.wire.ids import ChannelId
+
+CHANNELS_PER_TURN = 5  # a force-closed one has its commitment rebuilt
+
+
+class AccountingHandlers(Handlers):
+    async def days(self) -> list[View]:
+        return [_day_totals(row) for row in sorted(await self._read(DAYS.all.read))]
+
+    async def ledger(self) -> View:
+        node = self._node
+        await node.journal.stored()  # payments get their numbers when they are written
+        number, days = node.books.numbers.draw(), node.books.totals.days
+        live = {name: (record.channel, record.key_index) for name, record in node.channels.by_id.items()}
+        stranded = [row for row in node.receiving.unsettled() if row.state.awaits_chain]
+        channels = await self._closed() | live
+        wallet = await self._transactions()
+        ledger = Ledger(wallet)
+        async for some in in_turns(channels.values(), CHANNELS_PER_TURN):
+            for ch, key_index in some:
+                claims = (
+                    outputs(ch, node.channels.keys(key_index, ch.remote_node_id)) if ch.is_on_chain else ()
+                )
+                ledger.add_channel(ch, claims)
+        async for transactions in in_turns(wallet, CHUNK_SIZE):
+            for each in transactions:
+                ledger.add_transaction(each)
+        return {
+            "number": number,
+            "channels_msat": ledger.channels_msat,
+            "has_unknown_pushes": any(
+                ch.local_commit and ch.push_msat is None for ch, _ in channels.values()
+            ),
+            "entries": await self._dated(ledger.entries, {each.tx.txid: each.time_s for each in wallet}),
+            "stranded": [invoice_info(row) for row in stranded],
+            "days": [_day_totals(row) for row in days],
+        }
+
+    async def _transactions(self) -> list[WalletTransaction]:
+        """Of both wallets, during and after a migration, for as long as bitcoind's is there."""
+        wallets = self._node.wallets
+        current = await wallets.current.wallet_transactions()
+        if wallets.kind == "bitcoind":
+            other = [] if wallets.builtin is None else await wallets.builtin.wallet_transactions()
+            return _merged(current, other)
+        with suppress(RpcError):
+            if wallets.was_moved:
+                return _merged(await wallets.bitcoind.wallet_transactions(), current)
+        return current
+
+    async def _closed(self) -> dict[ChannelId, tuple[Channel, int]]:
+        found: dict[ChannelId, tuple[Channel, int]] = {}
+        while rows := await self._read(partial(_closed_after, next(reversed(found), b""))):
+            found |= {row.channel_id: (decode(row.data), row.key_index) for row in rows}
+        return found
+
+    async def _dated(self, entries: list[Entry], wallet_times: dict[bytes, int]) -> list[View]:
+        heights = sorted({each.height for each in entries if each.txid not in wallet_times})
+        block_times = dict(zip(heights, await self._node.client.block_times(heights), strict=True))
+        now_s = int(self._node.runtime.now())  # for a block that a reorg has just removed
+        network, labels = self._node.config.network, dict(await self._read(LABELS.all.read))
+
+        def time_s(entry: Entry) -> int:
+            return wallet_times.get(entry.txid) or block_times.get(entry.height) or now_s
+
+        def order(entry: Entry) -> tuple[int, bool, int, bytes, bool]:
+            is_from_wallet = entry.wallet_msat != 0
+            return time_s(entry), not entry.height, entry.height, entry.txid, not is_from_wallet
+
+        return await collect(
+            _ledger_entry(each, time_s(each), network, labels.get(each.txid, ""))
+            for each in sorted(entries, key=order)
+        )
+
+
+def _day_totals(row: DayRow) -> View:
+    date = datetime.fromtimestamp(row.day * DAY_S, UTC).date()
+    return {"date": date.isoformat(), **row._asdict()}
+
+
+def _merged(old: list[WalletTransaction], new: list[WalletTransaction]) -> list[WalletTransaction]:
+    found = {each.tx.txid: each for each in old}
+    for each in new:
+        known = found.setdefault(each.tx.txid, each)
+        found[each.tx.txid] = replace(known, ours=known.ours | each.ours)
+    return list(found.values())
+
+
+def _closed_after(channel_id: bytes, store: Rows) -> list[ChannelRow]:
+    return CLOSED_CHANNELS.read(store, channel_id, CHUNK_SIZE)
+
+
+def _ledger_entry(entry: Entry, time_s: int, network: str, label: str) -> View:
+    peers = dict.fromkeys(ch.remote_node_id.hex() for ch in entry.channels)
+    memos = (ch.memo for ch in entry.channels if entry.kind is Kind.OPEN)
+    return {
+        "time_s": time_s,
+        "what": entry.kind.value,
+        "wallet_msat": entry.wallet_msat,
+        "channels_msat": entry.channels_msat,
+        "fee_msat": entry.fee_msat,
+        "txid": entry.txid[::-1].hex(),
+        "block_height": entry.height or None,
+        "channel_ids": [ch.channel_id.hex() for ch in entry.channels],
+        "node_ids": list(peers),
+        "address": address_of(entry.script, network) if entry.script else None,
+        "description": "; ".join(filter(None, (label, *memos, entry.description))),
+    }

@@ -1,0 +1,120 @@
+"""The base class of API handlers, with the lookups that several subjects need."""
+
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import TypeVar
+
+from node.backend.api import arguments
+from node.backend.api.formats import View
+from node.backend.api.node import Node
+from node.backend.api.payer import Payer
+from node.backend.books.numbers import PER_S
+from node.backend.channels.channels import Record
+from node.backend.store.tables import LAST, Page, Rows
+from node.channel.limits import receivable_msat
+from node.errors import ErrorCode, Refused
+from node.gossip.raw import node_features
+from node.pathfinding.topology import needs_unknown
+from node.payment.bolt12 import invoice as bolt12
+from node.payment.bolt12 import paying
+from node.payment.invoice import HintHop
+from node.payment.order import WayIn
+from node.payment.send import Payment
+from node.wire.ids import ChannelId, NodeId
+
+T = TypeVar("T")
+
+SCAN_PAGE = 10_000  # entries read at once in a search by time
+
+
+class Handlers:
+    """Each public method of a subclass handles the call of its name. An instance lasts for one call."""
+
+    def __init__(self, node: Node, payer: Payer) -> None:
+        self._node = node
+        self._payer = payer
+
+    def _record(self, channel_id: str, name: str = "channel_id") -> Record:
+        record = self._node.channels.by_id.get(ChannelId(arguments.hex_bytes(channel_id, name)))
+        if record is None:
+            raise Refused(
+                f"{name}: no such channel: {channel_id}; `channels` lists their ids",
+                error_code=ErrorCode.CHANNEL_NOT_FOUND,
+            )
+        return record
+
+    def _first_channels(self, out_channel: str | None) -> tuple[int, ...]:
+        """The channels that a payment may leave by, as `Payment` names them; none: all."""
+        return () if out_channel is None else (self._record(out_channel, "out_channel").channel.alias,)
+
+    def _payee(self, node_id: str) -> NodeId:
+        """One that is paid without an invoice, so its announcement is all that we know of its features."""
+        destination = arguments.node_id(node_id)
+        known = self._node.graph.nodes.get(destination)
+        # bolt7.node_announcement.pay
+        if known is not None and known.announcement and needs_unknown(node_features(known.announcement)):
+            raise Refused(
+                f"node_id: {node_id} requires features that this node lacks; ask it for an invoice instead"
+            )
+        return destination
+
+    def _aliases(self, short_channel_ids: Iterable[str]) -> tuple[int, ...]:
+        """Channels of ours as `Payment` names them. An id that none of them has is kept, and allows no channel."""
+        wanted = [arguments.short_channel_id(each, "out_channels") for each in short_channel_ids]
+        channels = (record.channel for record in self._node.channels.by_id.values() if wanted)
+        aliases = {each.short_channel_id: each.alias for each in channels if not each.is_recovered}
+        return tuple(aliases.get(each, each) for each in wanted)
+
+    def _inbound_hops(self) -> list[tuple[Record, HintHop]]:
+        """Usable channels whose peers have named their fees; those that can receive the most first."""
+        records = [record for record in self._node.channels.by_id.values() if record.channel.is_usable]
+        records.sort(key=lambda record: receivable_msat(record.channel), reverse=True)
+        return [(each, hop) for each in records if (hop := self._node.announcer.way_in(each)) is not None]
+
+    def _circular_hints(self, amount_msat: int) -> tuple[tuple[HintHop, ...], ...]:
+        """The last hops that a circular payment can take, as route hints."""
+        ways = self._inbound_hops()
+        return tuple((hop,) for record, hop in ways if receivable_msat(record.channel) >= amount_msat)
+
+    def _last_hop(self, in_channel: str) -> WayIn:
+        record = self._record(in_channel, "in_channel")
+        last = self._node.announcer.way_in(record)
+        if last is None:
+            raise Refused(
+                "in_channel: the peer has sent no channel_update for it yet, so its fees are unknown; retry later",
+                error_code=ErrorCode.CHANNEL_UNAVAILABLE,
+            )
+        return WayIn(record.channel.channel_id, last)
+
+    def _bolt12_payment(
+        self, invoice: bolt12.Invoice, max_fee_msat: int | None, max_parts: int, deadline_s: float
+    ) -> Payment:
+        node, now_s = self._node, self._node.runtime.now()
+        bolt12.check_payable(invoice, node.graph.chain_hash, now_s)
+        return paying.payment(
+            invoice,
+            source=node.node_id,
+            max_fee_msat=arguments.fee_limit(invoice.amount_msat) if max_fee_msat is None else max_fee_msat,
+            max_parts=max_parts,
+            now_s=now_s,
+            deadline_s=deadline_s,
+        )
+
+    async def _read(self, query: Callable[[Rows], T]) -> T:
+        """From the database, with what was decided until now."""
+        await self._node.journal.stored()
+        return await self._node.runtime.run_blocking("store", partial(query, self._node.store))
+
+    async def _read_span(
+        self, read: Callable[[Page], Awaitable[list[View]]], page: Page, number: str, time_s: str
+    ) -> list[View]:
+        """`after` and `before` together are also a span of time, which numbers overshoot once the clock was set back."""
+        found = await read(page)
+        if page.after is None or not self._node.books.numbers.are_ahead_of(page.before):
+            return found
+        since = page.after if page.after < page.before else 0  # else it is the number of the last entry read
+        after = max(page.after, page.before - 1, int(self._node.runtime.now() * PER_S))
+        while len(found) < page.most and (later := await read(Page(after, LAST, SCAN_PAGE))):
+            found += [each for each in later if since < each[time_s] * PER_S < page.before]
+            after = later[-1][number]
+        return found[: page.most]

@@ -1,0 +1,96 @@
+"""API handlers: listing channels and their HTLCs."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from node.backend.api import arguments
+from node.backend.api.channel_details import channel_details
+from node.backend.api.channel_state import channel_info
+from node.backend.api.formats import View
+from node.backend.api.handlers.base import Handlers
+from node.backend.channels.channels import Record
+from node.backend.store.tables import CHANNEL_OF_ID, CLOSED_CHANNELS, ChannelRow, Rows
+from node.channel.model import decode
+from node.channel.waiting import waits_for
+from node.payment.htlc import HtlcKey
+
+ROWS_AT_ONCE = 200
+
+
+class ChannelHandlers(Handlers):
+    async def channels(self, *, node_id: str | None) -> list[View]:
+        channels = self._node.channels
+        records = (
+            list(channels.by_id.values()) if node_id is None else channels.of_peer(arguments.node_id(node_id))
+        )
+        return [channel_info(record, channels) for record in records]
+
+    async def htlcs(self, *, payment_hash: str) -> View:
+        wanted = arguments.hex_bytes(payment_hash, "payment_hash").hex() if payment_hash else ""
+        tied_to, height = self._node.htlcs.tied_to, self._node.chain.height
+        found = [v for r in self._node.channels.by_id.values() for v in _pending_htlcs(r, tied_to, height)]
+        return {"htlcs": [view for view in found if wanted in ("", view["payment_hash"])]}
+
+    async def channeldetails(
+        self, *, node_id: str | None, channel_id: str | None, closed: bool
+    ) -> list[View]:
+        channels, peer = self._node.channels, None if node_id is None else arguments.node_id(node_id)
+        wanted = None if channel_id is None else arguments.hex_bytes(channel_id, "channel_id")
+        # live ones first: a channel that is resolved meanwhile is then found twice, rather than not at all
+        live = channels.by_id.values() if peer is None else channels.of_peer(peer)
+        records = {r.channel.channel_id: r for r in live if wanted in (None, r.channel.channel_id)}
+        if wanted is not None and not records:
+            rows = await self._read(lambda store: CHANNEL_OF_ID.read(store, wanted))
+        else:
+            rows = await self._closed_rows() if closed and wanted is None else []
+        found = []
+        for row in rows:
+            if row.channel_id not in records and peer in (None, (record := self._of_row(row)).node_id):
+                found.append(channel_details(record, self._node))
+            await asyncio.sleep(0)
+        for record in records.values():
+            found.append(channel_details(record, self._node))
+            await asyncio.sleep(0)  # each rebuilds a commitment
+        if any(each["close"] and each["close"]["kind"] == "local" for each in found):
+            # it shows our signed commitment: if a crash undid the force close, we would go on and revoke that
+            await self._node.journal.stored()
+        return found
+
+    async def _closed_rows(self) -> list[ChannelRow]:
+        rows: list[ChannelRow] = []
+        while page := await self._read(partial(_closed_after, rows[-1].channel_id if rows else b"")):
+            rows += page
+        return rows
+
+    def _of_row(self, row: ChannelRow) -> Record:
+        channel = decode(row.data)
+        keys = self._node.channels.keys(row.key_index, channel.remote_node_id)
+        return Record(channel, keys, row.key_index, stored=channel)
+
+
+def _pending_htlcs(
+    record: Record, tied_to: Callable[[HtlcKey], HtlcKey | None], height: int
+) -> Iterator[View]:
+    """Every HTLC of a channel: how far it is, what it waits for, and which other one it belongs to."""
+    ch = record.channel
+    for pending, offered in ((ch.offered, True), (ch.received, False)):
+        for htlc in pending.values():
+            other = tied_to(HtlcKey(ch.channel_id, offered, htlc.id))
+            yield {
+                "payment_hash": htlc.payment_hash.hex(),
+                "channel_id": ch.channel_id.hex(),
+                "node_id": record.node_id.hex(),
+                "direction": "offered" if offered else "received",
+                "id": htlc.id,
+                "amount_msat": htlc.amount_msat,
+                "cltv_expiry": htlc.cltv_expiry,
+                "blocks_left": htlc.cltv_expiry - height,
+                "state": htlc.state.name.lower(),
+                "waits_for": waits_for(ch, htlc, offered=offered, tied=other is not None),
+                "belongs_to": None if other is None else f"{other.channel_id.hex()}:{other.htlc_id}",
+            }
+
+
+def _closed_after(channel_id: bytes, store: Rows) -> list[ChannelRow]:
+    return CLOSED_CHANNELS.read(store, channel_id, ROWS_AT_ONCE)

@@ -1,0 +1,199 @@
+"""API handlers: closing channels, and the cost of force closes."""
+
+from collections.abc import Callable
+
+from node.backend.api import arguments
+from node.backend.api.formats import View, format_scid
+from node.backend.api.handlers.base import Handlers
+from node.backend.chain.stress.stress import Outcome, Result
+from node.backend.chain.sweep.requests import bump_cost_sat
+from node.backend.channels.channels import Record
+from node.channel import events as ev
+from node.channel.balance import expected_claims, limbo_sat
+from node.channel.closing.model import Feerates
+from node.channel.feerates import for_close
+from node.channel.model import ENDED, Channel
+from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW
+from node.channel.onchain.claims import Claim
+from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.errors import ErrorCode, Invalid, Missing, Refused
+from node.payment.request import onchain_address
+
+COMMAND_TIMEOUT_S = 30.0
+
+MAX_WORST_CHANNELS = 20  # channels
+
+
+class ClosingHandlers(Handlers):
+    async def close(
+        self,
+        *,
+        channel_id: str,
+        feerate_per_kw: int | None,
+        address: str | None,
+        max_feerate_per_kw: int | None,
+    ) -> View:
+        record = self._record(channel_id)
+        if feerate_per_kw is None:
+            feerates = for_close(record.channel, self._node.channels.policy)
+        else:
+            rate = arguments.feerate(feerate_per_kw)
+            feerates = Feerates(rate, max(MIN_FEERATE_PER_KW, rate // 2), min(2 * rate, MAX_FEERATE_PER_KW))
+        if max_feerate_per_kw is not None:
+            if max_feerate_per_kw < (least := max(MIN_FEERATE_PER_KW, feerate_per_kw or 0)):
+                raise Invalid(
+                    f"max_feerate_per_kw: {max_feerate_per_kw} is below feerate_per_kw or the minimum relay "
+                    f"feerate; use at least {least}"
+                )
+            feerates = feerates.capped(max_feerate_per_kw)
+        script, wallet = record.channel.local.upfront_shutdown_script, self._node.wallet
+        is_agreed = record.channel.closing is not None and record.channel.closing.local_script
+        if address is not None:
+            script = await wallet.script_of(onchain_address(address))
+        elif not script and not is_agreed:
+            script = await wallet.new_script()
+        await self._command(record, lambda command: ev.Shutdown(command, script, feerates))
+        return {"channel_id": channel_id}
+
+    async def forceclose(self, *, channel_id: str, reason: str) -> View:
+        await self._command(self._record(channel_id), lambda command: ev.ForceClose(command, reason))
+        return {"channel_id": channel_id}
+
+    async def closes(self, *, mempool: bool) -> View:
+        sweeper = self._node.chain.sweeper
+        records = [
+            r
+            for r in self._node.channels.by_id.values()
+            if r.channel.phase in ENDED or (mempool and r.channel.spent and r.channel.spent.kind != "mutual")
+        ]
+        return {"closes": [_force_close(record, sweeper.overview(record)) for record in records]}
+
+    async def bump(self, *, channel_id: str, feerate_per_kw: int) -> View:
+        record = self._record(channel_id)
+        if record.channel.phase not in ENDED:
+            raise Refused(
+                f"channel_id: the channel is {record.channel.phase.value}, not force-closed; "
+                "to bump a cooperative close, use `cpfp` on our output (`lnnode bump-tx`), or with option_simple_close "
+                "repeat the call `close` with a higher feerate_per_kw"
+            )
+        await self._check_bump(record, arguments.feerate(feerate_per_kw))
+        self._node.chain.sweeper.bump(record, feerate_per_kw)
+        return {"channel_id": channel_id}
+
+    async def _check_bump(self, record: Record, feerate_per_kw: int) -> None:
+        """The other channels' anchor reserve stays. The sweeper itself spends it where a deadline asks for that."""
+        reserve, cost_sat = self._node.chain.reserve, bump_cost_sat(record, feerate_per_kw)
+        if not cost_sat or not (kept_sat := reserve.others_sat()):
+            return
+        wallet = self._node.wallet
+        # the change of an earlier child counts as unconfirmed
+        wallet_sat = await wallet.wallet_balance() + await wallet.unconfirmed_balance()
+        if cost_sat > wallet_sat - kept_sat:
+            raise Refused(
+                f"feerate_per_kw: {feerate_per_kw} would take about {cost_sat} sat of the wallet's {wallet_sat}, and "
+                f"{kept_sat} sat are the anchor reserve of other channels; use a lower feerate, or fund the wallet"
+            )
+
+    async def _command(self, record: Record, event: Callable[[int], ev.Shutdown | ev.ForceClose]) -> None:
+        openings = self._node.openings
+        command = openings.new_command()
+        reply = openings.expect(command)
+        self._node.channels.apply(record, event(command))
+        try:
+            await openings.answer(reply, COMMAND_TIMEOUT_S)
+        except Refused as error:
+            if record.channel.phase not in ENDED:
+                raise
+            raise Refused(
+                f"channel_id: {error}; `closes` shows its pending sweeps", error_code=ErrorCode.CHANNEL_CLOSED
+            ) from error
+
+    async def stress(self, *, feerate_per_kw: int | None, node_id: str | None, cached: bool) -> View:
+        stress, peer = self._node.chain.stress, None if node_id is None else arguments.node_id(node_id)
+        if feerate_per_kw is not None and not MIN_FEERATE_PER_KW <= feerate_per_kw <= MAX_FEERATE_PER_KW:
+            raise Invalid(
+                f"feerate_per_kw: {feerate_per_kw} is out of range; use {MIN_FEERATE_PER_KW} to {MAX_FEERATE_PER_KW} "
+                "(1 to 1,000 sat/vB), the most that the node pays"
+            )
+        if cached and (feerate_per_kw is not None or peer is not None):
+            raise Invalid("cached: cannot be combined with feerate_per_kw or node_id; leave it out")
+        if peer is not None and not self._node.channels.of_peer(peer):
+            raise Missing(f"node_id: there is no channel with {peer.hex()}; see `channels`")
+        result = (cached and stress.last) or await stress.test(self._node.chain.height, feerate_per_kw, peer)
+        return {
+            "feerate_per_kw": result.feerate_per_kw,
+            "height": result.height,
+            "channels": len(result.channels),
+            "htlcs": sum(len(each.offered) + len(each.received) for each in result.channels),
+            "wallet_sat": result.wallet_sat,
+            "deposit_sat": result.deposit_sat,
+            "peers_close": _stress_costs(result.peers_close),
+            "we_close": _stress_costs(result.we_close),
+            "worst_channels": _worst_channels(result),
+        }
+
+
+def _force_close(record: Record, claims: list[View]) -> View:
+    """A channel that ended without the peer's consent."""
+    ch, spent = record.channel, record.channel.spent
+    return {
+        "channel_id": ch.channel_id.hex(),
+        "node_id": record.node_id.hex(),
+        "phase": ch.phase.value,
+        "reason": ch.failure,
+        "commitment": spent.kind if spent else None if ch.is_stale else "local",
+        "txid": spent.txid[::-1].hex() if spent else None,
+        "depth": ch.height - spent.height + 1 if spent and spent.height else 0,
+        "claims": claims,
+        "short_channel_id": format_scid(ch.short_channel_id),
+        "limbo_sat": limbo_sat(ch, record.keys),
+        "expected": [_expected(each, ch.height) for each in expected_claims(ch, record.keys)],
+    }
+
+
+def _expected(claim: Claim, height: int) -> View:
+    """An output of a commitment that is still unconfirmed."""
+    delay = claim.from_height - height - 1
+    if delay <= 1:
+        state = "once the commitment confirms"
+    elif claim.locktime:
+        state = f"from block {claim.from_height}, once the commitment confirms"
+    else:
+        state = f"{delay} blocks after the commitment confirms"
+    return {"what": claim.what, "sat": claim.sat, "state": state}
+
+
+def _stress_costs(outcome: Outcome) -> View:
+    costs = outcome.expected.costs.values()
+    return {
+        "fee_sat": outcome.expected.fee_sat,
+        "commitment_fee_sat": sum(each.commitment_sat for each in costs),
+        "cpfp_fee_sat": sum(each.cpfp_sat for each in costs),
+        "htlc_fee_sat": sum(each.htlc_fee_sat for each in costs),
+        "sweep_fee_sat": sum(each.sweep_sat for each in costs),
+        "wallet_fee_sat": sum(each.wallet_sat for each in costs),
+        "lost_sat": outcome.worst.lost_sat,
+        "unavoidable_sat": outcome.worst.unavoidable_sat,
+        "deposit_sat": outcome.deposit_sat,
+        "waiting_channels": sum(each.is_waiting for each in costs),
+        "waiting_fee_sat": sum(each.waiting_fee_sat for each in costs),
+    }
+
+
+def _worst_channels(result: Result) -> list[View]:
+    def worst(channel: Channel) -> tuple[int, int]:
+        name, outcomes = channel.channel_id, result.outcomes.values()
+        lost_sat = max(each.worst.costs[name].lost_sat for each in outcomes)
+        return lost_sat, max(each.expected.costs[name].fee_sat for each in outcomes)
+
+    return [
+        {
+            "channel_id": each.channel_id.hex(),
+            "short_channel_id": format_scid(each.short_channel_id),
+            "node_id": each.remote_node_id.hex(),
+            "htlcs": len(each.offered) + len(each.received),
+            "fee_sat": worst(each)[1],
+            "lost_sat": worst(each)[0],
+        }
+        for each in sorted(result.channels, key=worst, reverse=True)[:MAX_WORST_CHANNELS]
+    ]

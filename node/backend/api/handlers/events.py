@@ -1,0 +1,103 @@
+"""API handlers: the event stream."""
+
+from collections.abc import AsyncIterator, Sequence
+
+from node.backend.api.channel_state import channel_info
+from node.backend.api.formats import View, format_scid, optional_hex
+from node.backend.api.handlers.attempts import payment_details
+from node.backend.api.handlers.base import Handlers
+from node.backend.api.handlers.forwards import forward_info
+from node.backend.api.handlers.graph import alias_of
+from node.backend.api.handlers.invoices import invoice_info
+from node.backend.api.handlers.lsp import order_info
+from node.backend.api.handlers.payments import payment_info
+from node.backend.api.handlers.peers import peer_summary
+from node.backend.books.events import Event, Missed, Reader
+from node.backend.books.htlc_events import HtlcEvent
+from node.backend.channels.channels import Channels, Record
+from node.backend.payments.receiving import Received
+from node.backend.payments.sending import Progress
+from node.backend.peers.peer import Peer
+from node.backend.store.tables import EndedForwardRow
+from node.errors import Invalid
+from node.gossip.graph import Graph
+from node.payment.lsps.order import Order
+from node.payment.send import Payment
+from node.wire.ids import ChannelId
+
+MAX_NOTE = 200
+
+
+class EventHandlers(Handlers):
+    async def events(self, *, kinds: Sequence[str] | None) -> AsyncIterator[View]:
+        return _lines(self._node.books.events.read(kinds or ()), self._node.channels, self._node.graph)
+
+    async def note(self, *, text: str) -> View:
+        if not 0 < len(text) <= MAX_NOTE:
+            raise Invalid(f"text: has {len(text)} characters; use 1 to {MAX_NOTE}")
+        self._node.books.events.tell("note", text)
+        return {}
+
+
+async def _lines(reader: Reader, channels: Channels, graph: Graph) -> AsyncIterator[View]:
+    """Each with its `kind`, and beside it what the call for such things shows."""
+    async for event in reader.news():
+        match event:
+            case Missed(count):
+                yield {"kind": "missed", "events": count}
+            case Event(number, kind, what):
+                yield {"event": number, "kind": kind, **_fields(what, number, channels, graph)}
+
+
+def _fields(what: object, number: int, channels: Channels, graph: Graph) -> View:
+    match what:
+        case EndedForwardRow():
+            return forward_info(what)
+        case Payment():
+            return payment_info(what, number)
+        case Progress(payment):
+            return payment_details(payment, number)
+        case HtlcEvent():
+            return _htlc_event(what, channels)
+        case Received():
+            return invoice_info(what)
+        case Record():
+            return channel_info(what, channels)
+        case Order():
+            return order_info(what, channels)
+        case Peer():
+            alias = alias_of(graph.nodes.get(what.node_id))
+            return peer_summary(what, len(channels.of_peer(what.node_id))) | {"alias": alias}
+        case int():
+            return {"height": what}
+        case str():
+            return {"text": what}
+        case _:
+            raise AssertionError(f"nobody shows a {type(what).__name__}")
+
+
+def _htlc_event(event: HtlcEvent, channels: Channels) -> View:
+    incoming = event.incoming
+    return {
+        "change": event.change,
+        "role": event.role,
+        "in_channel": _scid_of(None if incoming is None else incoming.channel_id, channels),
+        "in_htlc_id": None if incoming is None else incoming.htlc_id,
+        "out_channel": _scid_of(event.out_channel, channels) or format_scid(event.asked_channel),
+        "out_htlc_id": event.out_htlc_id,
+        "attempt_number": event.attempt_number,
+        "in_msat": event.in_msat,
+        "in_expiry": event.in_expiry,
+        "out_msat": event.out_msat,
+        "out_expiry": event.out_expiry,
+        "preimage": optional_hex(event.preimage),
+        "failure": event.failure,
+        "detail": event.detail,
+        "settled": event.is_settled,
+        "on_chain": event.is_on_chain,
+    }
+
+
+def _scid_of(channel_id: ChannelId | None, channels: Channels) -> str | None:
+    record = None if channel_id is None else channels.by_id.get(channel_id)
+    return None if record is None else format_scid(record.channel.short_channel_id or record.channel.alias)

@@ -1,0 +1,255 @@
+"""API handlers: routing policies, the forwarding history and the HTLC interceptor."""
+
+import heapq
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+
+from msgspec.structs import asdict, replace
+
+from node.backend.api import arguments
+from node.backend.api.chunked import collect
+from node.backend.api.formats import View, format_scid
+from node.backend.api.handlers.base import Handlers
+from node.backend.books.numbers import PER_S
+from node.backend.channels.channels import Record
+from node.backend.graph.own_terms import NOTHING, Scope, amounts_msat
+from node.backend.payments.intercepting import Held
+from node.backend.store.tables import (
+    FORWARDED_FROM,
+    FORWARDED_IN_ORDER,
+    FORWARDED_SKIPPED,
+    FORWARDED_TO,
+    LAST,
+    NOT_FORWARDED_IN_ORDER,
+    EndedForwardRow,
+    Page,
+    Rows,
+)
+from node.channel.model import ENDED
+from node.errors import Invalid
+from node.payment import terms
+from node.payment.htlc import HtlcKey
+from node.payment.terms import Setting, Source
+from node.schema.forwards import MAX_FORWARDS
+
+MAX_CHANNELS = 1_000  # of a filter
+ROWS_AT_ONCE = 100  # of each of them
+
+ACTIONS = ("resume", "fail", "settle")
+
+
+class ForwardHandlers(Handlers):
+    async def forwards(
+        self,
+        *,
+        failed: bool,
+        after: int | None,
+        before: int | None,
+        count: int,
+        skip: int,
+        in_channels: Sequence[str] | None,
+        out_channels: Sequence[str] | None,
+    ) -> list[View]:
+        incoming, outgoing = _channels(in_channels, "in_channels"), _channels(out_channels, "out_channels")
+        if (incoming or outgoing) and (failed or skip):
+            raise Invalid(
+                "in_channels and out_channels: cannot be combined with failed or skip; leave those out"
+            )
+        if skip:
+            if failed or after is None:
+                raise Invalid("skip: requires after, and excludes failed; leave it out")
+            span = (after, LAST if before is None else before, skip - 1)
+            if not (skipped := await self._read(lambda store: FORWARDED_SKIPPED.read(store, *span))):
+                return []
+            after = skipped[0].number
+
+        async def read(page: Page) -> list[View]:
+            if failed:
+                rows = await self._read(partial(NOT_FORWARDED_IN_ORDER.read, page=page))
+                return await collect(forward_info(EndedForwardRow(*row[1:])) for row in rows)
+            settled = await self._read(partial(_forwarded, page, incoming, outgoing))
+            return await collect(map(forward_info, settled))
+
+        return await self._read_span(
+            read, arguments.page(after, before, count, MAX_FORWARDS), "number", "ended_s"
+        )
+
+    async def fees(self) -> View:
+        own = self._node.announcer.own_terms
+        default, sources = own.default()
+        peers = [{"node_id": node_id.hex(), **setting.given} for node_id, setting in own.peers().items()]
+        records = [r for r in self._node.channels.by_id.values() if r.channel.phase not in ENDED]
+        return {
+            "default": {**asdict(default), "from": _source_names(sources)},
+            "peers": peers,
+            "channels": [self._channel_policy(record) for record in records],
+        }
+
+    async def setfees(
+        self,
+        *,
+        channel_id: str | None,
+        node_id: str | None,
+        base_msat: int | None,
+        ppm: int | None,
+        cltv_delta: int | None,
+        htlc_minimum_msat: int | None,
+        htlc_maximum_msat: int | None,
+        inbound_discount_base_msat: int | None,
+        inbound_discount_ppm: int | None,
+        disabled: bool | None,
+        reset: bool,
+    ) -> View:
+        scope: Scope = None
+        if channel_id is not None and node_id is not None:
+            raise Invalid(
+                "node_id: cannot be combined with channel_id; give one, or neither for the default policy"
+            )
+        if channel_id is not None:
+            scope = self._record(channel_id).channel.channel_id
+        elif node_id is not None:
+            scope = arguments.node_id(node_id)
+        wanted = Setting(
+            base_msat=base_msat,
+            ppm=ppm,
+            cltv_delta=cltv_delta,
+            htlc_minimum_msat=htlc_minimum_msat,
+            htlc_maximum_msat=htlc_maximum_msat,
+            inbound_discount_base_msat=inbound_discount_base_msat,
+            inbound_discount_ppm=inbound_discount_ppm,
+            disabled=disabled,
+        )
+        node = self._node
+        before = NOTHING if reset else node.announcer.own_terms.setting(scope)
+        setting = replace(before, **wanted.given)
+        terms.check(setting)
+        changed = node.announcer.set_terms(scope, setting)
+        for record in changed:
+            node.announcer.renewed(record, node.switchboard.session_of(record.node_id))
+        await node.journal.stored()
+        return {"changed": [self._channel_policy(record) for record in changed]}
+
+    def _channel_policy(self, record: Record) -> View:
+        own = self._node.announcer.own_terms
+        now, channel = own.of(record), record.channel
+        least_msat, most_msat = amounts_msat(record, now)
+        return {
+            "channel_id": channel.channel_id.hex(),
+            "short_channel_id": format_scid(channel.short_channel_id),
+            "node_id": record.node_id.hex(),
+            **asdict(now),
+            "htlc_minimum_msat": least_msat,
+            "htlc_maximum_msat": most_msat,
+            "from": _source_names(own.sources(record)),
+            "former_until_s": own.former_until_s(record),
+        }
+
+    async def intercept(self) -> AsyncIterator[View]:
+        self._node.intercepting.check_listener()
+        return self._intercepted()
+
+    async def _intercepted(self) -> AsyncIterator[View]:
+        async for held in self._node.intercepting.listen():
+            yield {"forward": None if held is None else _intercepted_htlc(held)}
+
+    async def answerforward(
+        self,
+        *,
+        channel_id: str,
+        htlc_id: int,
+        action: str,
+        preimage: str | None,
+        amount_msat: int | None,
+        out_channel: str | None,
+    ) -> View:
+        if action not in ACTIONS:
+            raise Invalid(f"action: {action!r:.40} is unknown; use one of {', '.join(ACTIONS)}")
+        key, intercepting = (
+            HtlcKey(self._record(channel_id).channel.channel_id, False, htlc_id),
+            self._node.intercepting,
+        )
+        if (preimage is not None) != (action == "settle"):
+            raise Invalid("preimage: is required with the action settle, and allowed with no other")
+        if action != "resume" and (amount_msat, out_channel) != (None, None):
+            raise Invalid(
+                f"amount_msat and out_channel: apply to the action resume only; leave them out with {action}"
+            )
+        if preimage is not None:
+            await intercepting.settle(key, arguments.hex_bytes(preimage, "preimage"))
+            return {}
+        if action == "fail":
+            intercepting.fail(key)
+        else:
+            intercepting.resume(key, amount_msat, *self._first_channels(out_channel))
+        await self._node.journal.stored()
+        return {}
+
+
+def _intercepted_htlc(held: Held) -> View:
+    """What a payer asks for, and somebody decides about."""
+    ch, htlc, payload = held.record.channel, held.htlc, held.opened.payload
+    return {
+        "channel_id": ch.channel_id.hex(),
+        "in_channel": format_scid(ch.short_channel_id or ch.alias),
+        "htlc_id": htlc.key.htlc_id,
+        "payment_hash": htlc.payment_hash.hex(),
+        "in_msat": htlc.amount_msat,
+        "in_expiry": htlc.cltv_expiry,
+        "out_channel": format_scid(payload.short_channel_id),
+        "out_msat": payload.amt_to_forward,
+        "out_expiry": payload.outgoing_cltv_value,
+        "release_height": held.release_height,
+    }
+
+
+def forward_info(row: EndedForwardRow) -> View:
+    return {
+        "number": row.number,
+        "ended_s": (row.ended_us or row.number) / PER_S,
+        "in_channel": format_scid(row.in_channel or None),
+        "out_channel": format_scid(row.out_channel or None),
+        "in_msat": row.in_msat,
+        "out_msat": row.out_msat,
+        "fee_msat": row.in_msat - row.out_msat,
+        "took_ms": row.took_ms,
+        "status": "failed" if row.failure else "settled",
+        "reason": row.failure,
+        "in_htlc_id": None if row.in_htlc_id < 0 else row.in_htlc_id,
+        "out_htlc_id": None if row.out_htlc_id < 0 else row.out_htlc_id,
+    }
+
+
+def _channels(named: Sequence[str] | None, field: str) -> frozenset[int]:
+    if len(named or ()) > MAX_CHANNELS:
+        raise Invalid(f"{field}: has {len(named or ())} entries; give at most {MAX_CHANNELS}")
+    return frozenset(arguments.short_channel_id(each, field) for each in named or ())
+
+
+def _forwarded(
+    page: Page, incoming: frozenset[int], outgoing: frozenset[int], store: Rows
+) -> list[EndedForwardRow]:
+    """Each channel's page from its index, merged. With both filters, it reads the incoming channels' forwards."""
+    if not incoming and not outgoing:
+        return FORWARDED_IN_ORDER.read(store, page)
+    pages = FORWARDED_FROM if incoming else FORWARDED_TO
+    each = [_all_pages(partial(pages.read, store), page, channel) for channel in sorted(incoming or outgoing)]
+    merged = heapq.merge(*each, reverse=page.after is None)
+    return list(islice((row for row in merged if not outgoing or row.out_channel in outgoing), page.most))
+
+
+def _all_pages(
+    read: Callable[[Page, int], list[EndedForwardRow]], page: Page, channel: int
+) -> Iterator[EndedForwardRow]:
+    page = page._replace(most=ROWS_AT_ONCE)
+    while rows := read(page, channel):
+        yield from rows
+        page = (
+            page._replace(before=rows[-1].number)
+            if page.after is None
+            else page._replace(after=rows[-1].number)
+        )
+
+
+def _source_names(sources: dict[str, Source]) -> dict[str, str]:
+    return {name: source.value for name, source in sources.items()}

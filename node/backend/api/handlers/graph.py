@@ -1,0 +1,173 @@
+"""API handlers: the public channel graph."""
+
+import struct
+from functools import partial
+
+from node.backend.api import arguments
+from node.backend.api.chunked import collect
+from node.backend.api.formats import View, format_scid
+from node.backend.api.handlers.base import Handlers
+from node.backend.api.node import Node
+from node.errors import Invalid, MalformedMessage, Missing
+from node.gossip import raw as gossip
+from node.gossip.graph import KnownChannel, KnownNode
+from node.gossip.raw import node_addresses
+from node.runtime.addresses import join_address
+from node.wire import bolt7
+from node.wire.addresses import decode_addresses
+from node.wire.codec import decode_as, split_tlvs
+
+INBOUND_FEES, INBOUND_FORMAT = 55555, struct.Struct(">ii")  # bLIP 18
+SIGNATURE_SIZE = 64
+
+
+class GraphHandlers(Handlers):
+    async def graphdetails(self, *, signatures: bool, brief: bool) -> View:
+        node = self._node
+        if brief:
+            known = tuple(node.graph.channels.values())
+            spent = (
+                _graph_channel(each) | {"spent_height": node.graph.spent.get(each.short_channel_id)}
+                for each in known
+            )
+            return {"channels": await collect(spent), "nodes": []}
+        channel = partial(_channel_details, node=node, signatures=signatures)
+        return {
+            "channels": await collect(map(channel, tuple(node.graph.channels.values()))),
+            "nodes": await collect(map(node_details, tuple(node.graph.nodes.values()))),
+        }
+
+    async def graphnode(self, *, node_id: str, details: bool) -> View:
+        graph, wanted = self._node.graph, arguments.node_id(node_id)
+        known = graph.nodes.get(wanted)
+        if known is None:
+            raise Missing(
+                f"node_id: the graph has no such node: {node_id}; it has only nodes with public channels"
+            )
+        theirs = (
+            each for each in tuple(graph.channels.values()) if wanted in (each.node_id_1, each.node_id_2)
+        )
+        return {
+            **node_details(known),
+            "channels": [self._channel(each, details=details) for each in theirs],
+        }
+
+    async def graphchannel(self, *, short_channel_id: str, funding_outpoint: str, details: bool) -> View:
+        if short_channel_id and funding_outpoint:
+            raise Invalid("funding_outpoint: cannot be combined with short_channel_id; give one of them")
+        if funding_outpoint:
+            name = "funding_outpoint"
+            number = self._node.chain.public.short_channel_id(*arguments.coins([funding_outpoint])[0]) or 0
+        else:
+            name = "short_channel_id"
+            number = arguments.short_channel_id(short_channel_id, name)
+        known = self._node.graph.channels.get(number)
+        if known is None:
+            raise Missing(
+                f"{name}: the graph has no such channel: {short_channel_id or funding_outpoint}; it has only public ones"
+            )
+        return self._channel(known, details=details)
+
+    def _channel(self, known: KnownChannel, *, details: bool) -> View:
+        return _channel_details(known, self._node, signatures=True) if details else _with_policies(known)
+
+    async def graph(self) -> View:
+        graph = self._node.graph
+        return {
+            "channels": await collect(map(_graph_channel, tuple(graph.channels.values()))),
+            "nodes": await collect(map(_graph_node, tuple(graph.nodes.values()))),
+        }
+
+
+def _with_policies(known: KnownChannel) -> View:
+    return {**_graph_channel(known), "terms": [_policy(known.update(0)), _policy(known.update(1))]}
+
+
+def _channel_details(known: KnownChannel, node: Node, *, signatures: bool = False) -> View:
+    number = known.short_channel_id
+    txid = node.chain.public.funding_txid(number)
+    view = {
+        **_with_policies(known),
+        "funding_txid": txid[::-1].hex() if txid else None,
+        "spent_height": node.graph.spent.get(number),
+    }
+    if signatures:
+        starts = range(2, gossip.SIGNATURES_END, SIGNATURE_SIZE)
+        view["signatures"] = [known.announcement[at : at + SIGNATURE_SIZE].hex() for at in starts]
+    return view
+
+
+def _policy(raw: bytes | None) -> View | None:
+    if raw is None:
+        return None
+    update, records = gossip.update_fields(raw), _tlv_records(raw, gossip.CHANNEL_UPDATE_SIZE)
+    inbound = records.get(INBOUND_FEES, b"")
+    base_msat, ppm = INBOUND_FORMAT.unpack(inbound) if len(inbound) == INBOUND_FORMAT.size else (0, 0)
+    return {
+        "base_msat": update.fee_base_msat,
+        "ppm": update.fee_proportional_millionths,
+        "cltv_delta": update.cltv_expiry_delta,
+        "htlc_minimum_msat": update.htlc_minimum_msat,
+        "htlc_maximum_msat": update.htlc_maximum_msat,
+        "disabled": bool(update.channel_flags & gossip.DISABLE),
+        "updated_s": update.timestamp,
+        "inbound_base_msat": base_msat,
+        "inbound_ppm": ppm,
+        "records": {str(number): value.hex() for number, value in records.items()},
+    }
+
+
+def _tlv_records(raw: bytes, offset: int) -> dict[int, bytes]:
+    """What follows the known fields need not be a TLV stream."""
+    try:
+        return dict(split_tlvs(raw, offset))
+    except MalformedMessage:
+        return {}
+
+
+def _alias(announcement: bolt7.NodeAnnouncement) -> str:
+    return announcement.alias.rstrip(bytes(1)).decode(errors="replace")
+
+
+def alias_of(known: KnownNode | None) -> str:
+    if known is None or known.announcement is None:
+        return ""
+    return _alias(decode_as(bolt7.NodeAnnouncement, known.announcement))
+
+
+def node_details(known: KnownNode) -> View:
+    view = _graph_node(known)
+    if known.announcement is None:
+        return view | {"alias": "", "color": "#000000", "updated_s": 0, "features": ""}
+    made = decode_as(bolt7.NodeAnnouncement, known.announcement)
+    return view | {
+        "alias": _alias(made),
+        "color": f"#{made.rgb_color.hex()}",
+        "updated_s": made.timestamp,
+        "features": made.features.hex(),
+    }
+
+
+def _graph_channel(channel: KnownChannel) -> View:
+    return {
+        "short_channel_id": format_scid(channel.short_channel_id),
+        "node_1": channel.node_id_1.hex(),
+        "node_2": channel.node_id_2.hex(),
+        "capacity_sat": channel.capacity_sat,
+        "updates": [channel.timestamp(0), channel.timestamp(1)],
+    }
+
+
+def _graph_node(node: KnownNode) -> View:
+    return {
+        "node_id": node.node_id.hex(),
+        "announced": node.announcement is not None,
+        "addresses": _announced_addresses(node),
+    }
+
+
+def _announced_addresses(node: KnownNode) -> list[str]:
+    """HOST:PORT each, as far as they can be dialled."""
+    if node.announcement is None:
+        return []
+    return [join_address(*each) for each in decode_addresses(node_addresses(node.announcement))]

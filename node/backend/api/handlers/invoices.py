@@ -1,0 +1,225 @@
+"""API handlers: BOLT 11 invoices and incoming payments."""
+
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec import msgpack
+
+from node.backend.api import arguments, route_arguments
+from node.backend.api.chunked import collect
+from node.backend.api.formats import View, format_records, format_scid
+from node.backend.api.handlers.base import Handlers
+from node.backend.api.route_arguments import MAX_HINTS, RouteHints
+from node.backend.payments.receiving import OPEN_STATES, Received
+from node.backend.store.tables import (
+    CANCELLED_INVOICES,
+    EXPIRED_INVOICES,
+    INVOICES_AS_MADE,
+    INVOICES_AS_PAID,
+    INVOICES_OF_TAG,
+    Page,
+    secret_tag,
+)
+from node.channel.limits import receivable_msat
+from node.errors import Invalid, Missing
+from node.payment.bolt12 import origin
+from node.payment.fallback import fallback_of
+from node.payment.invoice_htlcs import InvoiceHtlc
+from node.payment.receive import Phase
+from node.schema.invoices import MAX_INVOICES, RouteHintHop
+
+SETTLED, PENDING = "settled", "pending"
+STORED_INVOICES = {
+    None: INVOICES_AS_MADE,
+    SETTLED: INVOICES_AS_PAID,
+    "cancelled": CANCELLED_INVOICES,
+    "expired": EXPIRED_INVOICES,
+}
+LIVE_STATES = (*OPEN_STATES, "stranded", PENDING)
+MAX_PREIMAGES = 1_000  # asked for at once
+
+
+class InvoiceHandlers(Handlers):
+    async def invoices(
+        self, *, state: str | None, after: int | None, before: int | None, count: int
+    ) -> list[View]:
+        page, receiving = arguments.page(after, before, count, MAX_INVOICES), self._node.receiving
+        now_s = self._node.runtime.now()
+        shown = partial(invoice_info, now_s=now_s)
+        if state in LIVE_STATES:
+            live = (row for row in receiving.unsettled() if not row.has_expired(now_s))
+            open_ones = [row for row in live if state in (row.state.status, PENDING)]
+            await self._node.journal.stored()  # a payment is not reported as held before that is durable
+            return await collect(map(shown, arguments.paged(open_ones, page, lambda row: row.made)))
+        if state not in STORED_INVOICES:
+            known = ", ".join((*LIVE_STATES, *filter(None, STORED_INVOICES)))
+            raise Invalid(f"state: {state!r:.40} is unknown; use one of {known}")
+
+        async def read(page: Page) -> list[View]:
+            rows = await self._read(partial(STORED_INVOICES[state].read, page=page))
+            return await collect(shown(msgpack.decode(row.data, type=Received)) for row in rows)
+
+        fields = ("paid_number", "received_s") if state == SETTLED else ("number", "created_s")
+        return await self._read_span(read, page, *fields)
+
+    async def invoice(
+        self,
+        *,
+        amount_msat: int | None,
+        description: str,
+        expiry_s: int,
+        preimage: str | None,
+        hold: bool,
+        payment_hash: str | None,
+        description_hash: str | None,
+        min_final_cltv_expiry_delta: int | None,
+        private: bool,
+        route_hints: Sequence[Sequence[RouteHintHop]] | None,
+        fallback_address: str | None,
+    ) -> View:
+        sale = arguments.sale(preimage, payment_hash, hold=hold)
+        about = (
+            description
+            if description_hash is None
+            else arguments.hex_bytes(description_hash, "description_hash")
+        )
+        hints, network = route_arguments.route_hints(route_hints or ()), self._node.invoice_network
+        row = await self._node.receiving.invoice(
+            amount_msat,
+            about,
+            expiry_s,
+            sale,
+            min_final_cltv_expiry_delta,
+            description=description,
+            route_hints=self._with_private_channels(hints, amount_msat) if private else hints,
+            fallbacks=() if fallback_address is None else (fallback_of(fallback_address, network),),
+        )
+        made: View = {"payment_hash": row.payment_hash.hex(), "bolt11": row.bolt11, "number": row.made}
+        known = row.state.promise.preimage if row.state.promise else None
+        if hold and known is not None:
+            made["preimage"] = known.hex()
+        return made
+
+    def _with_private_channels(self, hints: RouteHints, amount_msat: int | None) -> RouteHints:
+        """Each hint reveals a channel, so there are only enough for twice the amount, and only to peers that payers find."""
+        node, named, room_msat = self._node, {hint[-1].short_channel_id for hint in hints}, 0
+        for record, hop in self._inbound_hops():
+            if len(hints) >= MAX_HINTS or (amount_msat and room_msat >= 2 * amount_msat):
+                break
+            if (
+                not record.channel.announce
+                and record.node_id in node.graph.nodes
+                and hop.short_channel_id not in named
+            ):
+                hints, room_msat = (*hints, (hop,)), room_msat + receivable_msat(record.channel)
+        return hints
+
+    async def preimages(self, *, payment_hashes: Sequence[str]) -> list[str | None]:
+        if len(payment_hashes) > MAX_PREIMAGES:
+            raise Invalid(f"payment_hashes: {len(payment_hashes)} entries given; use at most {MAX_PREIMAGES}")
+        found = await self._node.receiving.preimages(
+            [arguments.hex_bytes(each, "payment_hashes") for each in payment_hashes]
+        )
+        return [None if preimage is None else preimage.hex() for preimage in found]
+
+    async def settle(self, *, preimage: str) -> View:
+        return invoice_info(await self._node.receiving.settle(arguments.hex_bytes(preimage, "preimage")))
+
+    async def cancel(self, *, payment_hash: str) -> View:
+        return invoice_info(
+            await self._node.receiving.cancel(arguments.hex_bytes(payment_hash, "payment_hash"))
+        )
+
+    async def received(self, *, payment_hash: str | None, payment_secret: str | None) -> View:
+        if (payment_hash is None) == (payment_secret is None):
+            raise Invalid("payment_hash: is required, or else payment_secret; give one of them")
+        now_s = self._node.runtime.now()
+        if payment_secret is not None:
+            payment_hash = await self._hash_of(arguments.hex_bytes(payment_secret, "payment_secret"))
+        row = await self._node.receiving.find(arguments.hex_bytes(payment_hash or "", "payment_hash"))
+        if row is None:
+            raise Missing(f"payment_hash: no such payment or invoice: {payment_hash}")
+        await self._node.journal.stored()  # a crash must not take back what was reported
+        return invoice_info(row, now_s)
+
+    async def _hash_of(self, payment_secret: bytes) -> str:
+        for stored in await self._read(lambda store: INVOICES_OF_TAG.read(store, secret_tag(payment_secret))):
+            promise = msgpack.decode(stored.data, type=Received).state.promise
+            if promise is not None and promise.payment_secret == payment_secret:
+                return stored.payment_hash.hex()
+        raise Missing("payment_secret: no invoice has it")
+
+    async def decode(self, *, bolt11: str) -> View:
+        invoice = arguments.invoice(bolt11)
+        return {
+            "network": invoice.network,
+            "amount_msat": invoice.amount_msat,
+            "payment_hash": invoice.payment_hash.hex(),
+            "payment_secret": invoice.payment_secret.hex(),
+            "node_id": invoice.node_id.hex(),
+            "description": invoice.description,
+            "expires_at_s": invoice.expires_at_s,
+            "min_final_cltv_expiry_delta": invoice.min_final_cltv_expiry_delta,
+            "route_hints": len(invoice.route_hints),
+            "blinded_paths": len(invoice.blinded_paths),
+        }
+
+
+def invoice_info(row: Received, now_s: float = 0.0) -> View:
+    """`now_s`: a time at which the row was current, or before; without it, only what is marked counts as expired."""
+    state, promise = row.state, row.state.promise
+    return {
+        "payment_hash": row.payment_hash.hex(),
+        "bolt11": row.bolt11,
+        "description": row.description,
+        "amount_msat": promise.amount_msat if promise else None,
+        "received_msat": row.received_msat,
+        "state": "expired" if row.has_expired(now_s) else state.status,
+        "paid": row.is_paid,
+        "hold": promise is not None and promise.hold,
+        "held_msat": state.amount_msat if state.status == Phase.HELD.value else 0,
+        "stranded_msat": state.stranded_msat,
+        "parts": len(state.parts),
+        "release_height": state.release_height,
+        "keysend": row.keysend,
+        "number": row.made,
+        "paid_number": row.paid,
+        "created_s": row.created_s,
+        "received_s": row.received_s,
+        "preimage": state.preimage.hex() if state.preimage else None,  # once claimed, the payer has it too
+        "expires_at_s": promise.expires_at_s if promise else None,
+        "expired": row.has_expired(now_s),
+        "lost_msat": state.lost_msat,
+        "custom_records": format_records(row.custom_records),
+        "htlcs": [_invoice_htlc(each, row) for each in row.htlcs],
+        **_origin(row.origin),
+    }
+
+
+def _origin(data: bytes) -> View:
+    """Of a payment for one of our offers; a refund that we claimed has a `payer_id` alone."""
+    found = origin.decode(data) if data else None
+    of_offer = None if found is None or found.is_refund else found
+    return {
+        "offer_id": of_offer and of_offer.id.hex(),
+        "payer_id": found and found.payer_id.hex(),
+        "payer_note": of_offer.text if of_offer else "",
+        "quantity": of_offer and of_offer.quantity,
+    }
+
+
+def _invoice_htlc(htlc: InvoiceHtlc, row: Received) -> View:
+    state = "failed" if htlc.failed_s is not None else "settled" if row.is_paid else "accepted"
+    return {
+        "short_channel_id": format_scid(htlc.short_channel_id),
+        "id": htlc.key.htlc_id,
+        "amount_msat": htlc.amount_msat,
+        "total_msat": htlc.total_msat,
+        "cltv_expiry": htlc.cltv_expiry,
+        "accepted_height": htlc.accepted_height,
+        "accepted_s": htlc.accepted_s,
+        "resolved_s": row.received_s if state == "settled" else htlc.failed_s,
+        "state": state,
+        "custom_records": format_records(htlc.custom_records or row.custom_records),
+        "accountable": htlc.accountable,
+    }

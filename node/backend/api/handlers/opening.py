@@ -1,0 +1,310 @@
+"""API handlers: opening channels, with the node's wallet or by PSBT."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+
+from msgspec.structs import replace
+
+from node.backend.api import arguments
+from node.backend.api.formats import View
+from node.backend.api.funding_arguments import checked_label, funding_options
+from node.backend.api.handlers.base import Handlers
+from node.backend.chain.wallet.fundings import named
+from node.backend.channels.batch import Batch, Purse
+from node.backend.channels.channels import Record
+from node.backend.channels.external_funding import ExternalFunding
+from node.backend.channels.openings import Choices
+from node.backend.link.session import Session
+from node.backend.store.tables import LABELS, LabelRow
+from node.bitcoin.addresses import address_of
+from node.bitcoin.block import parse_transaction
+from node.bitcoin.psbt import signed_transaction, template
+from node.bitcoin.scripts import p2wsh
+from node.bitcoin.transaction import Output, parse, txid
+from node.channel.model import OPENING, Phase
+from node.channel.onchain.claim_fees import fee_sat
+from node.channel.open_checks import LARGE_FUNDING_SAT
+from node.errors import ErrorCode, Invalid, Refused
+from node.payment.terms import Setting
+from node.schema.opening import ChannelOptions, ChannelRequest
+from node.wire.features import Feature
+
+LND_MIN_FORWARD_MSAT = 1_000
+MAX_BATCH = 50  # channels of one transaction: the slowest peer decides when all are open
+
+MAX_TIMEOUT_S = 86_400  # of a PSBT open
+
+
+class OpeningHandlers(Handlers):
+    async def open(
+        self,
+        *,
+        node_id: str,
+        funding_sat: int | None,
+        push_msat: int,
+        announce: bool,
+        channel_type: str | None,
+        scid_alias: bool,
+        feerate_per_kw: int | None,
+        coins: Sequence[str] | None,
+        key: str,
+        min_confirmations: int,
+        options: ChannelOptions | None,
+        zero_conf: bool,
+    ) -> View:
+        request = ChannelRequest(
+            node_id, funding_sat or 0, push_msat, announce, channel_type, scid_alias, options, zero_conf
+        )
+        purse = funding_options(feerate_per_kw, coins, min_confirmations)
+        work = partial(self._open, request, await self._choices(request), purse, is_all=funding_sat is None)
+        return await self._node.once.run(key, "open", (node_id, funding_sat, push_msat), work)
+
+    async def _open(self, request: ChannelRequest, choices: Choices, purse: Purse, *, is_all: bool) -> View:
+        async with self._node.chain.precedence.own():
+            if is_all:
+                request, purse = await self._largest(request, purse)
+            async with self._reserve_funds(request):
+                record = await self._negotiate(request, choices, self._node.openings.batch(1, purse))
+                return await self._published([record])
+
+    async def _choices(self, request: ChannelRequest) -> Choices:
+        """Raises Refused for what is wrong with it, before any peer is asked."""
+        arguments.channel_type(request.channel_type, scid_alias=request.scid_alias)
+        options = request.options or ChannelOptions()
+        script = await self._node.wallet.script_of(options.close_address) if options.close_address else b""
+        setting = self._node.announcer.own_terms.setting
+        choices = _choices_of(options, script, setting(arguments.node_id(request.node_id)), setting(None))
+        return replace(choices, zero_conf=request.zero_conf)
+
+    async def _largest(self, request: ChannelRequest, purse: Purse) -> tuple[ChannelRequest, Purse]:
+        """The largest channel that the wallet can fund, with the inputs and the feerate at which that holds."""
+        chain, most_sat = self._node.chain, self._node.channels.policy.max_funding_sat
+        if not self._session(request).features.supports(Feature.OPTION_SUPPORT_LARGE_CHANNEL):
+            most_sat = min(most_sat, LARGE_FUNDING_SAT - 1)
+        kept_sat, rate = chain.reserve.wanted_sat(1), purse.feerate_per_kw or chain.feerate_per_kw
+        free_sat = await chain.reserve.balance_sat() - chain.reserve.promised_sat - kept_sat
+        all_sat = min(
+            free_sat, await chain.fundings.selectable_sat(purse.min_confirmations, purse.coins, rate)
+        )
+        if all_sat < self._node.channels.policy.min_funding_sat:
+            raise Refused(
+                f"funding_sat: {max(0, all_sat)} sat are spendable beyond the anchor reserve of {kept_sat} sat, "
+                "which is too little for a channel"
+            )
+        quote = await chain.quote(
+            [Output(all_sat, p2wsh(b""))], replace(purse, feerate_per_kw=rate), less_fee=True
+        )
+        tx = parse(quote.tx)
+        # without change to absorb it, bitcoind's rounding of each input's fee would leave the inputs short
+        margin_sat = 0 if len(tx.outputs) > 1 else fee_sat(rate, 4 * (len(tx.inputs) + 1))
+        funding_sat = all_sat - quote.fee_sat - margin_sat
+        coins = tuple(each.outpoint for each in tx.inputs) if funding_sat <= most_sat else purse.coins
+        return replace(request, funding_sat=min(funding_sat, most_sat)), Purse(
+            coins, rate, purse.min_confirmations
+        )
+
+    async def openmany(
+        self,
+        *,
+        channels: Sequence[ChannelRequest],
+        feerate_per_kw: int | None,
+        coins: Sequence[str] | None,
+        key: str,
+        min_confirmations: int,
+        label: str,
+    ) -> View:
+        if not 0 < len(channels) <= MAX_BATCH:
+            raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_BATCH}")
+        choices = [await self._choices(each) for each in channels]
+        purse = funding_options(feerate_per_kw, coins, min_confirmations)
+        work = partial(self._open_many, channels, choices, purse, checked_label(label))
+        return await self._node.once.run(key, "openmany", tuple(_identity(each) for each in channels), work)
+
+    async def _open_many(
+        self, channels: Sequence[ChannelRequest], choices: list[Choices], purse: Purse, label: str
+    ) -> View:
+        async with self._node.chain.precedence.own(), self._reserve_funds(*channels):
+            made = await self._open_together(
+                channels, choices, self._node.openings.batch(len(channels), purse)
+            )
+        if label:
+            self._node.journal.write(LABELS.put, *LabelRow(bytes.fromhex(made["funding_txid"])[::-1], label))
+        return made
+
+    async def _open_together(
+        self, channels: Sequence[ChannelRequest], choices: list[Choices], batch: Batch
+    ) -> View:
+        opening = [
+            asyncio.ensure_future(self._negotiate(*each, batch))
+            for each in zip(channels, choices, strict=True)
+        ]
+        ended, _ = await asyncio.wait(opening, return_when=asyncio.FIRST_EXCEPTION)
+        batch.give_up("another channel of the same transaction can't be opened")
+        found = await asyncio.gather(*opening, return_exceptions=True)
+        for each, task, result in zip(channels, opening, found, strict=True):
+            if task in ended and isinstance(result, Refused):
+                raise Refused(
+                    f"{each.node_id}: {result}; none was opened", error_code=result.error_code
+                ) from result
+        return await self._published([task.result() for task in opening])
+
+    def _reserve_funds(self, *channels: ChannelRequest) -> AbstractAsyncContextManager[None]:
+        """Looks at the wallet before any peer is asked. Raises Refused."""
+        self._node.chain.outlook.check_channels()  # where bitcoind is away, that is what to say
+        return self._node.chain.reserve.promise(sum(each.funding_sat for each in channels), len(channels))
+
+    def _session(self, request: ChannelRequest) -> Session:
+        session = self._node.switchboard.session_of(arguments.node_id(request.node_id))
+        if session is None:
+            raise Refused(
+                f"node_id: {request.node_id} is not connected; connect to this peer first",
+                error_code=ErrorCode.PEER_NOT_CONNECTED,
+            )
+        return session
+
+    async def _negotiate(self, request: ChannelRequest, choices: Choices, batch: Batch) -> Record:
+        session, kind = (
+            self._session(request),
+            arguments.channel_type(request.channel_type, scid_alias=request.scid_alias),
+        )
+        anchors = kind is None or kind.anchors
+        return await self._node.openings.open(
+            session,
+            funding_sat=request.funding_sat,
+            push_msat=request.push_msat,
+            feerate_per_kw=self._node.chain.commitment_feerate(anchors=anchors),
+            announce=request.announce,
+            kind=kind,
+            batch=batch,
+            choices=choices,
+        )
+
+    async def _published(self, records: list[Record]) -> View:
+        """What was opened, once bitcoind has it: who mines next finds it in the mempool."""
+        funding = records[0].channel.funding
+        assert funding is not None
+        await self._node.chain.publisher.tried(funding.txid)
+        ids = [record.channel.channel_id.hex() for record in records]
+        return {"channel_id": ids[0], "funding_txid": funding.txid[::-1].hex(), "channel_ids": ids}
+
+    async def openpsbt(self, *, channels: Sequence[ChannelRequest], timeout_s: int) -> View:
+        if not 0 < len(channels) <= MAX_BATCH:
+            raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_BATCH}")
+        if not 0 < timeout_s <= MAX_TIMEOUT_S:
+            raise Invalid(f"timeout_s: {timeout_s} is out of range; use 1 to {MAX_TIMEOUT_S}")
+        choices = [await self._choices(each) for each in channels]
+        await self._check_anchor_reserve(len(channels))
+        external = self._node.openings.external
+        funding = external.begin(len(channels), timeout_s)
+        opening = self._open_together(channels, choices, funding.batch)
+        self._node.runtime.spawn(funding.run(opening), "psbt open")
+        await funding.accepted()
+        await external.remember(funding)
+        return self._psbt_open(funding)
+
+    async def fundpsbt(self, *, open_id: str, psbt: str) -> View:
+        tx, external = signed_transaction(psbt), self._node.openings.external
+        if open_id not in external and (opened := self._funded_by(txid(tx))):
+            await self._node.journal.stored()
+            return await self._published(opened)
+        funding = external.named(open_id)
+        if funding.awaits_wallet:
+            await self._fund(funding, tx)
+        else:
+            funding.fund(tx)
+        return await funding.outcome()
+
+    async def _fund(self, funding: ExternalFunding, tx: bytes) -> None:
+        """Nothing else takes a UTXO between the checks and the reservation of its inputs. Raises Refused."""
+        fundings = self._node.chain.fundings
+        async with fundings.exclusive():
+            if funding.awaits_wallet:
+                await self._check_unsent(funding, tx)
+            funding.fund(tx)
+            if any(record.channel.phase is Phase.FUNDING_SIGNED for record, _ in funding.wants):
+                fundings.funded_externally(funding.tx)
+
+    async def cancelpsbt(self, *, open_id: str) -> View:
+        funding = self._node.openings.external.named(open_id)
+        funding.batch.give_up("cancelled by the operator")
+        try:
+            opened = await funding.outcome()
+        except Refused:
+            return {}
+        raise Refused(f"open_id: it is funded already, by {opened['funding_txid']}; `close` ends a channel")
+
+    async def psbtopens(self) -> list[View]:
+        return [self._psbt_open(each) for each in self._node.openings.external.waiting if each.awaits_wallet]
+
+    def _psbt_open(self, funding: ExternalFunding) -> View:
+        return {
+            "open_id": funding.id,
+            "outputs": [
+                {
+                    "node_id": record.node_id.hex(),
+                    "address": address_of(effect.script, self._node.config.network),
+                    "sat": effect.amount_sat,
+                }
+                for record, effect in funding.wants
+            ],
+            "psbt": template(funding.outputs),
+            "expires_s": int(self._node.runtime.now() + funding.left_s),
+        }
+
+    def _funded_by(self, name: bytes) -> list[Record]:
+        return [
+            record
+            for record in self._node.channels.by_id.values()
+            if (ch := record.channel).is_opener
+            and ch.phase not in OPENING
+            and ch.funding is not None
+            and ch.funding.txid == name
+        ]
+
+    async def _check_anchor_reserve(self, count: int) -> None:
+        self._node.chain.outlook.check_channels()
+        wanted_sat = self._node.chain.reserve.wanted_sat(count)
+        if (wallet_sat := await self._node.wallet.wallet_balance()) < wanted_sat:
+            raise Refused(
+                f"the node's own wallet has {wallet_sat} sat, and needs an anchor reserve of {wanted_sat} sat to bump "
+                "force closes; send funds to `lnnode address` first"
+            )
+
+    async def _check_unsent(self, funding: ExternalFunding, tx: bytes) -> None:
+        """A transaction that cannot confirm would leave a channel that never opens. Raises Refused."""
+        client, fundings = self._node.client, self._node.chain.fundings
+        if await client.txout(txid(tx), funding.indexes(tx)[0]) is not None:
+            return  # broadcast too early: only the peers' signatures can save the funds now
+        self._node.openings.external.check_safe(funding, tx)
+        for spend in parse(tx).inputs:
+            if fundings.is_reserved(spend.outpoint):
+                raise Refused(f"psbt: {named(spend.outpoint)} is needed by another transaction of this node")
+        self._node.chain.conflicts.check_no_conflict(parse_transaction(tx))
+        if why := await client.rejection(tx):
+            raise Invalid(f"psbt: bitcoind rejects the transaction: {why}; correct it, and try again")
+        await self._node.chain.conflicts.note_ancestors(parse_transaction(tx))
+
+
+def _choices_of(options: ChannelOptions, close_script: bytes, *inherited: Setting) -> Choices:
+    """`inherited`: the routing policies set for its peer and for the node."""
+    is_unset = all(each.htlc_minimum_msat is None for each in inherited)
+    least_msat = LND_MIN_FORWARD_MSAT if options.lnd_defaults and is_unset else None
+    return Choices(
+        htlc_minimum_msat=options.htlc_minimum_msat,
+        max_htlc_value_in_flight_msat=options.max_htlc_value_in_flight_msat,
+        max_accepted_htlcs=options.max_accepted_htlcs,
+        to_self_delay=options.to_self_delay,
+        reserve_sat=options.reserve_sat,
+        max_to_self_delay=options.max_to_self_delay,
+        close_script=close_script,
+        fees=Setting(base_msat=options.base_msat, ppm=options.ppm, htlc_minimum_msat=least_msat),
+        memo=options.memo,
+        lnd_defaults=options.lnd_defaults,
+    )
+
+
+def _identity(request: ChannelRequest) -> dict[str, object]:
+    """What an idempotency key stands for. Its digest is stored, so these fields stay as they are."""
+    return {name: getattr(request, name) for name in ("node_id", "funding_sat", "push_msat", "announce")}

@@ -1,0 +1,180 @@
+"""API handlers: the node's identity, health and settings."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from node.backend.api import arguments
+from node.backend.api.alarms import alarms
+from node.backend.api.bitcoinds import bitcoinds
+from node.backend.api.formats import View
+from node.backend.api.handlers.base import Handlers
+from node.backend.api.handlers.cluster import frontend_info
+from node.backend.api.node import Node
+from node.backend.waits.monitor import Timed
+from node.errors import Invalid, Refused
+from node.runtime.addresses import is_loopback
+from node.runtime.config import scope
+
+WALLET_CHECK_S = 1.0
+MAX_BLOCKS = 500  # of one answer, and of a stale branch
+
+
+class StatusHandlers(Handlers):
+    async def getinfo(self) -> View:
+        node = self._node
+        since = node.books.totals.sum
+        return {
+            "node_id": node.node_id.hex(),
+            "alias": node.config.alias,
+            "color": f"#{node.config.color.lower()}",
+            "features": node.features.hex(),
+            "network": node.config.network,
+            "block_height": node.chain.height,
+            "block_hash": node.chain.tip.hash[::-1].hex(),
+            "block_age_s": round(node.chain.outlook.block_age_s),
+            "chain_failure": node.chain.failure,
+            "chain_trouble": trouble.text if (trouble := node.chain.outlook.trouble) else None,
+            "bitcoinds": bitcoinds(node),
+            "epoch": node.epoch,
+            "version": node.version,
+            "addresses": list(node.announcer.addresses),
+            "frontends": [frontend_info(link) for link in node.switchboard.links.values()],
+            "graph": {
+                "channels": len(node.graph.channels),
+                "nodes": len(node.graph.nodes),
+                "sequence": node.graph.sequence,
+            },
+            "forwards": {
+                "settled": since.forwarded,
+                "failed": since.not_forwarded,
+                "pending": node.htlcs.pending_forwards,
+                "fee_msat": since.forward_fees_msat,
+            },
+            "sent": {
+                "settled": since.sent,
+                "failed": since.not_sent,
+                "pending": node.sending.pending,
+            },
+            "received": {"count": since.received, "msat": since.received_msat},
+            "wallet": {
+                "sat": node.chain.reserve.wallet_sat,
+                "kept_for_closes_sat": node.chain.reserve.wanted_sat(),
+            },
+            "channel_backup": node.recovery.backups.state,
+            "store": {"commits": node.store.commits, "lease_left_s": node.store.lease_left_s},
+            "peers": sum(1 for peer in node.switchboard.peers.values() if peer.session),
+            "channels": len(node.channels.by_id),
+        }
+
+    async def blocks(self, *, after: str) -> list[View]:
+        client, block_hash = self._node.client, arguments.hex_bytes(after, "after")[::-1]
+        for _ in range(MAX_BLOCKS):
+            if (parent := await client.previous_block(block_hash)) is None:
+                break
+            heights = range(
+                parent.height + 1, min(self._node.chain.height, parent.height + 1 + MAX_BLOCKS) + 1
+            )
+            if not heights:
+                return []
+            first, *later = await client.block_hashes(heights)
+            if first == block_hash:
+                return [
+                    {"height": height, "hash": found[::-1].hex()}
+                    for height, found in zip(heights[1:], later, strict=True)
+                    if found
+                ]
+            block_hash = parent.hash
+        raise Invalid(f"after: {after} is not on or near the active chain; use `block_hash` of `getinfo`")
+
+    async def onion_address(self, *, address: str, announce: bool) -> View:
+        node = self._node
+        if not node.may_speak():
+            raise Refused("onion_address: this backend does not lead; ask the one that does")
+        try:
+            announced = node.announcer.tell_onion(address, announce=announce)
+        except Refused as error:
+            raise Refused(f"onion_address: {error}") from error
+        return {"address": address, "announced": announced}
+
+    async def alarms(self) -> list[View]:
+        with suppress(TimeoutError):  # a wallet may have been locked since the last check
+            async with asyncio.timeout(WALLET_CHECK_S):
+                await self._node.chain.check_wallet()
+        await self._node.waits.update()
+        return list(alarms(self._node))
+
+    async def waits(self, *, overdue: bool) -> list[View]:
+        monitor = self._node.waits
+        await monitor.update()
+        return [_wait_info(self._node, each) for each in (monitor.overdue if overdue else monitor.current)]
+
+    async def stop(self) -> View:
+        self._node.stop_requested.set()
+        return {}
+
+    async def getconfig(self) -> View:
+        settings = self._node.settings
+        record = settings.record
+        file = record.files.get(settings.name, {})
+        view = {
+            "version": record.version,
+            "values": settings.values,
+            "pending": settings.pending,
+            "overridden": [key for key in record.commanded if key in file and file[key] != record.value(key)],
+            "history": msgspec.to_builtins(list(record.history)),
+        }
+        await self._node.journal.stored()
+        return view
+
+    async def setconfig(
+        self, *, values: dict[str, Any] | None, unset: Sequence[str], if_version: int | None
+    ) -> View:
+        if not values and not unset:
+            raise Invalid('values: is empty; give keys and values, such as {"alias": "mynode"}, or `unset`')
+        wanted = {key: scope.parsed(key, value) for key, value in (values or {}).items()}
+        for key in unset:
+            scope.check_key(key)
+            if key in (values or ()):
+                raise Invalid(f"unset: {key} is in `values` too; name it once")
+            wanted[key] = scope.DEFAULTS[key]
+        if wanted.get("tor.only"):
+            self._check_frontends_are_hidden()
+        settings = self._node.settings
+        unchecked = await settings.change(wanted, if_version)
+        return {
+            "version": settings.record.version,
+            "values": wanted,
+            "pending": settings.pending,
+            "unchecked": unchecked,
+        }
+
+    def _check_frontends_are_hidden(self) -> None:
+        """One that is not would exit when it hears of `tor.only`."""
+        for name, link in self._node.switchboard.links.items():
+            if link.address and not is_loopback(link.address):
+                raise Invalid(
+                    f"tor.only: true: the frontend {name} listens at {link.address}; set its `listen` to a "
+                    "loopback address first"
+                )
+
+
+def _wait_info(node: Node, timed: Timed) -> View:
+    waiting, row = timed.waiting, timed.waiting.wait.row
+    return {
+        "wait": waiting.wait.label,
+        "subject": row.subject,
+        "id": waiting.id.hex(),
+        "node_id": None if waiting.peer is None else waiting.peer.hex(),
+        "status": waiting.status,
+        "waited_s": round(timed.waited_s),
+        "due_s": waiting.due_s,
+        "due_height": waiting.due_height,
+        "waited": str(timed.waited(node.chain.height)),
+        "reconnections": timed.reconnections,
+        "overdue": timed.is_overdue,
+        "remedy": waiting.remedy if timed.is_overdue else "",
+    }

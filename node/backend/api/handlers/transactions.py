@@ -1,0 +1,267 @@
+"""API handlers: sending, fee-bumping and listing on-chain transactions."""
+
+from collections.abc import Awaitable, Sequence
+from typing import TypeVar
+
+from node.backend.api import arguments
+from node.backend.api.chunked import collect
+from node.backend.api.formats import View
+from node.backend.api.funding_arguments import checked_label, funding_options
+from node.backend.api.handlers.base import Handlers
+from node.backend.api.handlers.wallet import wallet_balance
+from node.backend.chain.bitcoind.chain_client import ChainUnavailable, WalletDetails
+from node.backend.chain.wallet.fundings import named
+from node.backend.channels.batch import Purse
+from node.backend.store.tables import LABEL_OF_TXID, LABELS, LabelRow
+from node.bitcoin.addresses import address_of
+from node.bitcoin.block import parse_transaction
+from node.bitcoin.transaction import Output, parse, txid
+from node.bitcoin.transaction import txid as txid_of
+from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.errors import Already, ErrorCode, Invalid, MalformedMessage, Missing, Refused
+from node.payment.request import onchain_address
+from node.schema.limits import MAX_SAT
+
+MAX_LISTED_OUTPUTS = 10_000  # of transactions in one answer: a few megabytes
+MAX_DETAILED = 200  # transactions in one call: each costs bitcoind a call for every input and output
+
+T = TypeVar("T")
+
+MAX_OUTPUTS = 1_000  # of one withdrawal: a standard transaction has room for them
+MAX_BLOCKS = 1_008  # a week: bitcoind looks no further ahead
+
+
+class TransactionHandlers(Handlers):
+    async def transactions(self, *, count: int) -> list[View]:
+        if not 0 < count <= MAX_LISTED_OUTPUTS:
+            raise Invalid(f"count: {count} is out of range; use 1 to {MAX_LISTED_OUTPUTS}")
+        labels = dict(await self._read(LABELS.all.read))
+        return [
+            {
+                "txid": entry.txid[::-1].hex(),
+                "sat": entry.sat,
+                "fee_sat": entry.fee_sat,
+                "addresses": list(entry.addresses),
+                "time_s": entry.time_s,
+                "confirmations": entry.confirmations,
+                "block_height": entry.block.height if entry.block else None,
+                "block_hash": entry.block.hash[::-1].hex() if entry.block else None,
+                "replaced": entry.is_replaced,
+                "label": labels.get(entry.txid, ""),
+            }
+            for entry in await self._node.wallet.wallet_history(count)
+        ]
+
+    async def transactiondetails(self, *, txids: Sequence[str]) -> list[View]:
+        if len(txids) > MAX_DETAILED:
+            raise Invalid(f"txids: {len(txids)} entries given; use at most {MAX_DETAILED}")
+        wallet, network = self._node.wallet, self._node.config.network
+        known = await wallet.raw_wallet_transactions(
+            [arguments.hex_bytes(each, "txids")[::-1] for each in txids]
+        )
+        return await collect(
+            _details(each, network) for each in await wallet.wallet_details(list(known.values()), network)
+        )
+
+    async def label(self, *, txid: str, label: str, overwrite: bool) -> View:
+        name, label = arguments.hex_bytes(txid, "txid")[::-1], checked_label(label)
+        if not await self._node.wallet.raw_wallet_transactions([name]):
+            raise Missing(f"txid: the wallet has no such transaction: {txid}; see `transactions`")
+        known = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
+        if known and not overwrite:
+            raise Already("txid: the transaction has a label; pass overwrite to replace it")
+        self._node.journal.write(LABELS.put, *LabelRow(name, label))
+        await self._node.journal.stored()
+        return {}
+
+    async def feerate(self, *, blocks: int) -> View:
+        if not 0 < blocks <= MAX_BLOCKS:
+            raise Invalid(f"blocks: {blocks} is out of range; use 1 to {MAX_BLOCKS}")
+        try:
+            estimate = await self._node.client.fee_estimate(blocks)
+        except ChainUnavailable as error:
+            raise Refused(str(error)) from error
+        per_kw = estimate or self._node.chain.feerate_per_kw
+        return {"feerate_per_kw": max(per_kw, MIN_FEERATE_PER_KW), "least_per_kw": MIN_FEERATE_PER_KW}
+
+    async def withdraw(
+        self,
+        *,
+        address: str,
+        amount_sat: int | None,
+        feerate_per_kw: int | None,
+        coins: Sequence[str] | None,
+        key: str,
+        min_confirmations: int,
+        label: str,
+    ) -> View:
+        purse, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
+        return await self._node.once.run(
+            key,
+            "withdraw",
+            (address, amount_sat),
+            lambda: self._withdraw(address, amount_sat, {}, purse, label),
+        )
+
+    async def withdrawmany(
+        self,
+        *,
+        outputs: dict[str, int],
+        feerate_per_kw: int | None,
+        coins: Sequence[str] | None,
+        key: str,
+        min_confirmations: int,
+        label: str,
+    ) -> View:
+        purse, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
+        first, *more = _checked(outputs).items()
+        return await self._node.once.run(
+            key,
+            "withdrawmany",
+            tuple(sorted(outputs.items())),
+            lambda: self._withdraw(*first, dict(more), purse, label),
+        )
+
+    async def withdrawfee(
+        self,
+        *,
+        outputs: dict[str, int],
+        feerate_per_kw: int | None,
+        coins: Sequence[str] | None,
+        min_confirmations: int,
+    ) -> View:
+        purse, chain = funding_options(feerate_per_kw, coins, min_confirmations), self._node.chain
+        quote = await chain.quote(await self._outputs(_checked(outputs)), purse, less_fee=False)
+        return {
+            "fee_sat": quote.fee_sat,
+            "feerate_per_kw": purse.feerate_per_kw or chain.feerate_per_kw,
+            "coins": [named(each.outpoint) for each in parse(quote.tx).inputs],
+        }
+
+    async def _outputs(self, amounts_sat: dict[str, int]) -> Sequence[Output]:
+        return [
+            Output(sat, await self._node.wallet.script_of(onchain_address(address, sat)))
+            for address, sat in amounts_sat.items()
+        ]
+
+    async def _withdraw(
+        self, address: str, amount_sat: int | None, more: dict[str, int], purse: Purse, label: str
+    ) -> View:
+        chain = self._node.chain
+        async with chain.spending():
+            free_sat = (await wallet_balance(self._node))["free_sat"]
+            sent_sat = await self._all_sat(purse, free_sat) if amount_sat is None else amount_sat
+            if not 0 < (total_sat := sent_sat + sum(more.values())) <= free_sat:
+                raise Refused(
+                    f"amount_sat: {total_sat} is out of range; use 1 to {free_sat}, since the rest of the wallet is the "
+                    "anchor reserve or funds channels that are being opened"
+                )
+            first, *others = await self._outputs({address: sent_sat} | more)
+            self._node.openings.external.check_not_paid([first, *others])
+            sending = chain.fundings.withdraw(
+                first,
+                purse.feerate_per_kw or chain.feerate_per_kw,
+                purse.coins,
+                less_fee=amount_sat is None,
+                height=chain.height,
+                more=others,
+                min_confirmations=purse.min_confirmations,
+            )
+            return self._labelled(await _sent(sending), label)
+
+    async def _all_sat(self, purse: Purse, free_sat: int) -> int:
+        chain = self._node.chain
+        rate = purse.feerate_per_kw or chain.feerate_per_kw
+        held_sat = await chain.fundings.selectable_sat(purse.min_confirmations, purse.coins, rate)
+        if free_sat and not held_sat:
+            raise Refused(
+                f"the wallet has no UTXO with {purse.min_confirmations} confirmations that is free; see `coins`"
+            )
+        return held_sat if purse.coins else min(held_sat, free_sat)
+
+    def _labelled(self, txid: bytes, label: str) -> View:
+        """The answer does not wait for the database: the transaction is out, and the caller has to hear of it."""
+        if label:
+            self._node.journal.write(LABELS.add, *LabelRow(txid, label))
+        return {"txid": txid[::-1].hex()}
+
+    async def cpfp(self, *, coin: str, feerate_per_kw: int, max_fee_sat: int | None) -> View:
+        (outpoint,), chain = arguments.coins([coin]), self._node.chain
+        async with chain.spending():
+            txid, fee_sat = await _sent(
+                chain.manual.cpfp(outpoint, arguments.feerate(feerate_per_kw), max_fee_sat)
+            )
+        return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
+
+    async def rbf(self, *, txid: str, feerate_per_kw: int, max_fee_sat: int | None, less_fee: bool) -> View:
+        name, chain = arguments.hex_bytes(txid, "txid")[::-1], self._node.chain
+        labels = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
+        async with chain.spending():
+            replacing = chain.manual.rbf(
+                name, arguments.feerate(feerate_per_kw), max_fee_sat, less_fee=less_fee
+            )
+            sent, fee_sat = await _sent(replacing)
+        return self._labelled(sent, labels[0].label if labels else "") | {"fee_sat": fee_sat}
+
+    async def abandon(self, *, txid: str) -> View:
+        await self._node.chain.manual.abandon(arguments.hex_bytes(txid, "txid")[::-1])
+        return {}
+
+    async def splitreserve(self, *, feerate_per_kw: int | None) -> View:
+        chain = self._node.chain
+        rate = chain.feerate_per_kw if feerate_per_kw is None else arguments.feerate(feerate_per_kw)
+        async with chain.spending():
+            txid, fee_sat = await _sent(chain.manual.split_reserve(rate))
+        return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
+
+    async def broadcast(self, *, tx: str, label: str) -> View:
+        label, chain = checked_label(label), self._node.chain
+        try:
+            raw = bytes.fromhex(tx)
+            outputs = parse(raw).outputs
+        except (ValueError, MalformedMessage) as error:
+            raise Invalid("tx: is not a transaction in hex") from error
+        self._node.openings.external.check_not_paid(outputs, txid_of(raw))
+        async with chain.spending():
+            chain.conflicts.check_no_conflict(parse_transaction(raw))
+            return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
+
+
+def _details(found: WalletDetails, network: str) -> View:
+    tx = parse(found.tx)
+    return {
+        "txid": txid(found.tx)[::-1].hex(),
+        "tx": found.tx.hex(),
+        "inputs": [
+            {"outpoint": named(each.outpoint), "ours": n in found.our_inputs, "sat": found.our_inputs.get(n)}
+            for n, each in enumerate(tx.inputs)
+        ],
+        "outputs": [
+            {
+                "address": address_of(each.script, network),
+                "script": each.script.hex(),
+                "sat": each.sat,
+                "ours": n in found.our_outputs,
+            }
+            for n, each in enumerate(tx.outputs)
+        ],
+    }
+
+
+def _checked(outputs: dict[str, int]) -> dict[str, int]:
+    if not 0 < len(outputs) <= MAX_OUTPUTS:
+        raise Invalid(f"outputs: {len(outputs)} entries given; use 1 to {MAX_OUTPUTS}")
+    for address, sat in outputs.items():
+        if not 0 < sat <= MAX_SAT:
+            raise Invalid(f"outputs: {sat} sat for {address!r:.100} is out of range; use 1 to {MAX_SAT}")
+    return outputs
+
+
+async def _sent(sending: Awaitable[T]) -> T:
+    try:
+        return await sending
+    except ChainUnavailable as error:
+        raise Refused(
+            f"{error}; it may have been sent all the same: check `transactions` before you retry",
+            error_code=ErrorCode.OUTCOME_UNKNOWN,
+        ) from error

@@ -1,0 +1,111 @@
+"""Alarms for cluster members, join tokens and certificates."""
+
+from collections.abc import Iterator
+
+from node.backend.api.node import Node
+from node.backend.members.membership import DOWN_AFTER_S, Membership
+from node.backend.members.registry import day
+from node.backend.members.tokens import command_for, id_of, members_of
+from node.backend.store.tables import MemberRow
+from node.inputs.text import printable
+from node.runtime.membership.files import firewall_failure
+from node.runtime.tls.mutual import DAY_S, EXPIRES_SOON_DAYS
+
+URGENT_DAYS = 7
+BACKUP_LATE_S = 60
+TOKEN_NOTICE_S = 7 * DAY_S
+
+
+def member_warning(membership: Membership, row: MemberRow) -> str:
+    if row.name == membership.name:
+        return firewall_failure() if membership.is_managed else ""
+    report = membership.reports.get(row.name)
+    return report.warning if report else ""
+
+
+def member_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
+    """Text, remedy, and whether it is urgent."""
+    membership, tls = node.membership, node.membership.tls
+    if tls is None:
+        return
+    if tls.list_trouble:
+        yield f"no frontend is admitted: {tls.list_trouble}", "copy revoked.pem from the CA's directory", True
+    if trouble := membership.failure or tls.files_trouble:
+        yield (
+            f"this backend's new certificate is not in use: {trouble}",
+            "fix it before the next restart",
+            False,
+        )
+    yield from _expiring(node, tls.expires_s)
+    if not membership.is_managed or node.runtime.now() - membership.since_s < DOWN_AFTER_S:
+        return
+    for row in membership.registry.active:
+        if row.role == "backend" and membership.state(row) == "down":
+            report = membership.reports.get(row.name)
+            why = report.trouble if report and report.trouble else "it does not call the leader"
+            yield f'the standby "{row.name}" could not take over: {why}', _start_or_remove(row.name), False
+        if row.role == "balancer" and membership.state(row) == "down":
+            yield (
+                f'the balancer "{row.name}" does not follow the membership',
+                _start_or_remove(row.name),
+                False,
+            )
+        if warning := member_warning(membership, row):
+            yield (
+                f'"{row.name}" reports: {printable(warning)}',
+                "fix that on its host; it retries by itself",
+                False,
+            )
+    yield from _backup_missing(node)
+    yield from _token_expiring(node)
+    for name in membership.issuer.waiting_for:
+        if membership.state(membership.registry.rows[name]) == "down":
+            yield f'the CA rotation waits for "{name}", which is down', _start_or_remove(name), False
+
+
+def _backup_missing(node: Node) -> Iterator[tuple[str, str, bool]]:
+    membership = node.membership
+    own = membership.registry.rows[membership.name].host
+    kept = [membership.has_backup(row) for row in membership.registry.active if row.host != own]
+    if False in kept and True not in kept and node.runtime.now() - membership.backup_since_s > BACKUP_LATE_S:
+        yield (
+            "no frontend on another host keeps the newest static channel backup",
+            "start or upgrade a frontend; `lnnode members` shows why one fails",
+            False,
+        )
+
+
+def _token_expiring(node: Node) -> Iterator[tuple[str, str, bool]]:
+    """Otherwise an autoscaling group finds out when it next adds a frontend."""
+    membership = node.membership
+    reusable = [row for row in membership.tokens.rows.values() if row.max_members]
+    for row in reusable:
+        notice_s = min(TOKEN_NOTICE_S, (row.expires_s - row.created_s) / 4)
+        is_last = not any(each.subnet == row.subnet and each.expires_s > row.expires_s for each in reusable)
+        left_s = row.expires_s - node.runtime.now()
+        if left_s < notice_s and is_last and members_of(row, membership.registry.active):
+            yield (
+                f"the reusable token {id_of(row)} {'expires' if left_s > 0 else 'expired'} on {day(row.expires_s)}",
+                f"give new frontends one from `{command_for(row)}`, or run `lnnode revoke-token {id_of(row)}`",
+                False,
+            )
+
+
+def _expiring(node: Node, own_s: float) -> Iterator[tuple[str, str, bool]]:
+    membership = node.membership
+    expiries = {row.name: float(row.expires_s) for row in membership.registry.active} | {
+        membership.name: own_s
+    }
+    for name, expires_s in expiries.items():
+        days = (expires_s - node.runtime.now()) / DAY_S
+        if days >= EXPIRES_SOON_DAYS:
+            continue
+        remedy = f"renew it with `lnnode certs issue {name}`, or `lnnode remove {name}` if it is gone"
+        if membership.is_managed:
+            remedy = f"it renews itself while it runs and reaches the join endpoint; {_start_or_remove(name)}"
+        verb = "expired" if days < 0 else "expires"
+        yield f'the certificate of "{name}" {verb} on {day(expires_s)}', remedy, days < URGENT_DAYS
+
+
+def _start_or_remove(name: str) -> str:
+    return f"start it and read its log, or run `lnnode remove {name}`"

@@ -1,0 +1,58 @@
+"""The web dashboard: its three static files, and the API calls that it makes.
+
+A browser sends a password by itself once it knows it, also when another site asks it to. So calls need a header that
+only our own page may add; other sites would have to ask us first, and we don't answer.
+"""
+
+from importlib import resources
+
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Mount, Route
+from starlette.types import Receive, Scope, Send
+
+from node.backend.api.commands import Commands
+from node.backend.api.server import READ_CALLS, ApiServer
+from node.runtime.config.web import WebConfig
+
+CONTROLS = frozenset({"drain", "undrain", "createoffer", "disableoffer"})
+HEADER, HEADER_VALUE = b"x-asked-by", b"page"
+FILES = {"": "text/html", "page.css": "text/css", "page.js": "text/javascript"}
+HEADERS = {
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; "
+    "connect-src 'self'; img-src data:; frame-ancestors 'none'; form-action 'none'; base-uri 'none'",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+    "Cache-Control": "no-cache",
+}
+
+
+class WebPage:
+    def __init__(self, commands: Commands, web: WebConfig) -> None:
+        self._web = web
+        self._api = ApiServer(
+            commands, web.password, calls=READ_CALLS | CONTROLS if web.controls else READ_CALLS
+        )
+        self._calls = self._api.application
+
+    @property
+    def application(self) -> Starlette:
+        files = [Route(f"/{name}", self._file) for name in FILES]
+        return Starlette(routes=[*files, Route("/settings.json", self._settings), Mount("/call", self._call)])
+
+    async def _call(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if dict(scope["headers"]).get(HEADER) != HEADER_VALUE:
+            await Response("asked by another page", 403)(scope, receive, send)
+            return
+        await self._calls(scope, receive, send)
+
+    async def _file(self, request: Request) -> Response:
+        if await self._api.access(request) is None:  # the browser asks its user, and tells the calls too
+            return Response("a password is needed", 401, {"WWW-Authenticate": 'Basic realm="lnnode"'})
+        name = request.url.path.lstrip("/")
+        text = resources.files(__package__).joinpath("web", name or "index.html").read_text()
+        return Response(text, headers=HEADERS, media_type=FILES[name])
+
+    async def _settings(self, request: Request) -> Response:
+        return JSONResponse({"controls": self._web.controls})
