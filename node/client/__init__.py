@@ -70,6 +70,9 @@ from node.rpc.errors import (
     UnexpectedAnswer,
     Unreachable,
 )
+from node.schema.invoices import RouteHintHop
+from node.schema.opening import ChannelOptions, ChannelRequest
+from node.schema.routes import ImportedPair, RouteConstraints, RouteHop
 
 __all__ = [
     "Address",
@@ -83,7 +86,9 @@ __all__ = [
     "Channel",
     "ChannelEvent",
     "ChannelLink",
+    "ChannelOptions",
     "ChannelPhase",
+    "ChannelRequest",
     "Client",
     "Closing",
     "Connected",
@@ -98,6 +103,7 @@ __all__ = [
     "Frontend",
     "GraphSize",
     "HtlcState",
+    "ImportedPair",
     "Info",
     "InvalidArgument",
     "Invoice",
@@ -128,6 +134,9 @@ __all__ = [
     "Refund",
     "RefundClaim",
     "RefundState",
+    "RouteConstraints",
+    "RouteHintHop",
+    "RouteHop",
     "SentTotals",
     "Stress",
     "StressOutcome",

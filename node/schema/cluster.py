@@ -92,18 +92,8 @@ class BackendRole(TypedDict):
     leader: str
 
 
-class MemberAddresses(TypedDict):
-    """Where a member listens: HOST:PORT each, or empty."""
-
-    listen: str
-    proxy_listen: str
-    link: str
-    join: str
-    admin: str
-
-
-class MemberInfo(MemberAddresses):
-    """A member of the cluster."""
+class MemberInfo(TypedDict):
+    """A member of the cluster. `listen`, `proxy_listen`, `link`, `join` and `admin` are HOST:PORT, or empty."""
 
     name: str
     role: str
@@ -117,6 +107,11 @@ class MemberInfo(MemberAddresses):
     remove_after_s: int | None
     joined_s: int
     seen_s: int | None
+    listen: str
+    proxy_listen: str
+    link: str
+    join: str
+    admin: str
     serial: str
     expires_s: int
     renewing: bool

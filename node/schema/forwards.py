@@ -20,14 +20,18 @@ class RoutingPolicy(TypedDict):
     disabled: bool
 
 
+class PolicyValues(RoutingPolicy):
+    """A routing policy as it was set. A null `htlc_maximum_msat` is as much as a channel carries."""
+
+    htlc_maximum_msat: int | None
+
+
 # Where each value was set. `from` is a keyword, so a class statement cannot declare it.
 PolicySources = TypedDict("PolicySources", {"from": dict[str, str]})
 
 
-class DefaultPolicy(RoutingPolicy, PolicySources):
-    """The node's routing policy. A null `htlc_maximum_msat` is as much as a channel carries."""
-
-    htlc_maximum_msat: int | None
+class DefaultPolicy(PolicyValues, PolicySources):
+    """The node's default routing policy."""
 
 
 class PeerPolicy(TypedDict):

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from node.backend.api.bitcoinds import bitcoind_alarms
-from node.backend.api.formats import View
 from node.backend.api.member_alarms import member_alarms
 from node.backend.api.node import Node
 from node.backend.api.offer_alarms import offer_alarms
@@ -13,6 +12,7 @@ from node.backend.api.wallet_alarms import reserve_remedy, wallet_alarms
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
 from node.channel.model import ENDED, SAT, Phase
 from node.payment.lsps.order import State
+from node.schema.status import AlarmInfo
 
 LATE_BLOCKS = 12  # two hours: enough to pay more, little enough to wake somebody
 LATE_FUNDING_S = 20.0  # of an LSP order: a broadcast takes a moment
@@ -20,7 +20,7 @@ MAX_NAMED = 5  # channels in one alarm
 LATE_COMMITMENT_BLOCKS = 18  # its HTLC transactions have to confirm after it
 
 
-def alarms(node: Node) -> Iterator[View]:
+def alarms(node: Node) -> Iterator[AlarmInfo]:
     """`urgent`: money may be lost, or nothing works."""
     yield from _chain(node)
     yield from _blind_spots(node)
@@ -52,7 +52,7 @@ def alarms(node: Node) -> Iterator[View]:
         )
 
 
-def _zero_conf(node: Node) -> Iterator[View]:
+def _zero_conf(node: Node) -> Iterator[AlarmInfo]:
     channels = (record.channel for record in node.channels.by_id.values())
     late = [ch for ch in channels if ch.unconfirmed_blocks >= LATE_BLOCKS and ch.is_zero_conf]
     if ours := [ch for ch in late if ch.is_opener]:
@@ -76,7 +76,7 @@ def _zero_conf(node: Node) -> Iterator[View]:
         )
 
 
-def _lsp(node: Node) -> Iterator[View]:
+def _lsp(node: Node) -> Iterator[AlarmInfo]:
     late_s = node.runtime.now() - LATE_FUNDING_S
     if late := [o for o in node.lsp.orders.unpaid.values() if o.awaits_broadcast and o.opened_s < late_s]:
         yield _alarm(
@@ -99,7 +99,7 @@ def _named(ids: Sequence[bytes]) -> str:
     return ", ".join(each.hex() for each in ids[:MAX_NAMED]) + (", ..." if len(ids) > MAX_NAMED else "")
 
 
-def _stale(node: Node) -> Iterator[View]:
+def _stale(node: Node) -> Iterator[AlarmInfo]:
     channels = [record.channel for record in node.channels.by_id.values()]
     if any(ch.phase is Phase.DATA_LOSS or (ch.phase in ENDED and ch.is_stale) for ch in channels):
         yield _alarm(
@@ -122,7 +122,7 @@ def _stale(node: Node) -> Iterator[View]:
         )
 
 
-def _chain(node: Node) -> Iterator[View]:
+def _chain(node: Node) -> Iterator[AlarmInfo]:
     trouble, reserve = node.chain.outlook.trouble, node.chain.reserve
     if node.chain.failure:
         yield _alarm(
@@ -155,7 +155,7 @@ def _chain(node: Node) -> Iterator[View]:
         )
 
 
-def _blind_spots(node: Node) -> Iterator[View]:
+def _blind_spots(node: Node) -> Iterator[AlarmInfo]:
     """What the node can't see, although it follows the chain."""
     if node.chain.outlook.is_blocks_only:
         yield _alarm(BLOCKS_ONLY, RELAY_TRANSACTIONS)
@@ -174,7 +174,7 @@ def _blind_spots(node: Node) -> Iterator[View]:
         )
 
 
-def _wallet(node: Node) -> Iterator[View]:
+def _wallet(node: Node) -> Iterator[AlarmInfo]:
     wallet = node.chain.wallet
     if wallet.trouble is not None:
         what, remedy = wallet.trouble.value
@@ -193,7 +193,7 @@ def _wallet(node: Node) -> Iterator[View]:
         )
 
 
-def _closes(node: Node) -> Iterator[View]:
+def _closes(node: Node) -> Iterator[AlarmInfo]:
     found = node.chain.sweeper.open
     deadline = found.unconfirmed_deadline_height
     if deadline is not None and deadline - node.chain.height < LATE_COMMITMENT_BLOCKS:
@@ -231,5 +231,5 @@ def _closes(node: Node) -> Iterator[View]:
         )
 
 
-def _alarm(text: str, remedy: str, *, urgent: bool = True) -> View:
+def _alarm(text: str, remedy: str, *, urgent: bool = True) -> AlarmInfo:
     return {"text": text, "remedy": remedy, "urgent": urgent}

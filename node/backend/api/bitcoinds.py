@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from node.backend.api.formats import View
 from node.backend.api.node import Node
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds, Status
 from node.backend.chain.chain_start import UNSEEN
+from node.schema.cluster import BitcoindInfo
 
 REMEDIES = {
     "away": "check that it is running and reachable; it is used again by itself",
@@ -20,7 +20,7 @@ def statuses(node: Node) -> list[Status]:
     return node.client.statuses if isinstance(node.client, Bitcoinds) else []
 
 
-def bitcoinds(node: Node) -> list[View]:
+def bitcoinds(node: Node) -> list[BitcoindInfo]:
     return [
         {
             "url": each.url,

@@ -1,9 +1,8 @@
 """Builds the result of `channeldetails` for one channel."""
 
-from msgspec.structs import asdict
-
 from node.backend.api.channel_state import channel_info
-from node.backend.api.formats import View, format_scid
+from node.backend.api.formats import format_scid
+from node.backend.api.handlers.forwards import policy_fields
 from node.backend.api.handlers.graph import node_details
 from node.backend.api.node import Node
 from node.backend.chain.wallet.fundings import named
@@ -19,11 +18,23 @@ from node.channel.model import Channel, Htlc, Phase
 from node.channel.onchain.resolutions import Resolution, resolutions
 from node.channel.parameters import Party
 from node.payment.htlc import HtlcKey
+from node.schema.channels import (
+    ChannelDetails,
+    ChannelLimits,
+    ChannelPolicies,
+    CloseDetails,
+    CommitmentHtlc,
+    CommitmentInfo,
+    CooperativeClose,
+    LocalPolicy,
+    OutputResolution,
+)
+from node.schema.graph import AnnouncedPolicy
 
 FUNDING_WITNESS_WEIGHT = 224  # BOLT 3, expected weight of a commitment
 
 
-def channel_details(record: Record, node: Node) -> View:
+def channel_details(record: Record, node: Node) -> ChannelDetails:
     ch = record.channel
     funding, close_script = ch.funding, ch.local.upfront_shutdown_script
     uptime_s, lifetime_s = node.switchboard.uptime_s(record)
@@ -55,7 +66,7 @@ def channel_details(record: Record, node: Node) -> View:
     }
 
 
-def _limits(party: Party, *, set_by: Party) -> View:
+def _limits(party: Party, *, set_by: Party) -> ChannelLimits:
     """What one side has to keep to."""
     return {
         "to_self_delay": set_by.to_self_delay,
@@ -67,7 +78,7 @@ def _limits(party: Party, *, set_by: Party) -> View:
     }
 
 
-def _commitment(record: Record) -> View | None:
+def _commitment(record: Record) -> CommitmentInfo | None:
     """Our latest. The opener's balance is without the commitment fee and the anchors."""
     ch, commit = record.channel, record.channel.local_commit
     if commit is None or ch.remote_commit is None:
@@ -105,7 +116,7 @@ def _fee_sat(ch: Channel, tx: bytes) -> int:
     return ch.funding_sat - sum(output.sat for output in parse(tx).outputs)
 
 
-def _htlcs(ch: Channel, node: Node) -> list[View]:
+def _htlcs(ch: Channel, node: Node) -> list[CommitmentHtlc]:
     """Those of our latest commitment."""
     ours, theirs = sides.select(ch, sides.SIGNED, local=True), sides.select(ch, sides.UNREVOKED, local=False)
     found = []
@@ -113,11 +124,11 @@ def _htlcs(ch: Channel, node: Node) -> list[View]:
         ids = {each.id for each in in_theirs}
         for htlc in htlcs:
             key = HtlcKey(ch.channel_id, is_offered, htlc.id)
-            found.append(_htlc(htlc, key, node) | {"in_both_commitments": htlc.id in ids})
+            found.append(_htlc(htlc, key, node, is_in_both=htlc.id in ids))
     return found
 
 
-def _htlc(htlc: Htlc, key: HtlcKey, node: Node) -> View:
+def _htlc(htlc: Htlc, key: HtlcKey, node: Node, *, is_in_both: bool) -> CommitmentHtlc:
     other = node.htlcs.tied_to(key)
     record = None if other is None else node.channels.by_id.get(other.channel_id)
     number = None if record is None else record.channel.short_channel_id or record.channel.alias
@@ -129,22 +140,23 @@ def _htlc(htlc: Htlc, key: HtlcKey, node: Node) -> View:
         "cltv_expiry": htlc.cltv_expiry,
         "forward_channel": format_scid(number),
         "forward_id": None if other is None else other.htlc_id,
+        "in_both_commitments": is_in_both,
     }
 
 
-def _policies(record: Record, node: Node) -> View:
+def _policies(record: Record, node: Node) -> ChannelPolicies:
     """Both routing policies; the peer's only as it told us directly, which it does while the channel is unannounced."""
     ours, theirs = node.announcer.own_terms.of(record), node.announcer.peer_terms(record)
     least_msat, most_msat = amounts_msat(record, ours)
-    local = {
-        **asdict(ours),
+    local: LocalPolicy = {
+        **policy_fields(ours),
         "htlc_minimum_msat": least_msat,
         "htlc_maximum_msat": most_msat,
         "updated_s": node.announcer.signed_s(record),
     }
     if theirs is None:
         return {"local": local, "remote": None}
-    remote = {
+    remote: AnnouncedPolicy = {
         "base_msat": theirs.fee_base_msat,
         "ppm": theirs.fee_proportional_millionths,
         "cltv_delta": theirs.cltv_expiry_delta,
@@ -156,7 +168,7 @@ def _policies(record: Record, node: Node) -> View:
     return {"local": local, "remote": remote}
 
 
-def _close(record: Record, node: Node) -> View | None:
+def _close(record: Record, node: Node) -> CloseDetails | None:
     """None until a close has begun."""
     ch, spent, closing = record.channel, record.channel.spent, record.channel.closing
     kind, tx = _closing_tx(record)
@@ -175,14 +187,16 @@ def _close(record: Record, node: Node) -> View | None:
         "depth": max(0, node.chain.height - height + 1) if height else 0,
         "cooperative": None
         if closing is None
-        else {
-            "begun_by_us": closing.is_ours,
-            "local_script": closing.local_script.hex(),
-            "remote_script": closing.remote_script.hex(),
-            "local_sat": paid.get(closing.local_script, 0),
-            "remote_sat": paid.get(closing.remote_script, 0),
-            "feerate_per_kw": closing.feerates.preferred_per_kw,
-        },
+        else CooperativeClose(
+            {
+                "begun_by_us": closing.is_ours,
+                "local_script": closing.local_script.hex(),
+                "remote_script": closing.remote_script.hex(),
+                "local_sat": paid.get(closing.local_script, 0),
+                "remote_sat": paid.get(closing.remote_script, 0),
+                "feerate_per_kw": closing.feerates.preferred_per_kw,
+            }
+        ),
         "limbo_sat": limbo_sat(ch, record.keys) if is_live else 0,
         "outputs": [_resolution(each) for each in resolutions(ch, record.keys)],
         "sweeps": node.chain.sweeper.pending(record) if is_live else [],
@@ -203,7 +217,7 @@ def _closing_tx(record: Record) -> tuple[str | None, bytes]:
     return None, b""
 
 
-def _resolution(each: Resolution) -> View:
+def _resolution(each: Resolution) -> OutputResolution:
     return {
         "what": each.what,
         "outpoint": named((each.txid, each.output_index)),

@@ -1,12 +1,13 @@
 """A channel's summary, and its state in words. `Phase` alone ignores the chain and the peer's connection."""
 
-from node.backend.api.formats import View, format_scid
+from node.backend.api.formats import format_scid
 from node.backend.channels.channels import Channels, Record
 from node.backend.waits.channel_waits import channel_waits
 from node.bitcoin.transaction import txid
 from node.channel.balance import is_close_confirmed, owned_msat
 from node.channel.limits import receivable_msat, spendable_msat
 from node.channel.model import ENDED, OPENING, Channel, Link, Phase
+from node.schema.channels import ChannelInfo
 
 COOPERATIVE = frozenset({Phase.SHUTTING_DOWN, Phase.NEGOTIATING})
 
@@ -58,7 +59,7 @@ def _opening(ch: Channel) -> str:
     return "awaiting peer" if ch.phase is Phase.FUNDING_CONFIRMED else ""
 
 
-def channel_info(record: Record, channels: Channels) -> View:
+def channel_info(record: Record, channels: Channels) -> ChannelInfo:
     ch = record.channel
     usable = ch.is_usable
     return {

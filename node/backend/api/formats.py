@@ -1,16 +1,18 @@
 """Text forms of values in API results."""
 
-from typing import Any
+from typing import overload
 
 from node.payment.custom_records import CustomRecords
-
-View = dict[str, Any]
 
 
 def optional_hex(data: bytes | None) -> str | None:
     return None if data is None else data.hex()
 
 
+@overload
+def format_scid(value: int) -> str: ...
+@overload
+def format_scid(value: None) -> None: ...
 def format_scid(value: int | None) -> str | None:
     """BxTxO, as people write it."""
     return None if value is None else f"{value >> 40}x{value >> 16 & 0xFFFFFF}x{value & 0xFFFF}"

@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from node.backend.api.formats import View
 from node.backend.api.node import Node
 from node.backend.books.allowance import Allowance
 from node.errors import Already, ErrorCode, Refused
 from node.payment import send
 from node.payment.send import Payment
+from node.schema.payments import PaymentFailure, PaymentOutcome
 
 
 class Payer:
@@ -46,7 +46,7 @@ class Payer:
 
     async def run(
         self, payment: Payment, *, hash_is_given: bool = False, begun: Callable[[Payment], None] | None = None
-    ) -> View:
+    ) -> PaymentOutcome:
         """Pay, and wait for the outcome."""
         self._node.chain.outlook.check_htlcs()
         started_s = self._node.runtime.monotonic()
@@ -72,7 +72,7 @@ class AllowancePayer(Payer):
 
     async def run(
         self, payment: Payment, *, hash_is_given: bool = False, begun: Callable[[Payment], None] | None = None
-    ) -> View:
+    ) -> PaymentOutcome:
         most_msat = payment.amount_msat + payment.max_fee_msat
         day = self._allowance.take(most_msat)
         try:
@@ -85,7 +85,7 @@ class AllowancePayer(Payer):
         return result
 
 
-def payment_failure(value: send.Payment) -> View:
+def payment_failure(value: send.Payment) -> PaymentFailure:
     """Why a payment failed, for programs; all None unless it has."""
     is_failed = value.phase is send.Phase.FAILED
     onion = value.onion_failure if is_failed else None

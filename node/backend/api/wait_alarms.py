@@ -2,15 +2,15 @@
 
 from collections.abc import Iterator
 
-from node.backend.api.formats import View
 from node.backend.api.node import Node
 from node.backend.wait_table import Limit, Wait
 from node.backend.waits.monitor import Timed
+from node.schema.status import AlarmInfo
 
 MAX_ALARMS = 5  # of one kind of wait; the others are counted
 
 
-def start_alarm(why: str) -> View:
+def start_alarm(why: str) -> AlarmInfo:
     """The only one of a backend that has not started."""
     row = Wait.BITCOIND_START.row
     return {"text": f"the backend has not started: {why}", "remedy": row.remedy, "urgent": row.is_urgent}

@@ -4,9 +4,9 @@ The key is durable before anything is done, so that a crash in between can't hav
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -22,8 +22,9 @@ MAX_KEY = 128  # characters
 DIGEST_SIZE = 8  # bytes; it tells calls apart that have nothing against each other
 
 Answer = dict[str, Any]
-Work = Callable[[], Awaitable[Answer]]
-Resume = Callable[[str], Awaitable[Answer]]
+Result = TypeVar("Result", bound=Mapping[str, Any])
+Work = Callable[[], Awaitable[Result]]
+Resume = Callable[[str], Awaitable[Result]]
 NOTED = "noted"  # the one field of an answer that is not known yet
 
 
@@ -36,8 +37,14 @@ class Once:
         self._begun: dict[str, AskedRow] = {}
 
     async def run(
-        self, key: str, name: str, asked: tuple[object, ...], work: Work, *, resume: Resume | None = None
-    ) -> Answer:
+        self,
+        key: str,
+        name: str,
+        asked: tuple[object, ...],
+        work: Work[Result],
+        *,
+        resume: Resume[Result] | None = None,
+    ) -> Result:
         """The answer of `work`, or that of an earlier call with this key. Raises Refused, also again.
 
         `asked`: what makes it the same call, whatever limits it has. Others may have chosen the key for another.
@@ -55,7 +62,7 @@ class Once:
             asking.add_done_callback(lambda _: self._running.pop(key))
         begun_for, asking = self._running[key]
         _check_call(begun_for, call)
-        return await asyncio.shield(asking)
+        return cast("Result", await asyncio.shield(asking))
 
     def note(self, key: str, progress: str) -> None:
         """What `resume` will be given. Call it in the turn that stores the work's effect."""
@@ -63,7 +70,7 @@ class Once:
             noted = self._begun[key]._replace(answer=msgspec.json.encode({NOTED: progress}))
             self._journal.write(ASKED.put, *noted)
 
-    async def _ask(self, key: str, call: str, work: Work, resume: Resume | None) -> Answer:
+    async def _ask(self, key: str, call: str, work: Work[Any], resume: Resume[Any] | None) -> Answer:
         query = partial(ASKED_OF_KEY.read, self._store, key)
         known = only(await self._runtime.run_blocking("store", query))
         if known is not None:
@@ -86,7 +93,7 @@ class Once:
         return _said(answer)
 
 
-async def _repeated(known: AskedRow, resume: Resume | None) -> Answer:
+async def _repeated(known: AskedRow, resume: Resume[Any] | None) -> Answer:
     if not known.answer:
         raise Already(
             "key: the node stopped during this request, and it may have been done; check before you retry with a new key",

@@ -6,7 +6,6 @@ addresses are stored, so that the node never pays them.
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import Any
 
 from msgspec import msgpack
 
@@ -22,6 +21,7 @@ from node.channel.model import OPENING, Phase
 from node.channel.opening import channel_id_of
 from node.errors import ErrorCode, Invalid, Missing, Refused
 from node.runtime.runtime import Runtime
+from node.schema.opening import OpenResult
 
 MAX_WAITING = 16
 MAX_ENDED = 64  # kept so that a caller who comes late hears why
@@ -45,7 +45,7 @@ class ExternalFunding:
         self._accepted = asyncio.Event()  # by every peer, or it has ended
         self._ended = asyncio.Event()
         self._accepted_height = 0  # no earlier block can pay its addresses
-        self._outcome: dict[str, Any] | Refused | None = None
+        self._outcome: OpenResult | Refused | None = None
         self.id = runtime.entropy(ID_SIZE).hex()
         self.batch = Batch(channels, count, self._accept, is_timed=False)
         self.wants: Wants = []
@@ -67,7 +67,7 @@ class ExternalFunding:
     def outputs(self) -> list[Output]:
         return [Output(effect.amount_sat, effect.script) for _, effect in self.wants]
 
-    async def run(self, opening: Awaitable[dict[str, Any]]) -> None:
+    async def run(self, opening: Awaitable[OpenResult]) -> None:
         """`opening` opens the channels of `batch`. It outlives the call that began it."""
         try:
             self._outcome = await opening
@@ -83,7 +83,7 @@ class ExternalFunding:
         if self.is_over:
             await self.outcome()
 
-    async def outcome(self) -> dict[str, Any]:
+    async def outcome(self) -> OpenResult:
         """What was opened. Raises Refused."""
         await self._ended.wait()
         found = self._outcome

@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from node.backend.chain.channels_on_chain import ChannelsOnChain
 from node.backend.channels.channels import Channels, Record
@@ -28,6 +27,7 @@ from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
+from node.schema.backup import RecoveryProgress
 from node.wire.ids import NodeId
 
 RETRY_S = 1.0  # where the database is away
@@ -107,7 +107,7 @@ class Recovery:
         except MalformedMessage as error:
             raise Refused(f"{path}: {error}") from error
 
-    def progress(self) -> list[dict[str, Any]]:
+    def progress(self) -> list[RecoveryProgress]:
         """How far the way of each lost channel's money has come."""
         lost = [r for r in self._channels.by_id.values() if r.channel.phase is Phase.DATA_LOSS]
         return [
@@ -189,7 +189,7 @@ def _unknown(store: Store, channels: Iterable[Remains]) -> list[Remains]:
     return [each for each in channels if not CHANNEL_OF_ID.read(store, each.channel_id)]
 
 
-def _progress(record: Record, *, is_connected: bool) -> dict[str, Any]:
+def _progress(record: Record, *, is_connected: bool) -> RecoveryProgress:
     channel, spent = record.channel, record.channel.spent
     left = claims(channel, record.keys)
     if spent is None:

@@ -27,6 +27,7 @@ from node.runtime import logs
 from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.in_turns import Rounds
 from node.runtime.runtime import Runtime
+from node.schema.status import BackupStatus
 from node.wire.bolt1 import PeerStorage
 from node.wire.features import Feature
 from node.wire.ids import ChannelId, NodeId
@@ -125,7 +126,7 @@ class StaticBackups:
             self._start()
 
     @property
-    def state(self) -> dict[str, object]:
+    def state(self) -> BackupStatus:
         """Of the newest backup: what it holds, and who has it."""
         current = sum(kept.edition == self._edition for kept in self._peers.values())
         return {"channels": len(self._remains), "failure": self.failure, "peers": current}

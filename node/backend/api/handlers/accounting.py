@@ -3,11 +3,11 @@
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
+from typing import cast
 
 from msgspec.structs import replace
 
 from node.backend.api.chunked import CHUNK_SIZE, collect
-from node.backend.api.formats import View
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.invoices import invoice_info
 from node.backend.books.entries import Entry, Kind
@@ -20,16 +20,17 @@ from node.bitcoin.wallet_transaction import WalletTransaction
 from node.channel.model import Channel, decode
 from node.channel.onchain.claims import outputs
 from node.runtime.in_turns import in_turns
+from node.schema.accounting import DayTotals, LedgerEntry, LedgerInfo
 from node.wire.ids import ChannelId
 
 CHANNELS_PER_TURN = 5  # a force-closed one has its commitment rebuilt
 
 
 class AccountingHandlers(Handlers):
-    async def days(self) -> list[View]:
+    async def days(self) -> list[DayTotals]:
         return [_day_totals(row) for row in sorted(await self._read(DAYS.all.read))]
 
-    async def ledger(self) -> View:
+    async def ledger(self) -> LedgerInfo:
         node = self._node
         await node.journal.stored()  # payments get their numbers when they are written
         number, days = node.books.numbers.draw(), node.books.totals.days
@@ -76,7 +77,7 @@ class AccountingHandlers(Handlers):
             found |= {row.channel_id: (decode(row.data), row.key_index) for row in rows}
         return found
 
-    async def _dated(self, entries: list[Entry], wallet_times: dict[bytes, int]) -> list[View]:
+    async def _dated(self, entries: list[Entry], wallet_times: dict[bytes, int]) -> list[LedgerEntry]:
         heights = sorted({each.height for each in entries if each.txid not in wallet_times})
         block_times = dict(zip(heights, await self._node.client.block_times(heights), strict=True))
         now_s = int(self._node.runtime.now())  # for a block that a reorg has just removed
@@ -95,9 +96,9 @@ class AccountingHandlers(Handlers):
         )
 
 
-def _day_totals(row: DayRow) -> View:
+def _day_totals(row: DayRow) -> DayTotals:
     date = datetime.fromtimestamp(row.day * DAY_S, UTC).date()
-    return {"date": date.isoformat(), **row._asdict()}
+    return cast("DayTotals", {"date": date.isoformat(), **row._asdict()})
 
 
 def _merged(old: list[WalletTransaction], new: list[WalletTransaction]) -> list[WalletTransaction]:
@@ -112,7 +113,7 @@ def _closed_after(channel_id: bytes, store: Rows) -> list[ChannelRow]:
     return CLOSED_CHANNELS.read(store, channel_id, CHUNK_SIZE)
 
 
-def _ledger_entry(entry: Entry, time_s: int, network: str, label: str) -> View:
+def _ledger_entry(entry: Entry, time_s: int, network: str, label: str) -> LedgerEntry:
     peers = dict.fromkeys(ch.remote_node_id.hex() for ch in entry.channels)
     memos = (ch.memo for ch in entry.channels if entry.kind is Kind.OPEN)
     return {

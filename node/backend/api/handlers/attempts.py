@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from node.backend.api import arguments, route_arguments
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View, optional_hex
+from node.backend.api.formats import optional_hex
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.payments import payment_info
 from node.backend.api.handlers.routes import route_info
@@ -21,7 +21,15 @@ from node.payment.blinded import is_blinded
 from node.payment.request import invoice_text
 from node.payment.route import Hop, Route
 from node.payment.send import Payment
-from node.schema.payments import MAX_DETAILED_PAYMENTS
+from node.schema.payments import (
+    MAX_DETAILED_PAYMENTS,
+    AttemptInfo,
+    DeletedPayments,
+    PaymentCount,
+    PaymentDetails,
+    PaymentOutcome,
+    StartedPart,
+)
 from node.schema.routes import RouteConstraints, RouteHop
 
 PARTS_TIMEOUT_S = 3_600.0  # after its last part, a payment along given routes takes no more
@@ -45,7 +53,7 @@ class AttemptHandlers(Handlers):
         custom_records: dict[str, str] | None,
         constraints: RouteConstraints | None,
         circular: bool,
-    ) -> View:
+    ) -> PaymentDetails:
         terms = (node_id, payment_hash, payment_secret, preimage, final_expiry_delta)
         if bolt11 is not None and any(each is not None for each in terms):
             raise Invalid("bolt11: states the payee, hash, secret and CLTV delta itself; leave these out")
@@ -113,7 +121,7 @@ class AttemptHandlers(Handlers):
         order.check_part_size(payment)
         return payment
 
-    async def cancelpayment(self, *, payment_hash: str, index: int | None) -> View:
+    async def cancelpayment(self, *, payment_hash: str, index: int | None) -> PaymentDetails:
         self._node.sending.cancel(arguments.hex_bytes(payment_hash, "payment_hash"), index)
         number, payment = await self._sent(payment_hash)
         return payment_details(payment, number)
@@ -127,7 +135,7 @@ class AttemptHandlers(Handlers):
         count: int,
         running: bool,
         settled: bool,
-    ) -> list[View]:
+    ) -> list[PaymentDetails]:
         if settled and (running or payment_hash is not None):
             raise Invalid("settled: cannot be combined with running or payment_hash; leave it out")
         if payment_hash is not None:
@@ -140,13 +148,13 @@ class AttemptHandlers(Handlers):
             )
         return await collect(payment_details(payment, number) for number, payment in found)
 
-    async def countpayments(self) -> View:
+    async def countpayments(self) -> PaymentCount:
         (row,) = await self._read(PAYMENT_COUNT.read)
         return {"payments": row.entries}
 
     async def deletepayments(
         self, *, payment_hash: str | None, settled: bool, failed: bool, failed_attempts_only: bool
-    ) -> View:
+    ) -> DeletedPayments:
         delete = partial(self._node.sending.delete, failed_attempts_only=failed_attempts_only)
         if (payment_hash is not None) == (settled or failed):
             raise Invalid("payment_hash: name one payment, or else set settled, failed or both")
@@ -181,7 +189,7 @@ class AttemptHandlers(Handlers):
         payment_secret: str | None,
         total_msat: int | None,
         timeout_s: float,
-    ) -> View:
+    ) -> PaymentOutcome:
         wanted = arguments.hex_bytes(payment_hash, "payment_hash")
         async with self._payer.reporting_duplicates(wanted):
             payment = self._payment_over(wanted, hops, payment_secret, total_msat, timeout_s)
@@ -203,7 +211,7 @@ class AttemptHandlers(Handlers):
         preimage: str | None,
         custom_records: dict[str, str] | None,
         replaceable: bool,
-    ) -> View:
+    ) -> StartedPart:
         wanted = arguments.hex_bytes(payment_hash, "payment_hash")
         async with self._payer.reporting_duplicates(wanted):
             if total_msat is not None and payment_secret is None:
@@ -260,7 +268,7 @@ class AttemptHandlers(Handlers):
         )
 
 
-def payment_details(value: send.Payment, number: int) -> View:
+def payment_details(value: send.Payment, number: int) -> PaymentDetails:
     pending = [_attempt_info(value, part.attempt(0.0), "running") for part in value.parts]
     resolved = [
         _attempt_info(value, each, "failed" if each.failure else "settled") for each in value.attempts
@@ -277,7 +285,7 @@ def payment_details(value: send.Payment, number: int) -> View:
     }
 
 
-def _attempt_info(payment: send.Payment, attempt: Attempt, status: str) -> View:
+def _attempt_info(payment: send.Payment, attempt: Attempt, status: str) -> AttemptInfo:
     failure = attempt.failure
     return {
         "number": payment.attempt_number(attempt.part_id),

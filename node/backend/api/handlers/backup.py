@@ -5,28 +5,36 @@ from functools import partial
 from pathlib import Path
 
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View
 from node.backend.api.handlers.base import Handlers
 from node.backend.chain.wallet.fundings import named
 from node.channel.static_backup import Remains, StaticBackup
 from node.errors import Invalid, MalformedMessage
+from node.schema.backup import (
+    BackedUpChannel,
+    BackupInfo,
+    DatabaseCopy,
+    ExportedBackup,
+    RecoveryProgress,
+    RestoredBackup,
+    VerifiedBackup,
+)
 
 
 class BackupHandlers(Handlers):
-    async def exportbackup(self) -> View:
+    async def exportbackup(self) -> ExportedBackup:
         backups = self._node.recovery.backups
         whole, singles = backups.newest, backups.singles()
         return {
             "backup": whole.hex(),
             "channels": await collect(
-                _backed_up_channel(each) | {"backup": sealed.hex()} for each, sealed in singles
+                {**_backed_up_channel(each), "backup": sealed.hex()} for each, sealed in singles
             ),
         }
 
-    async def verifybackup(self, *, backup: str) -> View:
+    async def verifybackup(self, *, backup: str) -> VerifiedBackup:
         return {"channels": [_backed_up_channel(each) for each in self._decrypt(backup, "backup").channels]}
 
-    async def restorebackup(self, *, backups: Sequence[str]) -> View:
+    async def restorebackup(self, *, backups: Sequence[str]) -> RestoredBackup:
         opened = [self._decrypt(each, "backups") for each in backups]
         restored = [each for backup in opened for each in await self._node.recovery.restore(backup)]
         return {"restored": [_backed_up_channel(each) for each in restored]}
@@ -39,7 +47,7 @@ class BackupHandlers(Handlers):
         except MalformedMessage as error:
             raise Invalid(f"{name}: {error}") from error
 
-    async def backup(self, *, target: str) -> View:
+    async def backup(self, *, target: str) -> DatabaseCopy:
         if not Path(target).is_absolute():
             raise Invalid(f"target: {target!r:.80} is relative; give an absolute path on the backend's host")
         node = self._node
@@ -52,11 +60,11 @@ class BackupHandlers(Handlers):
             "duration_ms": 1_000 * (node.runtime.monotonic() - started_s),
         }
 
-    async def channelbackup(self) -> View:
+    async def channelbackup(self) -> BackupInfo:
         backups = self._node.recovery.backups
         return {"backup": backups.newest.hex(), "channels": backups.state["channels"]}
 
-    async def recover(self, *, source: str) -> list[View]:
+    async def recover(self, *, source: str) -> list[RecoveryProgress]:
         if source and not Path(source).is_absolute():
             raise Invalid(f"source: {source!r:.80} is relative; give an absolute path on the backend's host")
         if source:
@@ -64,7 +72,7 @@ class BackupHandlers(Handlers):
         return self._node.recovery.progress()
 
 
-def _backed_up_channel(kept: Remains) -> View:
+def _backed_up_channel(kept: Remains) -> BackedUpChannel:
     return {
         "channel_id": kept.channel_id.hex(),
         "funding_outpoint": named((kept.funding_txid, kept.output_index)),

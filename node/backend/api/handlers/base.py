@@ -1,11 +1,10 @@
 """The base class of API handlers, with the lookups that several subjects need."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from node.backend.api import arguments
-from node.backend.api.formats import View
 from node.backend.api.node import Node
 from node.backend.api.payer import Payer
 from node.backend.books.numbers import PER_S
@@ -23,6 +22,7 @@ from node.payment.send import Payment
 from node.wire.ids import ChannelId, NodeId
 
 T = TypeVar("T")
+Entry = TypeVar("Entry", bound=Mapping[str, Any])
 
 SCAN_PAGE = 10_000  # entries read at once in a search by time
 
@@ -106,8 +106,8 @@ class Handlers:
         return await self._node.runtime.run_blocking("store", partial(query, self._node.store))
 
     async def _read_span(
-        self, read: Callable[[Page], Awaitable[list[View]]], page: Page, number: str, time_s: str
-    ) -> list[View]:
+        self, read: Callable[[Page], Awaitable[list[Entry]]], page: Page, number: str, time_s: str
+    ) -> list[Entry]:
         """`after` and `before` together are also a span of time, which numbers overshoot once the clock was set back."""
         found = await read(page)
         if page.after is None or not self._node.books.numbers.are_ahead_of(page.before):

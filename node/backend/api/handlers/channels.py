@@ -7,26 +7,26 @@ from functools import partial
 from node.backend.api import arguments
 from node.backend.api.channel_details import channel_details
 from node.backend.api.channel_state import channel_info
-from node.backend.api.formats import View
 from node.backend.api.handlers.base import Handlers
 from node.backend.channels.channels import Record
 from node.backend.store.tables import CHANNEL_OF_ID, CLOSED_CHANNELS, ChannelRow, Rows
 from node.channel.model import decode
 from node.channel.waiting import waits_for
 from node.payment.htlc import HtlcKey
+from node.schema.channels import ChannelDetails, ChannelInfo, PendingHtlc, PendingHtlcs
 
 ROWS_AT_ONCE = 200
 
 
 class ChannelHandlers(Handlers):
-    async def channels(self, *, node_id: str | None) -> list[View]:
+    async def channels(self, *, node_id: str | None) -> list[ChannelInfo]:
         channels = self._node.channels
         records = (
             list(channels.by_id.values()) if node_id is None else channels.of_peer(arguments.node_id(node_id))
         )
         return [channel_info(record, channels) for record in records]
 
-    async def htlcs(self, *, payment_hash: str) -> View:
+    async def htlcs(self, *, payment_hash: str) -> PendingHtlcs:
         wanted = arguments.hex_bytes(payment_hash, "payment_hash").hex() if payment_hash else ""
         tied_to, height = self._node.htlcs.tied_to, self._node.chain.height
         found = [v for r in self._node.channels.by_id.values() for v in _pending_htlcs(r, tied_to, height)]
@@ -34,7 +34,7 @@ class ChannelHandlers(Handlers):
 
     async def channeldetails(
         self, *, node_id: str | None, channel_id: str | None, closed: bool
-    ) -> list[View]:
+    ) -> list[ChannelDetails]:
         channels, peer = self._node.channels, None if node_id is None else arguments.node_id(node_id)
         wanted = None if channel_id is None else arguments.hex_bytes(channel_id, "channel_id")
         # live ones first: a channel that is resolved meanwhile is then found twice, rather than not at all
@@ -71,7 +71,7 @@ class ChannelHandlers(Handlers):
 
 def _pending_htlcs(
     record: Record, tied_to: Callable[[HtlcKey], HtlcKey | None], height: int
-) -> Iterator[View]:
+) -> Iterator[PendingHtlc]:
     """Every HTLC of a channel: how far it is, what it waits for, and which other one it belongs to."""
     ch = record.channel
     for pending, offered in ((ch.offered, True), (ch.received, False)):

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from node.backend.api import arguments
-from node.backend.api.formats import View, format_scid
+from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.chain.stress.stress import Outcome, Result
 from node.backend.chain.sweep.requests import bump_cost_sat
@@ -18,6 +18,16 @@ from node.channel.onchain.claims import Claim
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import ErrorCode, Invalid, Missing, Refused
 from node.payment.request import onchain_address
+from node.schema.closing import (
+    ChannelStress,
+    CloseResult,
+    ExpectedOutput,
+    ForceCloseInfo,
+    ForceCloses,
+    StressCosts,
+    StressForecast,
+    SweepInfo,
+)
 
 COMMAND_TIMEOUT_S = 30.0
 
@@ -32,7 +42,7 @@ class ClosingHandlers(Handlers):
         feerate_per_kw: int | None,
         address: str | None,
         max_feerate_per_kw: int | None,
-    ) -> View:
+    ) -> CloseResult:
         record = self._record(channel_id)
         if feerate_per_kw is None:
             feerates = for_close(record.channel, self._node.channels.policy)
@@ -55,11 +65,11 @@ class ClosingHandlers(Handlers):
         await self._command(record, lambda command: ev.Shutdown(command, script, feerates))
         return {"channel_id": channel_id}
 
-    async def forceclose(self, *, channel_id: str, reason: str) -> View:
+    async def forceclose(self, *, channel_id: str, reason: str) -> CloseResult:
         await self._command(self._record(channel_id), lambda command: ev.ForceClose(command, reason))
         return {"channel_id": channel_id}
 
-    async def closes(self, *, mempool: bool) -> View:
+    async def closes(self, *, mempool: bool) -> ForceCloses:
         sweeper = self._node.chain.sweeper
         records = [
             r
@@ -68,7 +78,7 @@ class ClosingHandlers(Handlers):
         ]
         return {"closes": [_force_close(record, sweeper.overview(record)) for record in records]}
 
-    async def bump(self, *, channel_id: str, feerate_per_kw: int) -> View:
+    async def bump(self, *, channel_id: str, feerate_per_kw: int) -> CloseResult:
         record = self._record(channel_id)
         if record.channel.phase not in ENDED:
             raise Refused(
@@ -108,7 +118,9 @@ class ClosingHandlers(Handlers):
                 f"channel_id: {error}; `closes` shows its pending sweeps", error_code=ErrorCode.CHANNEL_CLOSED
             ) from error
 
-    async def stress(self, *, feerate_per_kw: int | None, node_id: str | None, cached: bool) -> View:
+    async def stress(
+        self, *, feerate_per_kw: int | None, node_id: str | None, cached: bool
+    ) -> StressForecast:
         stress, peer = self._node.chain.stress, None if node_id is None else arguments.node_id(node_id)
         if feerate_per_kw is not None and not MIN_FEERATE_PER_KW <= feerate_per_kw <= MAX_FEERATE_PER_KW:
             raise Invalid(
@@ -133,7 +145,7 @@ class ClosingHandlers(Handlers):
         }
 
 
-def _force_close(record: Record, claims: list[View]) -> View:
+def _force_close(record: Record, claims: list[SweepInfo]) -> ForceCloseInfo:
     """A channel that ended without the peer's consent."""
     ch, spent = record.channel, record.channel.spent
     return {
@@ -151,7 +163,7 @@ def _force_close(record: Record, claims: list[View]) -> View:
     }
 
 
-def _expected(claim: Claim, height: int) -> View:
+def _expected(claim: Claim, height: int) -> ExpectedOutput:
     """An output of a commitment that is still unconfirmed."""
     delay = claim.from_height - height - 1
     if delay <= 1:
@@ -163,7 +175,7 @@ def _expected(claim: Claim, height: int) -> View:
     return {"what": claim.what, "sat": claim.sat, "state": state}
 
 
-def _stress_costs(outcome: Outcome) -> View:
+def _stress_costs(outcome: Outcome) -> StressCosts:
     costs = outcome.expected.costs.values()
     return {
         "fee_sat": outcome.expected.fee_sat,
@@ -180,7 +192,7 @@ def _stress_costs(outcome: Outcome) -> View:
     }
 
 
-def _worst_channels(result: Result) -> list[View]:
+def _worst_channels(result: Result) -> list[ChannelStress]:
     def worst(channel: Channel) -> tuple[int, int]:
         name, outcomes = channel.channel_id, result.outcomes.values()
         lost_sat = max(each.worst.costs[name].lost_sat for each in outcomes)

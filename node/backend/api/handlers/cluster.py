@@ -1,28 +1,28 @@
 """API handlers: the state of frontends and backends, and draining a frontend."""
 
 from node.backend.api.bitcoinds import bitcoinds
-from node.backend.api.formats import View
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.node import Node
 from node.backend.link.links import FrontendLink
 from node.errors import ErrorCode, Invalid, Refused
 from node.link import frames
 from node.link.messages import DRAINS, Drain
+from node.schema.cluster import BackendInfo, BackendRole, ClusterInfo, FrontendDetails, FrontendInfo
 
 MAX_DRAIN_S = 86_400.0
 
 
 class ClusterHandlers(Handlers):
-    async def cluster(self) -> View:
+    async def cluster(self) -> ClusterInfo:
         return _cluster_info(self._node)
 
-    async def drain(self, *, frontend: str, over_s: float) -> View:
+    async def drain(self, *, frontend: str, over_s: float) -> FrontendDetails:
         return set_drain(self._node, frontend, over_s)
 
-    async def undrain(self, *, frontend: str) -> View:
+    async def undrain(self, *, frontend: str) -> FrontendDetails:
         return set_drain(self._node, frontend, None)
 
-    async def backends(self) -> list[View]:
+    async def backends(self) -> list[BackendInfo]:
         node, settings = self._node, self._node.settings
         await settings.read_reports()
         found = [(settings.name, "leader", node.version)] + [
@@ -34,11 +34,11 @@ class ClusterHandlers(Handlers):
             for name, state, version in found
         ]
 
-    async def role(self) -> View:
+    async def role(self) -> BackendRole:
         return {"role": "leader", "version": self._node.version, "leader": self._node.settings.name}
 
 
-def _cluster_info(node: Node) -> View:
+def _cluster_info(node: Node) -> ClusterInfo:
     """Who is here, what each does, and how it is."""
     return {
         "backend": {
@@ -58,7 +58,7 @@ def _cluster_info(node: Node) -> View:
     }
 
 
-def set_drain(node: Node, frontend: str, over_s: float | None) -> View:
+def set_drain(node: Node, frontend: str, over_s: float | None) -> FrontendDetails:
     """Ask a frontend to drain (None: to serve again). Raises Refused."""
     link = node.switchboard.links.get(frontend)
     if link is None:
@@ -75,7 +75,7 @@ def set_drain(node: Node, frontend: str, over_s: float | None) -> View:
     return _frontend_details(node, link)
 
 
-def _frontend_details(node: Node, link: FrontendLink) -> View:
+def _frontend_details(node: Node, link: FrontendLink) -> FrontendDetails:
     now_s, sequence = node.runtime.monotonic(), graph_sequence(link)
     return {
         **frontend_info(link),
@@ -104,7 +104,7 @@ def graph_sequence(link: FrontendLink) -> int:
     return link.status.graph_sequence if link.status else 0
 
 
-def frontend_info(link: FrontendLink) -> View:
+def frontend_info(link: FrontendLink) -> FrontendInfo:
     status = link.status
     return {
         "id": link.frontend_id,

@@ -1,17 +1,17 @@
 """API handlers: the event stream."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import cast
 
 from node.backend.api.channel_state import channel_info
-from node.backend.api.formats import View, format_scid, optional_hex
+from node.backend.api.formats import format_scid, optional_hex
 from node.backend.api.handlers.attempts import payment_details
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.forwards import forward_info
-from node.backend.api.handlers.graph import alias_of
 from node.backend.api.handlers.invoices import invoice_info
 from node.backend.api.handlers.lsp import order_info
 from node.backend.api.handlers.payments import payment_info
-from node.backend.api.handlers.peers import peer_summary
+from node.backend.api.handlers.peers import peer_info
 from node.backend.books.events import Event, Missed, Reader
 from node.backend.books.htlc_events import HtlcEvent
 from node.backend.channels.channels import Channels, Record
@@ -23,33 +23,37 @@ from node.errors import Invalid
 from node.gossip.graph import Graph
 from node.payment.lsps.order import Order
 from node.payment.send import Payment
+from node.schema.call import Empty
+from node.schema.events import EventLine, HtlcEventInfo
 from node.wire.ids import ChannelId
 
 MAX_NOTE = 200
 
 
 class EventHandlers(Handlers):
-    async def events(self, *, kinds: Sequence[str] | None) -> AsyncIterator[View]:
+    async def events(self, *, kinds: Sequence[str] | None) -> AsyncIterator[EventLine]:
         return _lines(self._node.books.events.read(kinds or ()), self._node.channels, self._node.graph)
 
-    async def note(self, *, text: str) -> View:
+    async def note(self, *, text: str) -> Empty:
         if not 0 < len(text) <= MAX_NOTE:
             raise Invalid(f"text: has {len(text)} characters; use 1 to {MAX_NOTE}")
         self._node.books.events.tell("note", text)
         return {}
 
 
-async def _lines(reader: Reader, channels: Channels, graph: Graph) -> AsyncIterator[View]:
-    """Each with its `kind`, and beside it what the call for such things shows."""
+async def _lines(reader: Reader, channels: Channels, graph: Graph) -> AsyncIterator[EventLine]:
+    """Each event's `kind`, with the fields that the matching list call returns."""
     async for event in reader.news():
         match event:
             case Missed(count):
                 yield {"kind": "missed", "events": count}
             case Event(number, kind, what):
-                yield {"event": number, "kind": kind, **_fields(what, number, channels, graph)}
+                yield cast(
+                    "EventLine", {"event": number, "kind": kind, **_fields(what, number, channels, graph)}
+                )
 
 
-def _fields(what: object, number: int, channels: Channels, graph: Graph) -> View:
+def _fields(what: object, number: int, channels: Channels, graph: Graph) -> Mapping[str, object]:
     match what:
         case EndedForwardRow():
             return forward_info(what)
@@ -66,17 +70,16 @@ def _fields(what: object, number: int, channels: Channels, graph: Graph) -> View
         case Order():
             return order_info(what, channels)
         case Peer():
-            alias = alias_of(graph.nodes.get(what.node_id))
-            return peer_summary(what, len(channels.of_peer(what.node_id))) | {"alias": alias}
+            return peer_info(what, channels, graph)
         case int():
             return {"height": what}
         case str():
             return {"text": what}
         case _:
-            raise AssertionError(f"nobody shows a {type(what).__name__}")
+            raise AssertionError(f"no event has a {type(what).__name__}")
 
 
-def _htlc_event(event: HtlcEvent, channels: Channels) -> View:
+def _htlc_event(event: HtlcEvent, channels: Channels) -> HtlcEventInfo:
     incoming = event.incoming
     return {
         "change": event.change,

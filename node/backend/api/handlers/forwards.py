@@ -4,12 +4,13 @@ import heapq
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
+from typing import cast
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from node.backend.api import arguments
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View, format_scid
+from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.books.numbers import PER_S
 from node.backend.channels.channels import Record
@@ -30,8 +31,19 @@ from node.channel.model import ENDED
 from node.errors import Invalid
 from node.payment import terms
 from node.payment.htlc import HtlcKey
-from node.payment.terms import Setting, Source
-from node.schema.forwards import MAX_FORWARDS
+from node.payment.terms import Setting, Source, Terms
+from node.schema.call import Empty
+from node.schema.forwards import (
+    MAX_FORWARDS,
+    ChangedPolicies,
+    ChannelPolicy,
+    FeePolicies,
+    ForwardInfo,
+    InterceptedHtlc,
+    InterceptLine,
+    PeerPolicy,
+    PolicyValues,
+)
 
 MAX_CHANNELS = 1_000  # of a filter
 ROWS_AT_ONCE = 100  # of each of them
@@ -50,7 +62,7 @@ class ForwardHandlers(Handlers):
         skip: int,
         in_channels: Sequence[str] | None,
         out_channels: Sequence[str] | None,
-    ) -> list[View]:
+    ) -> list[ForwardInfo]:
         incoming, outgoing = _channels(in_channels, "in_channels"), _channels(out_channels, "out_channels")
         if (incoming or outgoing) and (failed or skip):
             raise Invalid(
@@ -64,7 +76,7 @@ class ForwardHandlers(Handlers):
                 return []
             after = skipped[0].number
 
-        async def read(page: Page) -> list[View]:
+        async def read(page: Page) -> list[ForwardInfo]:
             if failed:
                 rows = await self._read(partial(NOT_FORWARDED_IN_ORDER.read, page=page))
                 return await collect(forward_info(EndedForwardRow(*row[1:])) for row in rows)
@@ -75,13 +87,16 @@ class ForwardHandlers(Handlers):
             read, arguments.page(after, before, count, MAX_FORWARDS), "number", "ended_s"
         )
 
-    async def fees(self) -> View:
+    async def fees(self) -> FeePolicies:
         own = self._node.announcer.own_terms
         default, sources = own.default()
-        peers = [{"node_id": node_id.hex(), **setting.given} for node_id, setting in own.peers().items()]
+        peers = [
+            cast("PeerPolicy", {"node_id": node_id.hex(), **setting.given})
+            for node_id, setting in own.peers().items()
+        ]
         records = [r for r in self._node.channels.by_id.values() if r.channel.phase not in ENDED]
         return {
-            "default": {**asdict(default), "from": _source_names(sources)},
+            "default": {**policy_fields(default), "from": _source_names(sources)},
             "peers": peers,
             "channels": [self._channel_policy(record) for record in records],
         }
@@ -100,7 +115,7 @@ class ForwardHandlers(Handlers):
         inbound_discount_ppm: int | None,
         disabled: bool | None,
         reset: bool,
-    ) -> View:
+    ) -> ChangedPolicies:
         scope: Scope = None
         if channel_id is not None and node_id is not None:
             raise Invalid(
@@ -130,7 +145,7 @@ class ForwardHandlers(Handlers):
         await node.journal.stored()
         return {"changed": [self._channel_policy(record) for record in changed]}
 
-    def _channel_policy(self, record: Record) -> View:
+    def _channel_policy(self, record: Record) -> ChannelPolicy:
         own = self._node.announcer.own_terms
         now, channel = own.of(record), record.channel
         least_msat, most_msat = amounts_msat(record, now)
@@ -138,18 +153,18 @@ class ForwardHandlers(Handlers):
             "channel_id": channel.channel_id.hex(),
             "short_channel_id": format_scid(channel.short_channel_id),
             "node_id": record.node_id.hex(),
-            **asdict(now),
+            **policy_fields(now),
             "htlc_minimum_msat": least_msat,
             "htlc_maximum_msat": most_msat,
             "from": _source_names(own.sources(record)),
             "former_until_s": own.former_until_s(record),
         }
 
-    async def intercept(self) -> AsyncIterator[View]:
+    async def intercept(self) -> AsyncIterator[InterceptLine]:
         self._node.intercepting.check_listener()
         return self._intercepted()
 
-    async def _intercepted(self) -> AsyncIterator[View]:
+    async def _intercepted(self) -> AsyncIterator[InterceptLine]:
         async for held in self._node.intercepting.listen():
             yield {"forward": None if held is None else _intercepted_htlc(held)}
 
@@ -162,7 +177,7 @@ class ForwardHandlers(Handlers):
         preimage: str | None,
         amount_msat: int | None,
         out_channel: str | None,
-    ) -> View:
+    ) -> Empty:
         if action not in ACTIONS:
             raise Invalid(f"action: {action!r:.40} is unknown; use one of {', '.join(ACTIONS)}")
         key, intercepting = (
@@ -186,9 +201,11 @@ class ForwardHandlers(Handlers):
         return {}
 
 
-def _intercepted_htlc(held: Held) -> View:
+def _intercepted_htlc(held: Held) -> InterceptedHtlc:
     """What a payer asks for, and somebody decides about."""
     ch, htlc, payload = held.record.channel, held.htlc, held.opened.payload
+    assert payload.amt_to_forward is not None, "only complete forwards are intercepted"
+    assert payload.outgoing_cltv_value is not None
     return {
         "channel_id": ch.channel_id.hex(),
         "in_channel": format_scid(ch.short_channel_id or ch.alias),
@@ -203,7 +220,7 @@ def _intercepted_htlc(held: Held) -> View:
     }
 
 
-def forward_info(row: EndedForwardRow) -> View:
+def forward_info(row: EndedForwardRow) -> ForwardInfo:
     return {
         "number": row.number,
         "ended_s": (row.ended_us or row.number) / PER_S,
@@ -253,3 +270,16 @@ def _all_pages(
 
 def _source_names(sources: dict[str, Source]) -> dict[str, str]:
     return {name: source.value for name, source in sources.items()}
+
+
+def policy_fields(policy: Terms) -> PolicyValues:
+    return {
+        "base_msat": policy.base_msat,
+        "ppm": policy.ppm,
+        "cltv_delta": policy.cltv_delta,
+        "htlc_minimum_msat": policy.htlc_minimum_msat,
+        "htlc_maximum_msat": policy.htlc_maximum_msat,
+        "inbound_discount_base_msat": policy.inbound_discount_base_msat,
+        "inbound_discount_ppm": policy.inbound_discount_ppm,
+        "disabled": policy.disabled,
+    }

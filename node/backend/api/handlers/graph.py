@@ -2,10 +2,11 @@
 
 import struct
 from functools import partial
+from typing import cast
 
 from node.backend.api import arguments
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View, format_scid
+from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.node import Node
 from node.errors import Invalid, MalformedMessage, Missing
@@ -13,6 +14,16 @@ from node.gossip import raw as gossip
 from node.gossip.graph import KnownChannel, KnownNode
 from node.gossip.raw import node_addresses
 from node.runtime.addresses import join_address
+from node.schema.graph import (
+    GraphChannel,
+    GraphChannelDetails,
+    GraphDetails,
+    GraphInfo,
+    GraphNode,
+    GraphNodeDetails,
+    GraphPolicy,
+    NodeWithChannels,
+)
 from node.wire import bolt7
 from node.wire.addresses import decode_addresses
 from node.wire.codec import decode_as, split_tlvs
@@ -22,14 +33,11 @@ SIGNATURE_SIZE = 64
 
 
 class GraphHandlers(Handlers):
-    async def graphdetails(self, *, signatures: bool, brief: bool) -> View:
+    async def graphdetails(self, *, signatures: bool, brief: bool) -> GraphDetails:
         node = self._node
         if brief:
             known = tuple(node.graph.channels.values())
-            spent = (
-                _graph_channel(each) | {"spent_height": node.graph.spent.get(each.short_channel_id)}
-                for each in known
-            )
+            spent = (_with_spent_height(each, node) for each in known)
             return {"channels": await collect(spent), "nodes": []}
         channel = partial(_channel_details, node=node, signatures=signatures)
         return {
@@ -37,7 +45,7 @@ class GraphHandlers(Handlers):
             "nodes": await collect(map(node_details, tuple(node.graph.nodes.values()))),
         }
 
-    async def graphnode(self, *, node_id: str, details: bool) -> View:
+    async def graphnode(self, *, node_id: str, details: bool) -> NodeWithChannels:
         graph, wanted = self._node.graph, arguments.node_id(node_id)
         known = graph.nodes.get(wanted)
         if known is None:
@@ -52,7 +60,9 @@ class GraphHandlers(Handlers):
             "channels": [self._channel(each, details=details) for each in theirs],
         }
 
-    async def graphchannel(self, *, short_channel_id: str, funding_outpoint: str, details: bool) -> View:
+    async def graphchannel(
+        self, *, short_channel_id: str, funding_outpoint: str, details: bool
+    ) -> GraphChannelDetails:
         if short_channel_id and funding_outpoint:
             raise Invalid("funding_outpoint: cannot be combined with short_channel_id; give one of them")
         if funding_outpoint:
@@ -68,10 +78,10 @@ class GraphHandlers(Handlers):
             )
         return self._channel(known, details=details)
 
-    def _channel(self, known: KnownChannel, *, details: bool) -> View:
+    def _channel(self, known: KnownChannel, *, details: bool) -> GraphChannelDetails:
         return _channel_details(known, self._node, signatures=True) if details else _with_policies(known)
 
-    async def graph(self) -> View:
+    async def graph(self) -> GraphInfo:
         graph = self._node.graph
         return {
             "channels": await collect(map(_graph_channel, tuple(graph.channels.values()))),
@@ -79,14 +89,22 @@ class GraphHandlers(Handlers):
         }
 
 
-def _with_policies(known: KnownChannel) -> View:
-    return {**_graph_channel(known), "terms": [_policy(known.update(0)), _policy(known.update(1))]}
+def _with_policies(known: KnownChannel) -> GraphChannelDetails:
+    channel = cast("GraphChannelDetails", _graph_channel(known))
+    channel["terms"] = [_policy(known.update(0)), _policy(known.update(1))]
+    return channel
 
 
-def _channel_details(known: KnownChannel, node: Node, *, signatures: bool = False) -> View:
+def _with_spent_height(known: KnownChannel, node: Node) -> GraphChannelDetails:
+    channel = cast("GraphChannelDetails", _graph_channel(known))
+    channel["spent_height"] = node.graph.spent.get(known.short_channel_id)
+    return channel
+
+
+def _channel_details(known: KnownChannel, node: Node, *, signatures: bool = False) -> GraphChannelDetails:
     number = known.short_channel_id
     txid = node.chain.public.funding_txid(number)
-    view = {
+    view: GraphChannelDetails = {
         **_with_policies(known),
         "funding_txid": txid[::-1].hex() if txid else None,
         "spent_height": node.graph.spent.get(number),
@@ -97,7 +115,7 @@ def _channel_details(known: KnownChannel, node: Node, *, signatures: bool = Fals
     return view
 
 
-def _policy(raw: bytes | None) -> View | None:
+def _policy(raw: bytes | None) -> GraphPolicy | None:
     if raw is None:
         return None
     update, records = gossip.update_fields(raw), _tlv_records(raw, gossip.CHANNEL_UPDATE_SIZE)
@@ -135,12 +153,13 @@ def alias_of(known: KnownNode | None) -> str:
     return _alias(decode_as(bolt7.NodeAnnouncement, known.announcement))
 
 
-def node_details(known: KnownNode) -> View:
+def node_details(known: KnownNode) -> GraphNodeDetails:
     view = _graph_node(known)
     if known.announcement is None:
-        return view | {"alias": "", "color": "#000000", "updated_s": 0, "features": ""}
+        return {**view, "alias": "", "color": "#000000", "updated_s": 0, "features": ""}
     made = decode_as(bolt7.NodeAnnouncement, known.announcement)
-    return view | {
+    return {
+        **view,
         "alias": _alias(made),
         "color": f"#{made.rgb_color.hex()}",
         "updated_s": made.timestamp,
@@ -148,7 +167,7 @@ def node_details(known: KnownNode) -> View:
     }
 
 
-def _graph_channel(channel: KnownChannel) -> View:
+def _graph_channel(channel: KnownChannel) -> GraphChannel:
     return {
         "short_channel_id": format_scid(channel.short_channel_id),
         "node_1": channel.node_id_1.hex(),
@@ -158,7 +177,7 @@ def _graph_channel(channel: KnownChannel) -> View:
     }
 
 
-def _graph_node(node: KnownNode) -> View:
+def _graph_node(node: KnownNode) -> GraphNode:
     return {
         "node_id": node.node_id.hex(),
         "announced": node.announcement is not None,

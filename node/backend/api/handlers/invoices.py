@@ -7,7 +7,7 @@ from msgspec import msgpack
 
 from node.backend.api import arguments, route_arguments
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View, format_records, format_scid
+from node.backend.api.formats import format_records, format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.route_arguments import MAX_HINTS, RouteHints
 from node.backend.payments.receiving import OPEN_STATES, Received
@@ -26,7 +26,15 @@ from node.payment.bolt12 import origin
 from node.payment.fallback import fallback_of
 from node.payment.invoice_htlcs import InvoiceHtlc
 from node.payment.receive import Phase
-from node.schema.invoices import MAX_INVOICES, RouteHintHop
+from node.schema.invoices import (
+    MAX_INVOICES,
+    Bolt11Info,
+    CreatedInvoice,
+    InvoiceHtlcInfo,
+    InvoiceInfo,
+    InvoiceOrigin,
+    RouteHintHop,
+)
 
 SETTLED, PENDING = "settled", "pending"
 STORED_INVOICES = {
@@ -42,7 +50,7 @@ MAX_PREIMAGES = 1_000  # asked for at once
 class InvoiceHandlers(Handlers):
     async def invoices(
         self, *, state: str | None, after: int | None, before: int | None, count: int
-    ) -> list[View]:
+    ) -> list[InvoiceInfo]:
         page, receiving = arguments.page(after, before, count, MAX_INVOICES), self._node.receiving
         now_s = self._node.runtime.now()
         shown = partial(invoice_info, now_s=now_s)
@@ -55,7 +63,7 @@ class InvoiceHandlers(Handlers):
             known = ", ".join((*LIVE_STATES, *filter(None, STORED_INVOICES)))
             raise Invalid(f"state: {state!r:.40} is unknown; use one of {known}")
 
-        async def read(page: Page) -> list[View]:
+        async def read(page: Page) -> list[InvoiceInfo]:
             rows = await self._read(partial(STORED_INVOICES[state].read, page=page))
             return await collect(shown(msgpack.decode(row.data, type=Received)) for row in rows)
 
@@ -76,7 +84,7 @@ class InvoiceHandlers(Handlers):
         private: bool,
         route_hints: Sequence[Sequence[RouteHintHop]] | None,
         fallback_address: str | None,
-    ) -> View:
+    ) -> CreatedInvoice:
         sale = arguments.sale(preimage, payment_hash, hold=hold)
         about = (
             description
@@ -94,7 +102,11 @@ class InvoiceHandlers(Handlers):
             route_hints=self._with_private_channels(hints, amount_msat) if private else hints,
             fallbacks=() if fallback_address is None else (fallback_of(fallback_address, network),),
         )
-        made: View = {"payment_hash": row.payment_hash.hex(), "bolt11": row.bolt11, "number": row.made}
+        made: CreatedInvoice = {
+            "payment_hash": row.payment_hash.hex(),
+            "bolt11": row.bolt11,
+            "number": row.made,
+        }
         known = row.state.promise.preimage if row.state.promise else None
         if hold and known is not None:
             made["preimage"] = known.hex()
@@ -122,15 +134,15 @@ class InvoiceHandlers(Handlers):
         )
         return [None if preimage is None else preimage.hex() for preimage in found]
 
-    async def settle(self, *, preimage: str) -> View:
+    async def settle(self, *, preimage: str) -> InvoiceInfo:
         return invoice_info(await self._node.receiving.settle(arguments.hex_bytes(preimage, "preimage")))
 
-    async def cancel(self, *, payment_hash: str) -> View:
+    async def cancel(self, *, payment_hash: str) -> InvoiceInfo:
         return invoice_info(
             await self._node.receiving.cancel(arguments.hex_bytes(payment_hash, "payment_hash"))
         )
 
-    async def received(self, *, payment_hash: str | None, payment_secret: str | None) -> View:
+    async def received(self, *, payment_hash: str | None, payment_secret: str | None) -> InvoiceInfo:
         if (payment_hash is None) == (payment_secret is None):
             raise Invalid("payment_hash: is required, or else payment_secret; give one of them")
         now_s = self._node.runtime.now()
@@ -149,7 +161,7 @@ class InvoiceHandlers(Handlers):
                 return stored.payment_hash.hex()
         raise Missing("payment_secret: no invoice has it")
 
-    async def decode(self, *, bolt11: str) -> View:
+    async def decode(self, *, bolt11: str) -> Bolt11Info:
         invoice = arguments.invoice(bolt11)
         return {
             "network": invoice.network,
@@ -165,7 +177,7 @@ class InvoiceHandlers(Handlers):
         }
 
 
-def invoice_info(row: Received, now_s: float = 0.0) -> View:
+def invoice_info(row: Received, now_s: float = 0.0) -> InvoiceInfo:
     """`now_s`: a time at which the row was current, or before; without it, only what is marked counts as expired."""
     state, promise = row.state, row.state.promise
     return {
@@ -196,19 +208,19 @@ def invoice_info(row: Received, now_s: float = 0.0) -> View:
     }
 
 
-def _origin(data: bytes) -> View:
+def _origin(data: bytes) -> InvoiceOrigin:
     """Of a payment for one of our offers; a refund that we claimed has a `payer_id` alone."""
     found = origin.decode(data) if data else None
     of_offer = None if found is None or found.is_refund else found
     return {
-        "offer_id": of_offer and of_offer.id.hex(),
-        "payer_id": found and found.payer_id.hex(),
+        "offer_id": of_offer.id.hex() if of_offer else None,
+        "payer_id": found.payer_id.hex() if found else None,
         "payer_note": of_offer.text if of_offer else "",
-        "quantity": of_offer and of_offer.quantity,
+        "quantity": of_offer.quantity if of_offer else None,
     }
 
 
-def _invoice_htlc(htlc: InvoiceHtlc, row: Received) -> View:
+def _invoice_htlc(htlc: InvoiceHtlc, row: Received) -> InvoiceHtlcInfo:
     state = "failed" if htlc.failed_s is not None else "settled" if row.is_paid else "accepted"
     return {
         "short_channel_id": format_scid(htlc.short_channel_id),

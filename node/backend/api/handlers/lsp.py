@@ -1,7 +1,7 @@
 """API handlers: selling channels as an LSP, and buying a JIT channel."""
 
 from node.backend.api import arguments
-from node.backend.api.formats import View, format_scid
+from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.channels.channels import Channels
 from node.backend.payments.receiving import Sale
@@ -10,12 +10,13 @@ from node.errors import Invalid, Refused
 from node.payment.invoice_fields import HintHop
 from node.payment.lsps import lsps2, rpc
 from node.payment.lsps.order import Jit, Order, State
+from node.schema.lsp import JitInvoiceInfo, LspOrderInfo
 
 STATES = (*(state.value for state in State), "expired")
 
 
 class LspHandlers(Handlers):
-    async def lsp_orders(self, *, state: str, node_id: str) -> list[View]:
+    async def lsp_orders(self, *, state: str, node_id: str) -> list[LspOrderInfo]:
         if state not in ("", *STATES):
             raise Invalid(f"state: {state!r:.40} is unknown; use one of {', '.join(STATES)}")
         node, client = self._node, arguments.node_id(node_id) if node_id else None
@@ -38,7 +39,7 @@ class LspHandlers(Handlers):
         description: str,
         expiry_s: int,
         token: str,
-    ) -> View:
+    ) -> JitInvoiceInfo:
         node, lsp = self._node, arguments.node_id(node_id)
         if lsp.hex() not in map(str.lower, node.config.channels.zero_conf_peers):
             raise Refused(f"node_id: a JIT channel is zero-conf; add {lsp.hex()} to channels.zero_conf_peers")
@@ -55,15 +56,19 @@ class LspHandlers(Handlers):
         row = await node.receiving.invoice(amount_msat, description, expiry_s, Sale(), route_hints=hints)
         node.lsp.purchases.add(LspPurchaseRow(row.payment_hash, lsp, fee_msat, int(row.created_s) + expiry_s))
         await node.journal.stored()
-        made: View = {"payment_hash": row.payment_hash.hex(), "bolt11": row.bolt11, "number": row.made}
-        return made | {"fee_msat": fee_msat}
+        return {
+            "payment_hash": row.payment_hash.hex(),
+            "bolt11": row.bolt11,
+            "number": row.made,
+            "fee_msat": fee_msat,
+        }
 
 
 def state_of(order: Order, now_s: float) -> str:
     return "expired" if order.state is State.WAITING and now_s >= order.expires_s else order.state.value
 
 
-def order_info(order: Order, channels: Channels, now_s: float = 0.0) -> View:
+def order_info(order: Order, channels: Channels, now_s: float = 0.0) -> LspOrderInfo:
     """`now_s`: without it, nothing counts as expired."""
     record = None if order.channel_id is None else channels.by_id.get(order.channel_id)
     funding = record.channel.funding if record is not None and order.state is State.PAID else None

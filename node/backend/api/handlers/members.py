@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from node.backend.api.formats import View
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.member_alarms import member_warning
 from node.backend.api.node import Node
@@ -16,12 +15,24 @@ from node.errors import Invalid, Misconfigured
 from node.runtime import logs
 from node.runtime.addresses import split_address
 from node.runtime.membership.join_protocol import Token, TokenRole
+from node.schema.cluster import (
+    AuthorityInfo,
+    Balancers,
+    FirewallPolicy,
+    MemberInfo,
+    MembershipInfo,
+    NewToken,
+    Removal,
+    Renewal,
+    RevokedToken,
+    TokenInfo,
+)
 
 log = logs.get("members")
 
 
 class MemberHandlers(Handlers):
-    async def members(self) -> View:
+    async def members(self) -> MembershipInfo:
         return _membership_info(self._node)
 
     async def token(
@@ -33,7 +44,7 @@ class MemberHandlers(Handlers):
         max_members: int | None,
         subnet: str,
         remove_after_s: float | None,
-    ) -> View:
+    ) -> NewToken:
         node, membership = self._node, self._node.membership
         pins = membership.issuer.authority.fingerprints
         if role in ("frontend", "standby") and split_address(node.config.link_address)[0] != "tcp":
@@ -57,20 +68,20 @@ class MemberHandlers(Handlers):
             "warnings": list(standby_warnings(node.config)) if role == "standby" else [],
         }
 
-    async def revoketoken(self, *, token_id: str) -> View:
+    async def revoketoken(self, *, token_id: str) -> RevokedToken:
         row = self._node.membership.tokens.revoke(token_id)
         self._node.membership.departures.revoke(id_of(row))
         log.info("token_revoked", role=row.role, token=id_of(row))
         await self._node.journal.stored()
         return {"id": id_of(row), "role": row.role}
 
-    async def remove(self, *, name: str) -> View:
+    async def remove(self, *, name: str) -> Removal:
         row = self._node.membership.remove(name)
         self._node.settings.forget(name)
         await self._node.journal.stored()
         return {"name": row.name, "role": row.role, "token_id": row.token_id}
 
-    async def balancers(self, *, add: Sequence[str], remove: Sequence[str]) -> View:
+    async def balancers(self, *, add: Sequence[str], remove: Sequence[str]) -> Balancers:
         if add or remove:
             self._node.membership.change_balancers(add, remove)
             await self._node.journal.stored()
@@ -78,7 +89,7 @@ class MemberHandlers(Handlers):
 
     async def firewall(
         self, *, subnet: Sequence[str] | None, monitoring: Sequence[str] | None, on_join: bool | None
-    ) -> View:
+    ) -> FirewallPolicy:
         membership = self._node.membership
         old = membership.firewall
         new = Policy(
@@ -91,7 +102,7 @@ class MemberHandlers(Handlers):
             await self._node.journal.stored()
         return {"subnet": list(new.subnet), "monitoring": list(new.monitoring), "on_join": new.on_join}
 
-    async def renew(self, *, name: str) -> View:
+    async def renew(self, *, name: str) -> Renewal:
         membership = self._node.membership
         _ = membership.issuer
         rows = [membership.registry.named(name)] if name else membership.registry.active
@@ -100,13 +111,13 @@ class MemberHandlers(Handlers):
         await self._node.journal.stored()
         return {"members": [row.name for row in rows]}
 
-    async def rotate_ca(self) -> View:
+    async def rotate_ca(self) -> AuthorityInfo:
         self._node.membership.issuer.rotate()
         await self._node.journal.stored()
         return _authority_info(self._node.membership)
 
 
-def _membership_info(node: Node) -> View:
+def _membership_info(node: Node) -> MembershipInfo:
     membership = node.membership
     registry, tokens = membership.registry, membership.tokens
     return {
@@ -130,7 +141,7 @@ def _membership_info(node: Node) -> View:
     }
 
 
-def _authority_info(membership: Membership) -> View:
+def _authority_info(membership: Membership) -> AuthorityInfo:
     current = membership.issuer.authority
     return {
         "fingerprint": current.fingerprints[0],
@@ -140,9 +151,9 @@ def _authority_info(membership: Membership) -> View:
     }
 
 
-def _member_info(node: Node, row: MemberRow) -> View:
+def _member_info(node: Node, row: MemberRow) -> MemberInfo:
     membership = node.membership
-    report, state = membership.reports.get(row.name), membership.state(row)
+    report, state, ports = membership.reports.get(row.name), membership.state(row), addresses(row)
     is_here = state == "leader" or row.name in node.switchboard.links
     return {
         "name": row.name,
@@ -157,14 +168,18 @@ def _member_info(node: Node, row: MemberRow) -> View:
         "remove_after_s": row.remove_after_s or None,
         "joined_s": row.joined_s,
         "seen_s": int(node.runtime.now()) if is_here else int(report.at_s) if report else None,
-        **addresses(row),
+        "listen": ports["listen"],
+        "proxy_listen": ports["proxy_listen"],
+        "link": ports["link"],
+        "join": ports["join"],
+        "admin": ports["admin"],
         "serial": row.serial,
         "expires_s": row.expires_s,
         "renewing": membership.is_managed and membership.issuer.is_due(row),
     }
 
 
-def _token_info(row: TokenRow, active: list[MemberRow]) -> View:
+def _token_info(row: TokenRow, active: list[MemberRow]) -> TokenInfo:
     return {
         "id": id_of(row),
         "role": row.role,

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from node.backend.api import arguments
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View, format_scid, optional_hex
+from node.backend.api.formats import format_scid, optional_hex
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.payments import payment_info
 from node.backend.api.payer import payment_failure
@@ -24,7 +24,17 @@ from node.payment.bolt12.offer import Offer
 from node.payment.bolt12.request import InvoiceRequest
 from node.payment.send import Payment
 from node.runtime import qr
-from node.schema.offers import MAX_FETCH_S, MAX_OFFERS
+from node.schema.offers import (
+    MAX_FETCH_S,
+    MAX_OFFERS,
+    Bolt12Info,
+    ClaimedRefund,
+    OfferInfo,
+    OfferPaymentOutcome,
+    QrImage,
+    RefundInfo,
+)
+from node.schema.payments import PaymentOutcome
 from node.wire.blinding import BlindedPath
 from node.wire.bolt12 import OfferFields, RequestFields
 
@@ -41,7 +51,7 @@ class OfferHandlers(Handlers):
         expiry_s: int | None,
         quantity_max: int | None,
         blinded: bool | None,
-    ) -> View:
+    ) -> OfferInfo:
         own = await self._node.offers.issuing.create(
             amount_msat=amount_msat,
             description=description,
@@ -52,30 +62,30 @@ class OfferHandlers(Handlers):
         )
         return self._offer(own)
 
-    async def offers(self, *, after: int | None, before: int | None, count: int) -> list[View]:
+    async def offers(self, *, after: int | None, before: int | None, count: int) -> list[OfferInfo]:
         found = await self._node.offers.issuing.shelf.page(arguments.page(after, before, count, MAX_OFFERS))
         now_s, reach = self._node.runtime.now(), self._node.offers.reach()
         return await collect(_offer_info(each, now_s, reach) for each in found)
 
-    async def offer(self, *, offer_id: str) -> View:
+    async def offer(self, *, offer_id: str) -> OfferInfo:
         own = await self._node.offers.issuing.find(arguments.hex_bytes(offer_id, "offer_id"))
         await self._node.journal.stored()
         return self._offer(own)
 
-    async def offerqr(self, *, offer_id: str) -> View:
+    async def offerqr(self, *, offer_id: str) -> QrImage:
         own = await self._node.offers.issuing.find(arguments.hex_bytes(offer_id, "offer_id"))
         return {"image": await self._node.runtime.run_blocking("qr", partial(qr.data_uri, own.offer.text))}
 
-    async def disableoffer(self, *, offer_id: str) -> View:
+    async def disableoffer(self, *, offer_id: str) -> OfferInfo:
         own = await self._node.offers.issuing.disable(arguments.hex_bytes(offer_id, "offer_id"))
         return self._offer(own)
 
-    async def decodebolt12(self, *, bolt12: str) -> View:
+    async def decodebolt12(self, *, bolt12: str) -> Bolt12Info:
         return bolt12_info(pasted.parse(bolt12, "bolt12"))
 
     async def fetchinvoice(
         self, *, offer: str, amount_msat: int | None, quantity: int | None, payer_note: str, timeout_s: float
-    ) -> View:
+    ) -> Bolt12Info:
         wanted, amount_msat = self._parse_offer(offer, amount_msat)
         return bolt12_info(await self._fetch(wanted, amount_msat, quantity, payer_note, timeout_s))
 
@@ -91,8 +101,8 @@ class OfferHandlers(Handlers):
         timeout_s: float,
         key: str,
         attempt_id: str,
-    ) -> View:
-        async def work() -> View:
+    ) -> OfferPaymentOutcome:
+        async def work() -> OfferPaymentOutcome:
             node, label = self._node, arguments.attempt_id(attempt_id)
             deadline_s = node.runtime.now() + timeout_s
             wanted, total_msat = self._parse_offer(offer, amount_msat)
@@ -106,12 +116,12 @@ class OfferHandlers(Handlers):
             payment = replace(
                 self._bolt12_payment(found, max_fee_msat, max_parts, deadline_s), attempt_id=label
             )
-            return await self._payer.run(payment, begun=_noting(node.once.note, key)) | _of_offer(payment)
+            return _with_offer(await self._payer.run(payment, begun=_noting(node.once.note, key)), payment)
 
         asked = (offer, amount_msat, quantity, payer_note)
         return await self._node.once.run(key, "payoffer", asked, work, resume=self._outcome)
 
-    async def _outcome(self, payment_hash: str) -> View:
+    async def _outcome(self, payment_hash: str) -> OfferPaymentOutcome:
         """Of a payment that began before the node stopped."""
         found = await self._node.sending.find(bytes.fromhex(payment_hash))
         if found is None:
@@ -125,17 +135,19 @@ class OfferHandlers(Handlers):
                 f"payment {payment_hash} is in flight; follow it with `payment`",
                 error_code=ErrorCode.PAYMENT_IN_FLIGHT,
             )
-        return {
-            **{
-                name: shown[name]
-                for name in ("status", "payment_hash", "preimage", "fee_msat", "parts", "reason")
-            },
+        outcome: PaymentOutcome = {
+            "status": shown["status"],
+            "payment_hash": shown["payment_hash"],
+            "preimage": shown["preimage"],
+            "fee_msat": shown["fee_msat"],
+            "parts": shown["parts"],
+            "reason": shown["reason"],
             "duration_ms": 1_000 * max(0.0, (payment.ended_s or 0.0) - payment.begun_s),
             **payment_failure(payment),
-            **_of_offer(payment),
         }
+        return _with_offer(outcome, payment)
 
-    def _offer(self, own: OwnOffer) -> View:
+    def _offer(self, own: OwnOffer) -> OfferInfo:
         return _offer_info(own, self._node.runtime.now(), self._node.offers.reach())
 
     def _parse_offer(self, text: str, amount_msat: int | None) -> tuple[Offer, int | None]:
@@ -163,8 +175,8 @@ class OfferHandlers(Handlers):
         blinded: bool | None,
         signed: bool,
         key: str,
-    ) -> View:
-        async def work() -> View:
+    ) -> RefundInfo:
+        async def work() -> RefundInfo:
             own = await self._node.offers.refunding.create(
                 amount_msat=amount_msat,
                 description=description,
@@ -178,16 +190,16 @@ class OfferHandlers(Handlers):
 
         return await self._node.once.run(key, "createrefund", (amount_msat, description), work)
 
-    async def refunds(self, *, after: int | None, before: int | None, count: int) -> list[View]:
+    async def refunds(self, *, after: int | None, before: int | None, count: int) -> list[RefundInfo]:
         found = await self._node.offers.refunding.shelf.page(arguments.page(after, before, count, MAX_OFFERS))
         return [await self._refund(each) for each in found]
 
-    async def disablerefund(self, *, refund_id: str) -> View:
+    async def disablerefund(self, *, refund_id: str) -> RefundInfo:
         return await self._refund(
             await self._node.offers.refunding.disable(arguments.hex_bytes(refund_id, "refund_id"))
         )
 
-    async def claimrefund(self, *, refund: str, timeout_s: float) -> View:
+    async def claimrefund(self, *, refund: str, timeout_s: float) -> ClaimedRefund:
         wanted, offers = pasted.parse_refund(refund), self._node.offers
         if (
             wanted.fields.invreq_payer_id == self._node.node_id
@@ -202,11 +214,11 @@ class OfferHandlers(Handlers):
             "paid": claim.is_paid,
         }
 
-    async def _refund(self, own: OwnRefund) -> View:
+    async def _refund(self, own: OwnRefund) -> RefundInfo:
         return _refund_info(own, await self._node.offers.refunding.state(own))
 
 
-def _offer_info(own: OwnOffer, now_s: float, reach: Reach) -> View:
+def _offer_info(own: OwnOffer, now_s: float, reach: Reach) -> OfferInfo:
     made = own.offer
     problem = reach.problem(own.needs, receives=True) if own.is_active(now_s) else None
     fields, text = made.fields, made.text
@@ -233,8 +245,10 @@ def _offer_info(own: OwnOffer, now_s: float, reach: Reach) -> View:
     }
 
 
-def _refund_info(own: OwnRefund, state: str) -> View:
+def _refund_info(own: OwnRefund, state: str) -> RefundInfo:
     made = own.request
+    assert made.fields.invreq_amount is not None, "a refund has an amount"
+    assert own.expires_at_s is not None, "a refund expires"
     return {
         "refund_id": own.id.hex(),
         "bolt12": made.text,
@@ -251,28 +265,30 @@ def _refund_info(own: OwnRefund, state: str) -> View:
     }
 
 
-def bolt12_info(found: Offer | InvoiceRequest | Invoice) -> View:
+def bolt12_info(found: Offer | InvoiceRequest | Invoice) -> Bolt12Info:
     """The same fields for all three; those that one lacks are null."""
-    shown = {"bolt12": found.text, **_offered(found.raw, found.fields)}
+    info = _offer_fields(found.text, found.raw, found.fields)
     if isinstance(found, Offer):
-        return {"type": "offer", **shown}
-    shown |= _requested(found.fields)
+        return info
+    info = _with_request_fields(info, found.fields)
     if isinstance(found, InvoiceRequest):
-        return {"type": "refund" if found.is_refund else "invoice_request", **shown}
+        return {**info, "type": "refund" if found.is_refund else "invoice_request"}
     return {
+        **_with_paths(info, [path for path, _ in found.paths]),
         "type": "invoice",
-        **shown,
         "amount_msat": found.amount_msat,
         "node_id": found.node_id.hex(),
-        **_paths([path for path, _ in found.paths]),
         "expires_at_s": found.expires_at_s,
         "payment_hash": found.payment_hash.hex(),
     }
 
 
-def _offered(raw: bytes, fields: OfferFields) -> View:
+def _offer_fields(bolt12: str, raw: bytes, fields: OfferFields) -> Bolt12Info:
     is_converted = fields.offer_currency is not None  # bolt12.offer_reader.units
+    paths = fields.offer_paths or ()
     return {
+        "type": "offer",
+        "bolt12": bolt12,
         "offer_id": offer.id_of(raw).hex() if offer.names_issuer(fields) else None,
         "networks": [_network(each) for each in fields.offer_chains or (BITCOIN,)],
         "amount_msat": None if is_converted else fields.offer_amount,
@@ -281,7 +297,8 @@ def _offered(raw: bytes, fields: OfferFields) -> View:
         "description": fields.offer_description or "",
         "issuer": fields.offer_issuer or "",
         "node_id": optional_hex(fields.offer_issuer_id),
-        **_paths(fields.offer_paths or ()),
+        "paths": len(paths),
+        "introduction_nodes": [_introduction_node(each) for each in paths],
         "quantity_max": fields.offer_quantity_max,
         "expires_at_s": fields.offer_absolute_expiry,
         "quantity": None,
@@ -291,19 +308,19 @@ def _offered(raw: bytes, fields: OfferFields) -> View:
     }
 
 
-def _requested(fields: RequestFields) -> View:
+def _with_request_fields(info: Bolt12Info, fields: RequestFields) -> Bolt12Info:
     return {
+        **_with_paths(info, fields.invreq_paths or fields.offer_paths or ()),
         "networks": [_network(request.chain_of(fields))],
         "amount_msat": request.asked_msat(fields),
-        **_paths(fields.invreq_paths or fields.offer_paths or ()),
         "quantity": fields.invreq_quantity,
         "payer_id": optional_hex(fields.invreq_payer_id),
         "payer_note": fields.invreq_payer_note or "",
     }
 
 
-def _paths(paths: Sequence[BlindedPath]) -> View:
-    return {"paths": len(paths), "introduction_nodes": [_introduction_node(each) for each in paths]}
+def _with_paths(info: Bolt12Info, paths: Sequence[BlindedPath]) -> Bolt12Info:
+    return {**info, "paths": len(paths), "introduction_nodes": [_introduction_node(each) for each in paths]}
 
 
 def _introduction_node(path: BlindedPath) -> str:
@@ -319,5 +336,10 @@ def _noting(note: Callable[[str, str], None], key: str) -> Callable[[Payment], N
     return lambda payment: note(key, payment.payment_hash.hex())
 
 
-def _of_offer(payment: Payment) -> View:
-    return {"offer_id": payment.offer_id.hex(), "amount_msat": payment.amount_msat, "bolt12": payment.bolt12}
+def _with_offer(outcome: PaymentOutcome, payment: Payment) -> OfferPaymentOutcome:
+    return {
+        **outcome,
+        "offer_id": payment.offer_id.hex(),
+        "amount_msat": payment.amount_msat,
+        "bolt12": payment.bolt12,
+    }

@@ -8,7 +8,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from node.backend.api import arguments
-from node.backend.api.formats import View
 from node.backend.api.funding_arguments import checked_label, funding_options
 from node.backend.api.handlers.base import Handlers
 from node.backend.chain.wallet.fundings import named
@@ -28,7 +27,8 @@ from node.channel.onchain.claim_fees import fee_sat
 from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.errors import ErrorCode, Invalid, Refused
 from node.payment.terms import Setting
-from node.schema.opening import ChannelOptions, ChannelRequest
+from node.schema.call import Empty
+from node.schema.opening import ChannelOptions, ChannelRequest, OpenResult, PsbtOpen
 from node.wire.features import Feature
 
 LND_MIN_FORWARD_MSAT = 1_000
@@ -53,7 +53,7 @@ class OpeningHandlers(Handlers):
         min_confirmations: int,
         options: ChannelOptions | None,
         zero_conf: bool,
-    ) -> View:
+    ) -> OpenResult:
         request = ChannelRequest(
             node_id, funding_sat or 0, push_msat, announce, channel_type, scid_alias, options, zero_conf
         )
@@ -61,7 +61,9 @@ class OpeningHandlers(Handlers):
         work = partial(self._open, request, await self._choices(request), purse, is_all=funding_sat is None)
         return await self._node.once.run(key, "open", (node_id, funding_sat, push_msat), work)
 
-    async def _open(self, request: ChannelRequest, choices: Choices, purse: Purse, *, is_all: bool) -> View:
+    async def _open(
+        self, request: ChannelRequest, choices: Choices, purse: Purse, *, is_all: bool
+    ) -> OpenResult:
         async with self._node.chain.precedence.own():
             if is_all:
                 request, purse = await self._largest(request, purse)
@@ -114,7 +116,7 @@ class OpeningHandlers(Handlers):
         key: str,
         min_confirmations: int,
         label: str,
-    ) -> View:
+    ) -> OpenResult:
         if not 0 < len(channels) <= MAX_BATCH:
             raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_BATCH}")
         choices = [await self._choices(each) for each in channels]
@@ -124,7 +126,7 @@ class OpeningHandlers(Handlers):
 
     async def _open_many(
         self, channels: Sequence[ChannelRequest], choices: list[Choices], purse: Purse, label: str
-    ) -> View:
+    ) -> OpenResult:
         async with self._node.chain.precedence.own(), self._reserve_funds(*channels):
             made = await self._open_together(
                 channels, choices, self._node.openings.batch(len(channels), purse)
@@ -135,7 +137,7 @@ class OpeningHandlers(Handlers):
 
     async def _open_together(
         self, channels: Sequence[ChannelRequest], choices: list[Choices], batch: Batch
-    ) -> View:
+    ) -> OpenResult:
         opening = [
             asyncio.ensure_future(self._negotiate(*each, batch))
             for each in zip(channels, choices, strict=True)
@@ -181,7 +183,7 @@ class OpeningHandlers(Handlers):
             choices=choices,
         )
 
-    async def _published(self, records: list[Record]) -> View:
+    async def _published(self, records: list[Record]) -> OpenResult:
         """What was opened, once bitcoind has it: who mines next finds it in the mempool."""
         funding = records[0].channel.funding
         assert funding is not None
@@ -189,7 +191,7 @@ class OpeningHandlers(Handlers):
         ids = [record.channel.channel_id.hex() for record in records]
         return {"channel_id": ids[0], "funding_txid": funding.txid[::-1].hex(), "channel_ids": ids}
 
-    async def openpsbt(self, *, channels: Sequence[ChannelRequest], timeout_s: int) -> View:
+    async def openpsbt(self, *, channels: Sequence[ChannelRequest], timeout_s: int) -> PsbtOpen:
         if not 0 < len(channels) <= MAX_BATCH:
             raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_BATCH}")
         if not 0 < timeout_s <= MAX_TIMEOUT_S:
@@ -204,7 +206,7 @@ class OpeningHandlers(Handlers):
         await external.remember(funding)
         return self._psbt_open(funding)
 
-    async def fundpsbt(self, *, open_id: str, psbt: str) -> View:
+    async def fundpsbt(self, *, open_id: str, psbt: str) -> OpenResult:
         tx, external = signed_transaction(psbt), self._node.openings.external
         if open_id not in external and (opened := self._funded_by(txid(tx))):
             await self._node.journal.stored()
@@ -226,7 +228,7 @@ class OpeningHandlers(Handlers):
             if any(record.channel.phase is Phase.FUNDING_SIGNED for record, _ in funding.wants):
                 fundings.funded_externally(funding.tx)
 
-    async def cancelpsbt(self, *, open_id: str) -> View:
+    async def cancelpsbt(self, *, open_id: str) -> Empty:
         funding = self._node.openings.external.named(open_id)
         funding.batch.give_up("cancelled by the operator")
         try:
@@ -235,10 +237,10 @@ class OpeningHandlers(Handlers):
             return {}
         raise Refused(f"open_id: it is funded already, by {opened['funding_txid']}; `close` ends a channel")
 
-    async def psbtopens(self) -> list[View]:
+    async def psbtopens(self) -> list[PsbtOpen]:
         return [self._psbt_open(each) for each in self._node.openings.external.waiting if each.awaits_wallet]
 
-    def _psbt_open(self, funding: ExternalFunding) -> View:
+    def _psbt_open(self, funding: ExternalFunding) -> PsbtOpen:
         return {
             "open_id": funding.id,
             "outputs": [

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from node.backend.api import arguments, route_arguments
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View, format_records
+from node.backend.api.formats import format_records
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.payer import payment_failure
 from node.backend.store.tables import Page
@@ -18,14 +18,14 @@ from node.payment.bolt12 import invoice as bolt12
 from node.payment.bolt12 import pasted, text
 from node.payment.invoice import Invoice
 from node.payment.request import invoice_text
-from node.schema.payments import MAX_PAYMENTS
+from node.schema.payments import MAX_PAYMENTS, PaymentInfo, PaymentOutcome
 
 MAX_EXTRA_EXPIRY_DELTA = 144  # BOLT 7, recommendations for routing: hides how far away the payee is
 
 
 class PaymentHandlers(Handlers):
-    async def payments(self, *, after: int | None, before: int | None, count: int) -> list[View]:
-        async def read(page: Page) -> list[View]:
+    async def payments(self, *, after: int | None, before: int | None, count: int) -> list[PaymentInfo]:
+        async def read(page: Page) -> list[PaymentInfo]:
             found = await self._node.sending.payments(page)
             return await collect(payment_info(payment, number) for number, payment in found)
 
@@ -33,7 +33,7 @@ class PaymentHandlers(Handlers):
             read, arguments.page(after, before, count, MAX_PAYMENTS), "number", "begun_s"
         )
 
-    async def payment(self, *, payment_hash: str) -> View:
+    async def payment(self, *, payment_hash: str) -> PaymentInfo:
         found = await self._node.sending.find(arguments.hex_bytes(payment_hash, "payment_hash"))
         if found is None:
             raise Missing(
@@ -55,7 +55,7 @@ class PaymentHandlers(Handlers):
         key: str,
         attempt_id: str,
         custom_records: dict[str, str] | None,
-    ) -> View:
+    ) -> PaymentOutcome:
         if pasted.prefix_of(bolt11, "bolt11") == text.INVOICE:
             if in_channel is not None or custom_records:
                 raise Invalid("in_channel, custom_records: do not apply to a BOLT 12 invoice; leave them out")
@@ -81,7 +81,7 @@ class PaymentHandlers(Handlers):
         timeout_s: float,
         out_channel: str | None,
         attempt_id: str,
-    ) -> View:
+    ) -> PaymentOutcome:
         if amount_msat not in (None, invoice.amount_msat):
             raise Invalid(
                 f"amount_msat: {amount_msat} is not the invoice's {invoice.amount_msat} msat; leave it out"
@@ -106,7 +106,7 @@ class PaymentHandlers(Handlers):
         attempt_id: str,
         custom_records: dict[str, str] | None,
         bolt11: str,
-    ) -> View:
+    ) -> PaymentOutcome:
         node, now_s = self._node, self._node.runtime.now()
         asked_msat = amount_msat or invoice.amount_msat or 0
         payment = order.pay_invoice(
@@ -140,7 +140,7 @@ class PaymentHandlers(Handlers):
         key: str,
         attempt_id: str,
         custom_records: dict[str, str] | None,
-    ) -> View:
+    ) -> PaymentOutcome:
         secret = None if preimage is None else arguments.hex_bytes(preimage, "preimage")
         notes = (attempt_id, custom_records)
         work = partial(self._keysend, node_id, amount_msat, max_fee_msat, timeout_s, secret, *notes)
@@ -156,7 +156,7 @@ class PaymentHandlers(Handlers):
         preimage: bytes | None,
         attempt_id: str,
         custom_records: dict[str, str] | None,
-    ) -> View:
+    ) -> PaymentOutcome:
         node, destination = self._node, self._payee(node_id)
         payment = order.pay_keysend(
             destination,
@@ -181,13 +181,13 @@ class PaymentHandlers(Handlers):
         max_fee_msat: int | None,
         timeout_s: float,
         key: str,
-    ) -> View:
+    ) -> PaymentOutcome:
         work = partial(self._rebalance, out_channel, in_channel, amount_msat, max_fee_msat, timeout_s)
         return await self._node.once.run(key, "rebalance", (out_channel, in_channel, amount_msat), work)
 
     async def _rebalance(
         self, out_channel: str, in_channel: str, amount_msat: int, max_fee_msat: int | None, timeout_s: float
-    ) -> View:
+    ) -> PaymentOutcome:
         node, now_s = self._node, self._node.runtime.now()
         leaving, coming = self._record(out_channel, "out_channel"), self._record(in_channel, "in_channel")
         if leaving is coming:
@@ -225,7 +225,7 @@ class PaymentHandlers(Handlers):
         return result
 
 
-def payment_info(value: send.Payment, number: int) -> View:
+def payment_info(value: send.Payment, number: int) -> PaymentInfo:
     return {
         "number": number,
         "begun_s": value.begun_s,

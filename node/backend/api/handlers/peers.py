@@ -4,14 +4,24 @@ from collections.abc import AsyncIterator
 
 from node.backend.api import arguments
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.graph import alias_of
+from node.backend.channels.channels import Channels
 from node.backend.peers.custom_messages import Received
 from node.backend.peers.peer import Peer
 from node.errors import ErrorCode, Invalid, Refused
+from node.gossip.graph import Graph
 from node.link.messages import Traffic
 from node.peer.routing import FIRST_CUSTOM_TYPE
+from node.schema.call import Empty
+from node.schema.peers import (
+    CustomMessage,
+    MissedMessages,
+    PeerConnection,
+    PeerDetails,
+    PeerInfo,
+    PeerSummary,
+)
 from node.wire.codec import Unknown
 
 LAST_TYPE = 0xFFFF
@@ -19,16 +29,12 @@ MAX_DATA_SIZE = 65_533  # BOLT 8's largest message, less the type
 
 
 class PeerHandlers(Handlers):
-    async def peers(self) -> list[View]:
+    async def peers(self) -> list[PeerInfo]:
         node = self._node
         known = dict.fromkeys((*node.switchboard.peers, *node.channels.by_peer))
-        return [
-            peer_summary(node.switchboard.peer(node_id), len(node.channels.of_peer(node_id)))
-            | {"alias": alias_of(node.graph.nodes.get(node_id))}
-            for node_id in known
-        ]
+        return [peer_info(node.switchboard.peer(node_id), node.channels, node.graph) for node_id in known]
 
-    async def connect(self, *, node_id: str, address: str, persistent: bool) -> View:
+    async def connect(self, *, node_id: str, address: str, persistent: bool) -> PeerConnection:
         if not address:
             node_id, _, address = node_id.partition("@")
         dialler, peer = self._node.dialler, arguments.node_id(node_id)
@@ -39,7 +45,7 @@ class PeerHandlers(Handlers):
         )
         return {"node_id": node_id, "frontend": session.link.frontend_id, "session": session.name}
 
-    async def disconnect(self, *, node_id: str) -> View:
+    async def disconnect(self, *, node_id: str) -> Empty:
         was_persistent = self._node.dialler.let_go(arguments.node_id(node_id))
         if not was_persistent and self._node.switchboard.session_of(arguments.node_id(node_id)) is None:
             raise Refused(
@@ -49,18 +55,18 @@ class PeerHandlers(Handlers):
         self._node.switchboard.end_session(arguments.node_id(node_id), "asked for")
         return {}
 
-    async def peerdetails(self) -> list[View]:
+    async def peerdetails(self) -> list[PeerDetails]:
         return await collect(
             self._peer(peer) for peer in list(self._node.switchboard.peers.values()) if peer.session
         )
 
-    def _peer(self, peer: Peer) -> View:
+    def _peer(self, peer: Peer) -> PeerDetails:
         channels = [record.channel for record in self._node.channels.of_peer(peer.node_id)]
         to_wall_s = self._node.runtime.now() - self._node.runtime.monotonic()
         assert peer.session is not None, "only connected peers are listed"
         traffic = peer.session.traffic or Traffic(peer.session.number)
         return {
-            **peer_summary(peer, len(channels)),
+            **_peer_summary(peer, len(channels)),
             "bytes_received": traffic.bytes_in,
             "bytes_sent": traffic.bytes_out,
             "ping_us": traffic.ping_us,
@@ -73,7 +79,7 @@ class PeerHandlers(Handlers):
             "errors": [{"time_s": time_s + to_wall_s, "text": text} for time_s, text in peer.errors],
         }
 
-    async def sendmessage(self, *, node_id: str, message_type: int, data: str) -> View:
+    async def sendmessage(self, *, node_id: str, message_type: int, data: str) -> Empty:
         if not FIRST_CUSTOM_TYPE <= message_type <= LAST_TYPE:
             raise Invalid(
                 f"message_type: {message_type} is not custom; use {FIRST_CUSTOM_TYPE} to {LAST_TYPE}"
@@ -102,11 +108,11 @@ class PeerHandlers(Handlers):
             await journal.stored()
         return {}
 
-    async def messages(self) -> AsyncIterator[View]:
+    async def messages(self) -> AsyncIterator[CustomMessage | MissedMessages]:
         return _message_lines(self._node.switchboard.custom_messages.read())
 
 
-def peer_summary(value: Peer, channels: int) -> View:
+def _peer_summary(value: Peer, channels: int) -> PeerSummary:
     session = value.session
     return {
         "node_id": value.node_id.hex(),
@@ -118,7 +124,9 @@ def peer_summary(value: Peer, channels: int) -> View:
     }
 
 
-async def _message_lines(news: AsyncIterator[Received | int]) -> AsyncIterator[View]:
+async def _message_lines(
+    news: AsyncIterator[Received | int],
+) -> AsyncIterator[CustomMessage | MissedMessages]:
     async for each in news:
         if isinstance(each, int):
             yield {"missed": each}
@@ -129,3 +137,8 @@ async def _message_lines(news: AsyncIterator[Received | int]) -> AsyncIterator[V
                 "message_type": message.number,
                 "data": message.payload.hex(),
             }
+
+
+def peer_info(peer: Peer, channels: Channels, graph: Graph) -> PeerInfo:
+    summary = _peer_summary(peer, len(channels.of_peer(peer.node_id)))
+    return {**summary, "alias": alias_of(graph.nodes.get(peer.node_id))}

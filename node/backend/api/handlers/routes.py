@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import pairwise
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from node.backend.api import arguments, route_arguments
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View, format_scid
+from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.errors import ErrorCode, Invalid, Missing, Refused
 from node.pathfinding.pair_history import MAX_PAIRS, Pair, PairResult
@@ -17,7 +17,15 @@ from node.pathfinding.search import MAX_HOPS
 from node.payment.invoice import MAX_AMOUNT_MSAT
 from node.payment.route import Route, fee_msat
 from node.payment.send import FindRoutes
-from node.schema.routes import ImportedPair, RouteConstraints
+from node.schema.call import Empty
+from node.schema.routes import (
+    FoundRoute,
+    ImportedPair,
+    PairInfo,
+    PairProbability,
+    RouteConstraints,
+    RouteInfo,
+)
 
 
 class RouteHandlers(Handlers):
@@ -30,10 +38,10 @@ class RouteHandlers(Handlers):
             return 0.0
         return self._node.pathfinding.probability(pair, amount_msat)
 
-    async def pairs(self) -> list[View]:
+    async def pairs(self) -> list[PairInfo]:
         return await collect(_pair_info(*each) for each in tuple(self._node.sending.history.results.items()))
 
-    async def importpairs(self, *, pairs: Sequence[ImportedPair], force: bool) -> View:
+    async def importpairs(self, *, pairs: Sequence[ImportedPair], force: bool) -> Empty:
         if len(pairs) > MAX_PAIRS:
             raise Invalid(f"pairs: {len(pairs)} entries given; use at most {MAX_PAIRS}")
         results = [(route_arguments.pair(each.source, each.target, "pairs"), _result(each)) for each in pairs]
@@ -41,17 +49,17 @@ class RouteHandlers(Handlers):
         await collect(self._import(pair, result, force=force) for pair, result in results)
         return {}
 
-    def _import(self, pair: Pair, result: PairResult, *, force: bool) -> View:
+    def _import(self, pair: Pair, result: PairResult, *, force: bool) -> Pair:
         history = self._node.sending.history
         (history.put if force else history.merge)(pair, result)
         self._node.pathfinding.believe(pair, history.get(pair))
-        return {}  # `listed` spreads the work over turns of the loop
+        return pair  # for `collect`, which spreads the work over turns of the loop
 
-    async def resetpairs(self) -> View:
+    async def resetpairs(self) -> Empty:
         self._node.learned.forget()
         return {}
 
-    async def probability(self, *, source: str, target: str, amount_msat: int) -> View:
+    async def probability(self, *, source: str, target: str, amount_msat: int) -> PairProbability:
         pair = route_arguments.pair(source, target, "source and target")
         await self._refresh_topology()
         return {
@@ -74,7 +82,7 @@ class RouteHandlers(Handlers):
         padding: int,
         by_fee_alone: bool,
         avoid_failed: bool,
-    ) -> list[View]:
+    ) -> list[FoundRoute]:
         node, destination, asked = self._node, arguments.node_id(node_id), constraints or RouteConstraints()
         start = (
             None if source is None or arguments.node_id(source) == node.node_id else arguments.node_id(source)
@@ -128,7 +136,7 @@ class RouteHandlers(Handlers):
         final_expiry_delta: int,
         out_channel: str | None,
         padding: int,
-    ) -> View:
+    ) -> RouteInfo:
         if not 0 < len(node_ids) <= MAX_HOPS:
             raise Invalid(f"node_ids: {len(node_ids)} entries given; use 1 to {MAX_HOPS}")
         if amount_msat is not None and not 0 < amount_msat <= MAX_AMOUNT_MSAT:
@@ -153,7 +161,7 @@ class RouteHandlers(Handlers):
             raise Missing(found, error_code=ErrorCode.NO_ROUTE)
         return self._route(found)
 
-    def _route(self, route: Route) -> View:
+    def _route(self, route: Route) -> RouteInfo:
         """The first hop by the id that `channels` shows first."""
         first = replace(
             route[0], short_channel_id=self._node.announcer.short_channel_id(route[0].short_channel_id)
@@ -161,7 +169,7 @@ class RouteHandlers(Handlers):
         return route_info((first, *route[1:]), self._node.chain.height)
 
 
-def route_info(value: Route, height: int) -> View:
+def route_info(value: Route, height: int) -> RouteInfo:
     after_msat = [*(hop.amount_msat for hop in value[1:]), value[-1].amount_msat]
     return {
         "amount_msat": value[-1].amount_msat,
@@ -188,5 +196,12 @@ def _result(pair: ImportedPair) -> PairResult:
     )
 
 
-def _pair_info(pair: Pair, result: PairResult) -> View:
-    return {"source": pair[0].hex(), "target": pair[1].hex(), **asdict(result)}
+def _pair_info(pair: Pair, result: PairResult) -> PairInfo:
+    return {
+        "source": pair[0].hex(),
+        "target": pair[1].hex(),
+        "success_msat": result.success_msat,
+        "success_s": result.success_s,
+        "failure_msat": result.failure_msat,
+        "failure_s": result.failure_s,
+    }

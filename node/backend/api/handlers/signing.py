@@ -1,38 +1,40 @@
 """API handlers: signing and verifying messages, with the node key or a wallet address."""
 
-from node.backend.api.formats import View
 from node.backend.api.handlers.base import Handlers
 from node.bitcoin import signed_messages
 from node.bitcoin.addresses import script_of
 from node.crypto.signmessage import speaker
 from node.errors import Invalid
 from node.inputs.text import quoted
+from node.schema.signing import MessageSignature, MessageSigner, SignatureCheck
 
 MAX_TEXT = 4_096  # characters that are signed; bytes, if given in hex
 MAX_ADDRESS_TEXT_BYTES = 65_535  # a pool's message repeats a whole offer
 
 
 class SigningHandlers(Handlers):
-    async def signmessage(self, *, text: str, is_hex: bool, single_hash: bool) -> View:
+    async def signmessage(self, *, text: str, is_hex: bool, single_hash: bool) -> MessageSignature:
         message = _message(text, is_hex=is_hex)
         if len(message) > MAX_TEXT:
             raise Invalid(f"text: has {len(message)} characters; use at most {MAX_TEXT}")
         return {"signature": self._node.sign_text(message, single_hash=single_hash)}
 
-    async def verifymessage(self, *, text: str, signature: str, is_hex: bool) -> View:
+    async def verifymessage(self, *, text: str, signature: str, is_hex: bool) -> MessageSigner:
         node_id = speaker(_message(text, is_hex=is_hex), signature)
         if node_id is None:
             raise Invalid("signature: not a valid `signmessage` signature")
         return {"node_id": node_id.hex(), "known": node_id in self._node.graph.nodes}
 
-    async def signwithaddress(self, *, address: str, text: str, is_hex: bool) -> View:
+    async def signwithaddress(self, *, address: str, text: str, is_hex: bool) -> MessageSignature:
         self._script(address)
         signature = await self._node.wallet.sign_message(address.strip(), _bytes(text, is_hex=is_hex))
         if signature is None:
             raise Invalid(f"address: {quoted(address)} is not this wallet's; use one from `lnnode address`")
         return {"signature": signature}
 
-    async def verifywithaddress(self, *, address: str, text: str, signature: str, is_hex: bool) -> View:
+    async def verifywithaddress(
+        self, *, address: str, text: str, signature: str, is_hex: bool
+    ) -> SignatureCheck:
         script = self._script(address)
         point = signed_messages.signer(_bytes(text, is_hex=is_hex), signature.strip())
         if point is None:

@@ -10,7 +10,6 @@ import msgspec
 from node.backend.api import arguments
 from node.backend.api.alarms import alarms
 from node.backend.api.bitcoinds import bitcoinds
-from node.backend.api.formats import View
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.cluster import frontend_info
 from node.backend.api.node import Node
@@ -18,13 +17,23 @@ from node.backend.waits.monitor import Timed
 from node.errors import Invalid, Refused
 from node.runtime.addresses import is_loopback
 from node.runtime.config import scope
+from node.schema.call import Empty
+from node.schema.status import (
+    AlarmInfo,
+    BlockInfo,
+    ChangedSettings,
+    NodeInfo,
+    OnionAddress,
+    StoredSettings,
+    WaitInfo,
+)
 
 WALLET_CHECK_S = 1.0
 MAX_BLOCKS = 500  # of one answer, and of a stale branch
 
 
 class StatusHandlers(Handlers):
-    async def getinfo(self) -> View:
+    async def getinfo(self) -> NodeInfo:
         node = self._node
         since = node.books.totals.sum
         return {
@@ -70,7 +79,7 @@ class StatusHandlers(Handlers):
             "channels": len(node.channels.by_id),
         }
 
-    async def blocks(self, *, after: str) -> list[View]:
+    async def blocks(self, *, after: str) -> list[BlockInfo]:
         client, block_hash = self._node.client, arguments.hex_bytes(after, "after")[::-1]
         for _ in range(MAX_BLOCKS):
             if (parent := await client.previous_block(block_hash)) is None:
@@ -90,7 +99,7 @@ class StatusHandlers(Handlers):
             block_hash = parent.hash
         raise Invalid(f"after: {after} is not on or near the active chain; use `block_hash` of `getinfo`")
 
-    async def onion_address(self, *, address: str, announce: bool) -> View:
+    async def onion_address(self, *, address: str, announce: bool) -> OnionAddress:
         node = self._node
         if not node.may_speak():
             raise Refused("onion_address: this backend does not lead; ask the one that does")
@@ -100,27 +109,27 @@ class StatusHandlers(Handlers):
             raise Refused(f"onion_address: {error}") from error
         return {"address": address, "announced": announced}
 
-    async def alarms(self) -> list[View]:
+    async def alarms(self) -> list[AlarmInfo]:
         with suppress(TimeoutError):  # a wallet may have been locked since the last check
             async with asyncio.timeout(WALLET_CHECK_S):
                 await self._node.chain.check_wallet()
         await self._node.waits.update()
         return list(alarms(self._node))
 
-    async def waits(self, *, overdue: bool) -> list[View]:
+    async def waits(self, *, overdue: bool) -> list[WaitInfo]:
         monitor = self._node.waits
         await monitor.update()
         return [_wait_info(self._node, each) for each in (monitor.overdue if overdue else monitor.current)]
 
-    async def stop(self) -> View:
+    async def stop(self) -> Empty:
         self._node.stop_requested.set()
         return {}
 
-    async def getconfig(self) -> View:
+    async def getconfig(self) -> StoredSettings:
         settings = self._node.settings
         record = settings.record
         file = record.files.get(settings.name, {})
-        view = {
+        view: StoredSettings = {
             "version": record.version,
             "values": settings.values,
             "pending": settings.pending,
@@ -132,7 +141,7 @@ class StatusHandlers(Handlers):
 
     async def setconfig(
         self, *, values: dict[str, Any] | None, unset: Sequence[str], if_version: int | None
-    ) -> View:
+    ) -> ChangedSettings:
         if not values and not unset:
             raise Invalid('values: is empty; give keys and values, such as {"alias": "mynode"}, or `unset`')
         wanted = {key: scope.parsed(key, value) for key, value in (values or {}).items()}
@@ -162,7 +171,7 @@ class StatusHandlers(Handlers):
                 )
 
 
-def _wait_info(node: Node, timed: Timed) -> View:
+def _wait_info(node: Node, timed: Timed) -> WaitInfo:
     waiting, row = timed.waiting, timed.waiting.wait.row
     return {
         "wait": waiting.wait.label,

@@ -5,7 +5,6 @@ from typing import TypeVar
 
 from node.backend.api import arguments
 from node.backend.api.chunked import collect
-from node.backend.api.formats import View
 from node.backend.api.funding_arguments import checked_label, funding_options
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.wallet import wallet_balance
@@ -20,7 +19,16 @@ from node.bitcoin.transaction import txid as txid_of
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Already, ErrorCode, Invalid, MalformedMessage, Missing, Refused
 from node.payment.request import onchain_address
+from node.schema.call import Empty
 from node.schema.limits import MAX_SAT
+from node.schema.transactions import (
+    FeerateEstimate,
+    SentTransaction,
+    SentWithFee,
+    TransactionDetails,
+    TransactionInfo,
+    WithdrawalQuote,
+)
 
 MAX_LISTED_OUTPUTS = 10_000  # of transactions in one answer: a few megabytes
 MAX_DETAILED = 200  # transactions in one call: each costs bitcoind a call for every input and output
@@ -32,7 +40,7 @@ MAX_BLOCKS = 1_008  # a week: bitcoind looks no further ahead
 
 
 class TransactionHandlers(Handlers):
-    async def transactions(self, *, count: int) -> list[View]:
+    async def transactions(self, *, count: int) -> list[TransactionInfo]:
         if not 0 < count <= MAX_LISTED_OUTPUTS:
             raise Invalid(f"count: {count} is out of range; use 1 to {MAX_LISTED_OUTPUTS}")
         labels = dict(await self._read(LABELS.all.read))
@@ -52,7 +60,7 @@ class TransactionHandlers(Handlers):
             for entry in await self._node.wallet.wallet_history(count)
         ]
 
-    async def transactiondetails(self, *, txids: Sequence[str]) -> list[View]:
+    async def transactiondetails(self, *, txids: Sequence[str]) -> list[TransactionDetails]:
         if len(txids) > MAX_DETAILED:
             raise Invalid(f"txids: {len(txids)} entries given; use at most {MAX_DETAILED}")
         wallet, network = self._node.wallet, self._node.config.network
@@ -63,7 +71,7 @@ class TransactionHandlers(Handlers):
             _details(each, network) for each in await wallet.wallet_details(list(known.values()), network)
         )
 
-    async def label(self, *, txid: str, label: str, overwrite: bool) -> View:
+    async def label(self, *, txid: str, label: str, overwrite: bool) -> Empty:
         name, label = arguments.hex_bytes(txid, "txid")[::-1], checked_label(label)
         if not await self._node.wallet.raw_wallet_transactions([name]):
             raise Missing(f"txid: the wallet has no such transaction: {txid}; see `transactions`")
@@ -74,7 +82,7 @@ class TransactionHandlers(Handlers):
         await self._node.journal.stored()
         return {}
 
-    async def feerate(self, *, blocks: int) -> View:
+    async def feerate(self, *, blocks: int) -> FeerateEstimate:
         if not 0 < blocks <= MAX_BLOCKS:
             raise Invalid(f"blocks: {blocks} is out of range; use 1 to {MAX_BLOCKS}")
         try:
@@ -94,7 +102,7 @@ class TransactionHandlers(Handlers):
         key: str,
         min_confirmations: int,
         label: str,
-    ) -> View:
+    ) -> SentTransaction:
         purse, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
         return await self._node.once.run(
             key,
@@ -112,7 +120,7 @@ class TransactionHandlers(Handlers):
         key: str,
         min_confirmations: int,
         label: str,
-    ) -> View:
+    ) -> SentTransaction:
         purse, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
         first, *more = _checked(outputs).items()
         return await self._node.once.run(
@@ -129,7 +137,7 @@ class TransactionHandlers(Handlers):
         feerate_per_kw: int | None,
         coins: Sequence[str] | None,
         min_confirmations: int,
-    ) -> View:
+    ) -> WithdrawalQuote:
         purse, chain = funding_options(feerate_per_kw, coins, min_confirmations), self._node.chain
         quote = await chain.quote(await self._outputs(_checked(outputs)), purse, less_fee=False)
         return {
@@ -146,7 +154,7 @@ class TransactionHandlers(Handlers):
 
     async def _withdraw(
         self, address: str, amount_sat: int | None, more: dict[str, int], purse: Purse, label: str
-    ) -> View:
+    ) -> SentTransaction:
         chain = self._node.chain
         async with chain.spending():
             free_sat = (await wallet_balance(self._node))["free_sat"]
@@ -179,13 +187,13 @@ class TransactionHandlers(Handlers):
             )
         return held_sat if purse.coins else min(held_sat, free_sat)
 
-    def _labelled(self, txid: bytes, label: str) -> View:
+    def _labelled(self, txid: bytes, label: str) -> SentTransaction:
         """The answer does not wait for the database: the transaction is out, and the caller has to hear of it."""
         if label:
             self._node.journal.write(LABELS.add, *LabelRow(txid, label))
         return {"txid": txid[::-1].hex()}
 
-    async def cpfp(self, *, coin: str, feerate_per_kw: int, max_fee_sat: int | None) -> View:
+    async def cpfp(self, *, coin: str, feerate_per_kw: int, max_fee_sat: int | None) -> SentWithFee:
         (outpoint,), chain = arguments.coins([coin]), self._node.chain
         async with chain.spending():
             txid, fee_sat = await _sent(
@@ -193,7 +201,9 @@ class TransactionHandlers(Handlers):
             )
         return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
 
-    async def rbf(self, *, txid: str, feerate_per_kw: int, max_fee_sat: int | None, less_fee: bool) -> View:
+    async def rbf(
+        self, *, txid: str, feerate_per_kw: int, max_fee_sat: int | None, less_fee: bool
+    ) -> SentWithFee:
         name, chain = arguments.hex_bytes(txid, "txid")[::-1], self._node.chain
         labels = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
         async with chain.spending():
@@ -201,20 +211,20 @@ class TransactionHandlers(Handlers):
                 name, arguments.feerate(feerate_per_kw), max_fee_sat, less_fee=less_fee
             )
             sent, fee_sat = await _sent(replacing)
-        return self._labelled(sent, labels[0].label if labels else "") | {"fee_sat": fee_sat}
+        return {**self._labelled(sent, labels[0].label if labels else ""), "fee_sat": fee_sat}
 
-    async def abandon(self, *, txid: str) -> View:
+    async def abandon(self, *, txid: str) -> Empty:
         await self._node.chain.manual.abandon(arguments.hex_bytes(txid, "txid")[::-1])
         return {}
 
-    async def splitreserve(self, *, feerate_per_kw: int | None) -> View:
+    async def splitreserve(self, *, feerate_per_kw: int | None) -> SentWithFee:
         chain = self._node.chain
         rate = chain.feerate_per_kw if feerate_per_kw is None else arguments.feerate(feerate_per_kw)
         async with chain.spending():
             txid, fee_sat = await _sent(chain.manual.split_reserve(rate))
         return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
 
-    async def broadcast(self, *, tx: str, label: str) -> View:
+    async def broadcast(self, *, tx: str, label: str) -> SentTransaction:
         label, chain = checked_label(label), self._node.chain
         try:
             raw = bytes.fromhex(tx)
@@ -227,7 +237,7 @@ class TransactionHandlers(Handlers):
             return self._labelled(await _sent(chain.manual.broadcast(raw, self._node.config.network)), label)
 
 
-def _details(found: WalletDetails, network: str) -> View:
+def _details(found: WalletDetails, network: str) -> TransactionDetails:
     tx = parse(found.tx)
     return {
         "txid": txid(found.tx)[::-1].hex(),

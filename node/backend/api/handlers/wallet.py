@@ -1,9 +1,6 @@
 """API handlers: the on-chain wallet's balance, addresses, UTXOs, rescan and migration."""
 
-from msgspec.structs import asdict
-
 from node.backend.api import arguments
-from node.backend.api.formats import View
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.node import Node
 from node.backend.chain.bitcoind.chain_client import AddressType
@@ -12,6 +9,19 @@ from node.backend.chain.wallet.scanner import Progress
 from node.backend.store.tables import LABELS
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Invalid, Missing, Refused
+from node.schema.call import Empty
+from node.schema.wallet import (
+    AccountInfo,
+    AddressInfo,
+    CoinInfo,
+    Descriptors,
+    LeaseResult,
+    MigrationInfo,
+    NewAddress,
+    RescanProgress,
+    WalletBalance,
+    WalletStatusInfo,
+)
 
 MAX_HOLDER = 64  # characters
 MAX_LEASE_S = 100 * 365 * 86_400
@@ -21,7 +31,7 @@ BIRTHDAY_MARGIN_S = 86_400
 
 
 class WalletHandlers(Handlers):
-    async def coins(self) -> list[View]:
+    async def coins(self) -> list[CoinInfo]:
         leases, labels = self._node.chain.fundings.leases.held, dict(await self._read(LABELS.all.read))
         return [
             {
@@ -39,7 +49,7 @@ class WalletHandlers(Handlers):
             for coin in await self._node.wallet.wallet_coins()
         ]
 
-    async def lease(self, *, coin: str, holder: str, for_s: int) -> View:
+    async def lease(self, *, coin: str, holder: str, for_s: int) -> LeaseResult:
         (outpoint,), fundings = arguments.coins([coin]), self._node.chain.fundings
         if not 0 < len(holder) <= MAX_HOLDER:
             raise Invalid(f"holder: has {len(holder)} characters; use 1 to {MAX_HOLDER}")
@@ -54,12 +64,12 @@ class WalletHandlers(Handlers):
         await self._node.journal.stored()
         return {"until_s": lease.until_s}
 
-    async def release(self, *, coin: str, holder: str) -> View:
+    async def release(self, *, coin: str, holder: str) -> Empty:
         self._node.chain.fundings.leases.release(arguments.coins([coin])[0], holder)
         await self._node.journal.stored()
         return {}
 
-    async def addresses(self) -> list[View]:
+    async def addresses(self) -> list[AddressInfo]:
         wallet = self._node.wallet
         receiving = await wallet.receive_addresses()
         held_sat = dict.fromkeys(receiving, 0)
@@ -69,26 +79,36 @@ class WalletHandlers(Handlers):
             {"address": each, "change": each not in receiving, "sat": sat} for each, sat in held_sat.items()
         ]
 
-    async def accounts(self) -> list[View]:
-        return [asdict(each) for each in await self._node.wallet.wallet_accounts()]
+    async def accounts(self) -> list[AccountInfo]:
+        return [
+            {
+                "address_type": each.address_type,
+                "xpub": each.xpub,
+                "fingerprint": each.fingerprint,
+                "path": each.path,
+                "receive_keys": each.receive_keys,
+                "change_keys": each.change_keys,
+            }
+            for each in await self._node.wallet.wallet_accounts()
+        ]
 
-    async def walletstatus(self) -> View:
+    async def walletstatus(self) -> WalletStatusInfo:
         wallets, reserve = self._node.wallets, self._node.chain.reserve
         builtin = wallets.builtin
         progress = None if builtin is None else builtin.progress
         return {
             "kind": wallets.kind,
             "name": wallets.name,
-            "birthday_height": progress and progress.birthday_height,
-            "rescan": progress and _rescan(progress),
-            "unread_height": progress and progress.unread_height,
-            "address_gap": builtin and builtin.address_gap,
+            "birthday_height": progress.birthday_height if progress else None,
+            "rescan": _rescan(progress) if progress else None,
+            "unread_height": progress.unread_height if progress else None,
+            "address_gap": builtin.address_gap if builtin else None,
             "reserve_utxos": reserve.utxos,
             "wanted_reserve_utxos": reserve.wanted_utxos(),
             "migration": self._migration(),
         }
 
-    async def descriptors(self) -> View:
+    async def descriptors(self) -> Descriptors:
         wallets, birthday_s = self._node.wallets, 0
         if wallets.kind == "builtin" and wallets.builtin is not None:
             (time_s,) = await self._node.client.block_times([wallets.builtin.progress.birthday_height])
@@ -101,24 +121,24 @@ class WalletHandlers(Handlers):
             "birthday_s": birthday_s,
         }
 
-    async def rescan(self, *, from_height: int | None) -> View:
+    async def rescan(self, *, from_height: int | None) -> Empty:
         wallets = self._node.wallets
         if wallets.builtin is None:
             raise Refused("the node uses bitcoind's wallet; rescan that with `bitcoin-cli rescanblockchain`")
         await wallets.builtin.rescan(from_height)
         return {}
 
-    async def migratewallet(self, *, feerate_per_kw: int | None) -> View:
+    async def migratewallet(self, *, feerate_per_kw: int | None) -> MigrationInfo | Empty:
         await self._node.migration.begin(
             None if feerate_per_kw is None else arguments.feerate(feerate_per_kw)
         )
-        return self._migration() or {}
+        return self._migration() or Empty()
 
-    async def finishmigration(self) -> View:
+    async def finishmigration(self) -> Empty:
         await self._node.migration.finish()
         return {}
 
-    def _migration(self) -> View | None:
+    def _migration(self) -> MigrationInfo | None:
         migration = self._node.migration
         if migration.stage is None:
             return None
@@ -130,10 +150,10 @@ class WalletHandlers(Handlers):
             "failure": migration.failure,
         }
 
-    async def wallet(self) -> View:
+    async def wallet(self) -> WalletBalance:
         return await wallet_balance(self._node)
 
-    async def newaddress(self, *, address_type: AddressType, change: bool, unused: bool) -> View:
+    async def newaddress(self, *, address_type: AddressType, change: bool, unused: bool) -> NewAddress:
         wallet, known = self._node.wallet, self._node.chain.unused_addresses
         if not unused:
             return {"address": await wallet.new_address(address_type, change=change)}
@@ -144,7 +164,7 @@ class WalletHandlers(Handlers):
         return {"address": known[address_type]}
 
 
-def _rescan(progress: Progress) -> View | None:
+def _rescan(progress: Progress) -> RescanProgress | None:
     if progress.rescan_next is None or progress.rescan_from is None:
         return None
     first, last = progress.rescan_from, progress.height
@@ -158,7 +178,7 @@ def _rescan(progress: Progress) -> View | None:
     }
 
 
-async def wallet_balance(node: Node) -> View:
+async def wallet_balance(node: Node) -> WalletBalance:
     wallet, reserve = node.wallet, node.chain.reserve
     kept_sat = reserve.wanted_sat()
     sat = await wallet.wallet_balance()

@@ -10,7 +10,6 @@ import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 from msgspec import Struct
 
@@ -39,6 +38,8 @@ from node.errors import Refused
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
 from node.runtime.runtime import Runtime
+from node.schema.channels import PendingSweep
+from node.schema.closing import SweepInfo
 from node.wire.ids import ChannelId
 
 AT_ONCE = 8  # sweeps that share one commit of the database
@@ -112,16 +113,16 @@ class Sweeper:
         self._bids.wish(record, feerate_per_kw)
         self.look()
 
-    def overview(self, record: Record) -> list[dict[str, Any]]:
+    def overview(self, record: Record) -> list[SweepInfo]:
         """For people: what there is to be had of a closed channel, until when, and what is out for it."""
         return [self._shown(claim) for claim in self._claims(record)]
 
-    def pending(self, record: Record) -> list[dict[str, Any]]:
+    def pending(self, record: Record) -> list[PendingSweep]:
         """As `overview`, with our anchor while the commitment is unconfirmed."""
         anchor = stuck_of(record).anchor if is_waiting(record.channel) else None
         wished = self._bids.wished(record) or None
         return [
-            self._shown(claim) | {"from_height": claim.from_height, "bumped_per_kw": wished}
+            {**self._shown(claim), "from_height": claim.from_height, "bumped_per_kw": wished}
             for claim in (*self._claims(record), *filter(None, [anchor]))
         ]
 
@@ -133,7 +134,7 @@ class Sweeper:
     def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
         return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
-    def _shown(self, claim: Claim) -> dict[str, Any]:
+    def _shown(self, claim: Claim) -> SweepInfo:
         bid = self._bids.get(claim.outpoint)
         if claim.from_height > self._height + 1:
             state = f"waits for block {claim.from_height}"
