@@ -64,6 +64,18 @@ def pytest_collection_finish():
     gc.freeze()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _strict_api_results():
+    from strict_results import checking
+
+    from node.backend.api.commands import Commands
+
+    call = Commands.call
+    Commands.call = checking(call)
+    yield
+    Commands.call = call
+
+
 @pytest.fixture(autouse=True)
 def _memoized_exploration(request):
     """These tests replay one story with a kill at each point, and so repeat the same cryptography."""

@@ -1,7 +1,7 @@
 """The peers of a test cluster, with blocking calls."""
 
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from typing import Any
 
 from lnsim.client import Client, EventStream
@@ -31,18 +31,23 @@ class SimulatedPeer(BlockingCalls):
         self._check_running()
         return self._wait(self._node.call(name, **arguments))
 
+    def stream(self, name: str, /, **arguments: Any) -> Generator[Any]:
+        """Read any stream of the HTTP API, as `Client.stream` does."""
+        self._check_running()
+        return Client(self._wait(self._hosted(name).serve_api())).stream(name, **arguments)
+
     @property
     def api(self) -> str | None:
         """The address of its HTTP API, for another process; None unless it is a simulated peer."""
         self._check_running()
         return self._wait(self._node.serve_api()) if isinstance(self._node, HostedNode) else None
 
-    def events(self, *kinds: str, timeout_s: float | None = None) -> EventStream:
+    def events(self, *kinds: str, timeout_s: float | None = None) -> EventStream:  # type: ignore[override]  # yields objects
         """Subscribe to the peer's events, as `Client.events` does."""
         self._check_running()
         return Client(self._wait(self._hosted("events").serve_api())).events(*kinds, timeout_s=timeout_s)
 
-    def stop(self) -> None:
+    def stop(self) -> None:  # type: ignore[override]  # it also waits for the other nodes
         """Shut the peer down, and wait until its channels are unusable. It keeps its data."""
         self._check_running()
         self._wait(self._stop())

@@ -1,9 +1,10 @@
 """The client's typed calls: every call of `node.schema`, the most used ones with a result object."""
 # mypy: disable-error-code="assignment"
 
+from collections.abc import Callable
 from functools import wraps
 from inspect import signature
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar
 
 import msgspec
 
@@ -34,59 +35,60 @@ class ObjectCall(Call[P, T]):
         return None if kind is None else converted(self.name, answer, kind)
 
 
-@overload
-def returning(call: Call[P, Any], kind: type[T]) -> Call[P, T]: ...
-@overload
-def returning(call: Call[P, Any], kind: None) -> Call[P, None]: ...
-def returning(call: Call[P, Any], kind: object) -> Call[P, Any]:
-    """The same call, with another type of result."""
-    declared: Any = wraps(call.declared)(lambda: None)
-    declared.__annotations__ = call.declared.__annotations__ | {"return": kind}
-    declared.__signature__ = signature(call.declared).replace(return_annotation=kind)
-    return ObjectCall(declared, call.permission)
+def returning(kind: type[T]) -> Callable[[Call[P, Any]], Call[P, T]]:
+    """Makes the same call, with another type of result."""
+    result = None if kind is type(None) else kind
+
+    def convert(call: Call[P, Any]) -> Call[P, T]:
+        declared: Any = wraps(call.declared)(lambda: None)
+        declared.__annotations__ = call.declared.__annotations__ | {"return": result}
+        declared.__signature__ = signature(call.declared).replace(return_annotation=result)
+        return ObjectCall(declared, call.permission)
+
+    return convert
 
 
 class Calls(Declared):
     """The calls that are not listed here return their TypedDict. A test ties each result class to its TypedDict."""
 
-    getinfo = returning(Declared.getinfo, r.Info)
-    alarms = returning(Declared.alarms, list[r.Alarm])
-    peers = returning(Declared.peers, list[r.Peer])
-    connect = returning(Declared.connect, r.Connected)
-    disconnect = returning(Declared.disconnect, None)
-    channels = returning(Declared.channels, list[r.Channel])
-    open = returning(Declared.open, r.Opened)
-    close = returning(Declared.close, r.Closing)
-    forceclose = returning(Declared.forceclose, r.Closing)
-    invoice = returning(Declared.invoice, r.NewInvoice)
-    received = returning(Declared.received, r.Invoice)
-    invoices = returning(Declared.invoices, list[r.Invoice])
-    settle = returning(Declared.settle, r.Invoice)
-    cancel = returning(Declared.cancel, r.Invoice)
-    decode = returning(Declared.decode, r.DecodedInvoice)
-    pay = returning(Declared.pay, r.PaymentResult)
-    keysend = returning(Declared.keysend, r.PaymentResult)
-    createoffer = returning(Declared.createoffer, r.Offer)
-    offer = returning(Declared.offer, r.Offer)
-    offers = returning(Declared.offers, list[r.Offer])
-    offerqr = returning(Declared.offerqr, r.QrCode)
-    disableoffer = returning(Declared.disableoffer, r.Offer)
-    decodebolt12 = returning(Declared.decodebolt12, r.DecodedBolt12)
-    fetchinvoice = returning(Declared.fetchinvoice, r.DecodedBolt12)
-    payoffer = returning(Declared.payoffer, r.OfferPaymentResult)
-    createrefund = returning(Declared.createrefund, r.Refund)
-    refunds = returning(Declared.refunds, list[r.Refund])
-    disablerefund = returning(Declared.disablerefund, r.Refund)
-    claimrefund = returning(Declared.claimrefund, r.RefundClaim)
-    payment = returning(Declared.payment, r.Payment)
-    payments = returning(Declared.payments, list[r.Payment])
-    forwards = returning(Declared.forwards, list[r.Forward])
-    lsp_orders = returning(Declared.lsp_orders, list[r.LspOrder])
-    lsp_invoice = returning(Declared.lsp_invoice, r.JitInvoice)
-    wallet = returning(Declared.wallet, r.Balance)
-    stress = returning(Declared.stress, r.Stress)
-    newaddress = returning(Declared.newaddress, r.Address)
-    withdraw = returning(Declared.withdraw, r.Withdrawal)
+    getinfo = returning(r.Info)(Declared.getinfo)
+    alarms = returning(list[r.Alarm])(Declared.alarms)
+    peers = returning(list[r.Peer])(Declared.peers)
+    connect = returning(r.Connected)(Declared.connect)
+    disconnect = returning(type(None))(Declared.disconnect)
+    channels = returning(list[r.Channel])(Declared.channels)
+    open = returning(r.Opened)(Declared.open)
+    close = returning(r.Closing)(Declared.close)
+    forceclose = returning(r.Closing)(Declared.forceclose)
+    invoice = returning(r.NewInvoice)(Declared.invoice)
+    received = returning(r.Invoice)(Declared.received)
+    invoices = returning(list[r.Invoice])(Declared.invoices)
+    settle = returning(r.Invoice)(Declared.settle)
+    cancel = returning(r.Invoice)(Declared.cancel)
+    decode = returning(r.DecodedInvoice)(Declared.decode)
+    pay = returning(r.PaymentResult)(Declared.pay)
+    keysend = returning(r.PaymentResult)(Declared.keysend)
+    createoffer = returning(r.Offer)(Declared.createoffer)
+    offer = returning(r.Offer)(Declared.offer)
+    offers = returning(list[r.Offer])(Declared.offers)
+    offerqr = returning(r.QrCode)(Declared.offerqr)
+    disableoffer = returning(r.Offer)(Declared.disableoffer)
+    decodebolt12 = returning(r.DecodedBolt12)(Declared.decodebolt12)
+    fetchinvoice = returning(r.DecodedBolt12)(Declared.fetchinvoice)
+    payoffer = returning(r.OfferPaymentResult)(Declared.payoffer)
+    createrefund = returning(r.Refund)(Declared.createrefund)
+    refunds = returning(list[r.Refund])(Declared.refunds)
+    disablerefund = returning(r.Refund)(Declared.disablerefund)
+    claimrefund = returning(r.RefundClaim)(Declared.claimrefund)
+    payment = returning(r.Payment)(Declared.payment)
+    payments = returning(list[r.Payment])(Declared.payments)
+    forwards = returning(list[r.Forward])(Declared.forwards)
+    lsp_orders = returning(list[r.LspOrder])(Declared.lsp_orders)
+    lsp_invoice = returning(r.JitInvoice)(Declared.lsp_invoice)
+    wallet = returning(r.Balance)(Declared.wallet)
+    stress = returning(r.Stress)(Declared.stress)
+    newaddress = returning(r.Address)(Declared.newaddress)
+    withdraw = returning(r.Withdrawal)(Declared.withdraw)
 
 
 class BlockingCalls(Calls, BlockingTransport):

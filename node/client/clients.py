@@ -77,7 +77,7 @@ class Client(_Configured, BlockingCalls):
         """Read any stream of the HTTP API, such as `intercept`, as plain data and with its keepalives."""
         return self._blocking.lines(name, arguments)
 
-    def events(self, *kinds: str, timeout_s: float | None = None) -> EventStream:
+    def events(self, *kinds: str, timeout_s: float | None = None) -> EventStream:  # type: ignore[override]  # yields objects
         """Subscribe to these kinds of event, or to the default ones. After `timeout_s` without one, raise `TimeoutError`."""
         return EventStream(self._blocking, kinds, timeout_s)
 
@@ -100,6 +100,6 @@ class AsyncClient(_Configured, AsyncCalls):
         """As `Client.stream`."""
         return self._connection.lines(name, arguments)
 
-    def events(self, *kinds: str, timeout_s: float | None = None) -> AsyncEventStream:
+    def events(self, *kinds: str, timeout_s: float | None = None) -> AsyncEventStream:  # type: ignore[override]  # yields objects
         """As `Client.events`."""
         return AsyncEventStream(self._connection.lines("events", arguments_of(kinds)), timeout_s)

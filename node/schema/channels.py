@@ -97,9 +97,9 @@ class ChannelPolicies(TypedDict):
 
 
 class CooperativeClose(TypedDict):
-    """The scripts, amounts and feerate of a cooperative close."""
+    """A cooperative close. `begun_by_us` is null if an earlier release did not store it."""
 
-    begun_by_us: bool
+    begun_by_us: bool | None
     local_script: str
     remote_script: str
     local_sat: int

@@ -26,8 +26,21 @@ class PolicyValues(RoutingPolicy):
     htlc_maximum_msat: int | None
 
 
-# Where each value was set. `from` is a keyword, so a class statement cannot declare it.
-PolicySources = TypedDict("PolicySources", {"from": dict[str, str]})
+class ValueSources(TypedDict, total=False):
+    """Where each value of a policy was set: channel, peer, node or configuration."""
+
+    base_msat: str
+    ppm: str
+    cltv_delta: str
+    htlc_minimum_msat: str
+    htlc_maximum_msat: str
+    inbound_discount_base_msat: str
+    inbound_discount_ppm: str
+    disabled: str
+
+
+# `from` is a keyword, so a class statement cannot declare it.
+PolicySources = TypedDict("PolicySources", {"from": ValueSources})
 
 
 class DefaultPolicy(PolicyValues, PolicySources):

@@ -15,6 +15,7 @@ sys.path.append(str(Path(__file__).parents[1] / "support"))
 import api_page
 import cli_page
 import code_pages
+import every_call
 import field_pages
 import lnd_page
 import python_page
@@ -28,11 +29,13 @@ from node.runtime.config.model import LogConfig
 
 REFERENCE = ROOT / "docs" / "reference"
 PAGES = {
+    "api.md": api_page.api,
     "cli.md": cli_page.cli,
     "configuration.md": field_pages.configuration,
     "error-codes.md": code_pages.error_codes,
     "log-events.md": telemetry_pages.log_events,
     "lnd-api-calls.md": lnd_page.calls,
+    "openapi.json": api_page.openapi_document,
     "python-api.md": python_page.python_api,
     "scenario-fields.md": field_pages.scenario_fields,
     "waits.md": waits_page.waits,
@@ -53,9 +56,9 @@ def markdown_files() -> list[Path]:
 
 
 async def of_a_running_backend() -> dict[str, str]:
-    async with api_page.busy_backend() as road:
-        api = api_page.api(await api_page.responses(road))
-        return {"api.md": api, "metrics.md": telemetry_pages.metrics(road.bench.backend)}
+    async with every_call.busy_backend() as road:
+        await every_call.responses(road)
+        return {"metrics.md": telemetry_pages.metrics(road.bench.backend)}
 
 
 def refreshed(text: str) -> str:

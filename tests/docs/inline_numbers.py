@@ -51,6 +51,8 @@ def _constants() -> dict[str, list[str]]:
     """The modules that define each."""
     found = defaultdict(list)
     for path in sources("node", "lndapi", "tor"):
+        if path == ROOT / "node" / "schema" / "limits.py":  # it repeats constants of the core
+            continue
         for names in re.findall(r"^([A-Z][A-Z_0-9, ]*)(?::.*)? = ", path.read_text(), re.MULTILINE):
             for name in names.split(", "):
                 found[name].append(".".join(path.relative_to(ROOT).with_suffix("").parts))

@@ -12,8 +12,9 @@ from lnsim import client, testing
 from lnsim.run.cashier import Outcome
 from lnsim.run.script import User
 from node.client import events, results, states
-from node.client.calls import Calls, TypedCall
+from node.client.calls import Calls
 from node.rpc import errors
+from node.schema.api import CALLS as DECLARED
 
 HEAD = """
 | Import | Use | Needs |
@@ -42,8 +43,12 @@ with node.events("invoice") as events:
 ```
 """
 CALLS = """
-Both clients have these. The [HTTP API](api.md) explains their arguments, and `call` reaches all its other calls.
-`open` and `close` are about channels, not about the client.
+Both clients have a method for every call of the [HTTP API](api.md), which explains the arguments. `open` and `close` are about channels,
+and `stop` stops the node. `intercept` and `messages` return a generator, and their signatures show the type of one line.
+
+A call returns a frozen object if its class is under [Results](#results). Any other returns the answer as a `TypedDict`, whose keys mypy checks:
+`node.fees()["default"]["ppm"]`. Nested arguments are dicts, or for mypy `ChannelOptions`, `ChannelRequest`, `RouteHintHop`, `RouteConstraints`,
+`RouteHop` and `ImportedPair` of `lnsim.client`.
 """
 EVENTS = """
 `events` returns an `EventStream` for `with` and `for`, or an `AsyncEventStream` for `async with` and `async for`. The
@@ -100,7 +105,7 @@ def _client() -> list[str]:
         (f"`Client{_signature(base.__init__).removesuffix(' -> None')}`", inspect.getdoc(base.__init__)),
         (f"`Client.from_config{_signature(client.Client.from_config)}`", inspect.getdoc(base.from_config)),
     ]
-    typed = {name: each.declared for name, each in vars(Calls).items() if isinstance(each, TypedCall)}
+    typed = {name: getattr(Calls, name).declared for name in DECLARED if name != "events"}
     return [
         "## Client",
         CLIENT,
@@ -108,7 +113,10 @@ def _client() -> list[str]:
         table(("Member", "Description"), [*made, *_members(vars(client.Client), "node")]),
         "### Typed calls",
         CALLS,
-        table(("Call", "Description"), _members(typed, "node")),
+        table(
+            ("Call", "Description"),
+            ((usage, about.partition("\n\n")[0]) for usage, about in _members(typed, "node")),
+        ),
         "### Results",
         "Results are frozen. Fields that a later release adds are ignored.",
         _structs(_classes(results)),

@@ -14,7 +14,7 @@ def test_a_reference_page_is_current(name):
     assert (REFERENCE / name).read_text() == PAGES[name](), STALE
 
 
-async def test_the_api_and_metrics_pages_are_current():
+async def test_the_metrics_page_is_current():
     for name, text in (await of_a_running_backend()).items():
         assert (REFERENCE / name).read_text() == text, f"{name} is {STALE}"
 

@@ -17,11 +17,9 @@ import lnsim.commands.cli
 import node.cli
 import tor.cli
 import tor.config
-from node.backend.api.commands import Commands
 from node.backend.store.store import SCHEMA_VERSION
 from node.channel import deadlines
 from node.runtime.config import loading
-from node.schema.api import CALLS
 
 DOCS = ROOT / "docs"
 PAGES = {path: path.read_text() for path in markdown_files()}
@@ -170,11 +168,6 @@ def test_the_changelog_begins_with_this_version_and_its_schema():
     newest = PAGES[ROOT / "CHANGELOG.md"].split("\n## ")[1]
     assert newest.startswith(f"{version} ")
     assert set(re.findall(r"schema (\d+)", newest)) <= {str(SCHEMA_VERSION)}
-
-
-def test_api_calls_are_added_where_contributing_says():
-    assert "one of the classes in `node/backend/api/calls/`" in PAGES[ROOT / "CONTRIBUTING.md"]
-    assert [name for name in dir(Commands) if not name.startswith("_") and name not in CALLS] == []
 
 
 def test_the_readme_is_short_and_takes_its_figures_from_the_benchmarks():

@@ -1,4 +1,4 @@
-"""The typed client declares what a real backend takes and answers. The calls are those made for the API reference."""
+"""A real backend answers every call as it is declared, and as the client's result classes have it."""
 
 import asyncio
 import inspect
@@ -6,14 +6,15 @@ from collections import defaultdict
 
 import msgspec
 import pytest
-from api_page import busy_backend, responses
+import strict_results
+from every_call import busy_backend, responses
 
-from node.backend.api.commands import Commands
 from node.backend.books.events import KINDS
-from node.client.calls import Calls, TypedCall
+from node.client.calls import Calls, ObjectCall
 from node.client.events import BY_KIND
+from node.schema.api import CALLS
 
-TYPED = {name: each.declared for name, each in vars(Calls).items() if isinstance(each, TypedCall)}
+TYPED = {name: each.declared for name, each in vars(Calls).items() if isinstance(each, ObjectCall)}
 REMEDY = "make node/client/results.py match"
 
 
@@ -39,14 +40,6 @@ def test_drift_is_found_in_either_direction():
         drift([{"both": None}], kind)
 
 
-@pytest.mark.parametrize("name", TYPED)
-def test_a_typed_call_has_the_backends_arguments(name):
-    def defaults(function):
-        return {each.name: each.default for each in inspect.signature(function).parameters.values()}
-
-    assert defaults(TYPED[name]) == defaults(getattr(Commands, name)), "make node/client/calls.py match"
-
-
 async def test_typed_results_and_events_have_the_backends_fields():
     answers, events = defaultdict(list), defaultdict(list)
 
@@ -65,7 +58,7 @@ async def test_typed_results_and_events_have_the_backends_fields():
         road.ask = noted
         await road.bench.settle()
         await road.forward(b"b" * 32)
-        for name, answer in (await responses(road)).items():
+        for name, answer in (found := await responses(road)).items():
             answers[name].append(answer)
         for name in ("channels", "peers", "invoices", "payments"):  # with closes, and nobody connected
             await noted(name)
@@ -73,6 +66,8 @@ async def test_typed_results_and_events_have_the_backends_fields():
         listening.cancel()
         await asyncio.wait([listening])
 
+    for name in CALLS:
+        strict_results.check(name, found[name])
     for name, declared in TYPED.items():
         assert any(answers[name]) or name == "disconnect", f"{name} answered nothing to compare"
         assert drift(answers[name], inspect.signature(declared).return_annotation) == set(), (

@@ -25,7 +25,6 @@ from node.schema.channels import (
     CloseDetails,
     CommitmentHtlc,
     CommitmentInfo,
-    CooperativeClose,
     LocalPolicy,
     OutputResolution,
 )
@@ -187,16 +186,14 @@ def _close(record: Record, node: Node) -> CloseDetails | None:
         "depth": max(0, node.chain.height - height + 1) if height else 0,
         "cooperative": None
         if closing is None
-        else CooperativeClose(
-            {
-                "begun_by_us": closing.is_ours,
-                "local_script": closing.local_script.hex(),
-                "remote_script": closing.remote_script.hex(),
-                "local_sat": paid.get(closing.local_script, 0),
-                "remote_sat": paid.get(closing.remote_script, 0),
-                "feerate_per_kw": closing.feerates.preferred_per_kw,
-            }
-        ),
+        else {
+            "begun_by_us": closing.is_ours,
+            "local_script": closing.local_script.hex(),
+            "remote_script": closing.remote_script.hex(),
+            "local_sat": paid.get(closing.local_script, 0),
+            "remote_sat": paid.get(closing.remote_script, 0),
+            "feerate_per_kw": closing.feerates.preferred_per_kw,
+        },
         "limbo_sat": limbo_sat(ch, record.keys) if is_live else 0,
         "outputs": [_resolution(each) for each in resolutions(ch, record.keys)],
         "sweeps": node.chain.sweeper.pending(record) if is_live else [],

@@ -7,7 +7,7 @@ import hmac
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from enum import StrEnum
-from functools import partial
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -23,6 +23,8 @@ from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.inputs.amounts import parse_field
 from node.runtime import logs
 from node.runtime.http.body import read_body
+from node.runtime.release import release
+from node.schema import openapi
 from node.schema.api import CALLS, calls_with
 from node.schema.call import Permission
 from node.schema.limits import MAX_MSAT
@@ -33,6 +35,7 @@ WRONG_PASSWORD_S = 1.0
 # The HTTP status of a refusal; any other is 400.
 REFUSALS: dict[type[Refused], int] = {Missing: 404, Already: 409}
 
+OPENAPI = "openapi.json"  # served to every valid password
 READ_CALLS = calls_with(Permission.READ)
 ALLOWANCE_CALLS = calls_with(Permission.READ, Permission.SPEND)
 ONION_CALLS = calls_with(Permission.ONION)
@@ -127,6 +130,8 @@ class ApiServer:
 
     async def answer(self, rights: Rights, name: str, body: Callable[[], Awaitable[bytes]]) -> Response:
         """To a caller whose password was checked, here or by a standby."""
+        if name == OPENAPI:
+            return _answer(_openapi(), 200)
         access = self._access[rights]
         if name not in CALLS:
             return error_response(f"no such call; there are: {', '.join(CALLS)}", ErrorCode.UNKNOWN_CALL, 404)
@@ -176,6 +181,11 @@ class ApiServer:
         """None for a missing or wrong password."""
         rights = await self._passwords.rights(request)
         return None if rights is None else self._access[rights]
+
+
+@cache
+def _openapi() -> bytes:
+    return msgspec.json.encode(openapi.document(release()))
 
 
 def _while_starting(name: str, why: str) -> Response:

@@ -43,6 +43,7 @@ from node.schema.forwards import (
     InterceptLine,
     PeerPolicy,
     PolicyValues,
+    ValueSources,
 )
 
 MAX_CHANNELS = 1_000  # of a filter
@@ -268,8 +269,8 @@ def _all_pages(
         )
 
 
-def _source_names(sources: dict[str, Source]) -> dict[str, str]:
-    return {name: source.value for name, source in sources.items()}
+def _source_names(sources: dict[str, Source]) -> ValueSources:
+    return cast("ValueSources", {name: source.value for name, source in sources.items()})
 
 
 def policy_fields(policy: Terms) -> PolicyValues:

@@ -226,3 +226,10 @@ async def test_a_stream_comes_line_by_line(tmp_path) -> None:
             {"kind": "block", "height": 7},
         ]
     await server.stop()
+
+
+@pytest.mark.usefixtures("guessing")
+async def test_the_openapi_document_is_served_to_any_valid_password(api) -> None:
+    status, document = await api("openapi.json", password="eyes only")
+    assert (status, list(document["paths"])) == (200, [f"/{name}" for name in CALLS])
+    assert (await api("openapi.json", password="no"))[0] == 401

@@ -15,16 +15,16 @@ NODE_ID = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
 NUMBERS = st.sampled_from([0, 1, -1, 546, 20_000, 2**31, 2**32, 2**63 - 1, 2**63, 2**64, 2**70, -(2**63)])
 TEXTS = st.sampled_from(["", "zz", NODE_ID, "00" * 32, "ff" * 33, "127.0.0.1:1", "unix:", ":1", "x" * 700, "ä", "\0", "anchors", "lnbcrt1"])  # fmt: skip
 HOPS = st.lists(st.fixed_dictionaries({"node_id": TEXTS, "short_channel_id": st.sampled_from(["", "1x1x1", "9x9", "99999999x0x0"]), "amount_msat": NUMBERS, "cltv_expiry": NUMBERS}), max_size=3)  # fmt: skip
-VALUES = {"GivenHop": HOPS, "int": NUMBERS, "float": st.one_of(NUMBERS, st.sampled_from([0.0, -1.5, 1e308])), "str": TEXTS, "bool": st.booleans()}  # fmt: skip
-WANTED = st.fixed_dictionaries(
+VALUES = {"RouteHop": HOPS, "int": NUMBERS, "float": st.one_of(NUMBERS, st.sampled_from([0.0, -1.5, 1e308])), "str": TEXTS, "bool": st.booleans()}  # fmt: skip
+CHANNEL = st.fixed_dictionaries(
     {"node_id": TEXTS, "funding_sat": NUMBERS}, optional={"push_msat": NUMBERS, "nobody": TEXTS}
 )
-VALUES["Wanted"] = st.lists(WANTED, max_size=3)
+VALUES["ChannelRequest"] = st.lists(CHANNEL, max_size=3)
 PAIR = st.fixed_dictionaries(
     {"source": TEXTS, "target": TEXTS}, optional={"failure_msat": NUMBERS, "failure_s": NUMBERS}
 )
-VALUES["GivenPair"] = st.lists(PAIR, max_size=3)
-VALUES["GivenConstraints"] = st.fixed_dictionaries(
+VALUES["ImportedPair"] = st.lists(PAIR, max_size=3)
+VALUES["RouteConstraints"] = st.fixed_dictionaries(
     {},
     optional={"last_hop": TEXTS, "excluded_nodes": st.lists(TEXTS, max_size=2), "max_expiry_delta": NUMBERS},
 )
@@ -32,9 +32,9 @@ VALUES["Literal"] = st.sampled_from(["frontend", "standby", "tor", "", "backend"
 LEFT_OUT = {"stop"}
 
 
-def arguments(api: ApiServer, name: str):
+def arguments(name: str):
     required, optional = {}, {}
-    for key, parameter in api._signatures[name].parameters.items():
+    for key, parameter in CALLS[name].signature.parameters.items():
         kinds = [kind for kind in VALUES if kind in str(parameter.annotation)]
         values = st.one_of(*(VALUES[kind] for kind in kinds), st.none() if "None" in str(parameter.annotation) else st.nothing())  # fmt: skip
         (required if parameter.default is parameter.empty else optional)[key] = values
@@ -62,7 +62,7 @@ def api(chain, tmp_path_factory):
 @given(data=st.data())
 def test_every_value_gets_an_answer_or_a_named_refusal(api, name, data):
     run, bench, api_, alice = api
-    given_ = data.draw(arguments(api_, name))
+    given_ = data.draw(arguments(name))
     if "node_id" in given_ and data.draw(st.booleans()):
         given_["node_id"] = alice.node_id.hex()
     if "channel_id" in given_ and name == "channels":
