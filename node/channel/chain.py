@@ -205,23 +205,36 @@ def block(ch: Channel, event: events.Block, keys: ChannelKeys, policy: Policy) -
     """A new height: what is due now."""
     ch = replace(ch, height=event.height)
     if ch.spent is not None and ch.spent.kind == "mutual" and ch.spent.height:
-        # forgetting it earlier would let a reorganisation bring a revoked commitment back
-        if ch.phase is not Phase.CLOSED and ch.height - ch.spent.height + 1 >= policy.close_depth:
-            return replace(ch, phase=Phase.CLOSED), (Store(), Closed())
-        return ch, ()
+        return _block_after_mutual_close(ch, ch.spent.height, policy)
     if _is_never_funded(ch, policy):
         return forget(ch, "the funding transaction was not confirmed in time")
-    if ch.phase is Phase.CLOSING and ch.funding is not None and ch.funding.height:
-        return hurry(ch, keys, policy)
+    if ch.phase in OPENING:
+        return ch, ()
+    if ch.phase is Phase.CLOSING:
+        return hurry(ch, keys, policy) if ch.funding is not None and ch.funding.height else (ch, ())
+    if ch.phase in ENDED:
+        return _block_when_ended(ch, keys)
+    return _block_when_open(ch, keys, policy)
+
+
+def _block_after_mutual_close(ch: Channel, close_height: int, policy: Policy) -> tuple[Channel, Effects]:
+    # forgetting it earlier would let a reorganisation bring a revoked commitment back
+    if ch.phase is not Phase.CLOSED and ch.height - close_height + 1 >= policy.close_depth:
+        return replace(ch, phase=Phase.CLOSED), (Store(), Closed())
+    return ch, ()
+
+
+def _block_when_ended(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     if ch.phase is Phase.FORCE_CLOSED and ch.spent is None and ch.height == ch.doubted_until:
         return ch, publish_again(ch, keys)  # the close may have vanished while ours was not to be published
     if ch.phase is Phase.DATA_LOSS and ch.spent is None and ch.link not in {Link.OFFLINE, Link.HELD}:
         # once is not enough: Core Lightning seems to lose one that comes while its channel daemon ends
         return ch, (Send(error(ch, ch.failure)),)
-    if ch.phase in ENDED:
-        return spends.block(ch, keys)
-    if ch.phase in OPENING or ch.phase is Phase.CLOSING:
-        return ch, ()
+    return spends.block(ch, keys)
+
+
+def _block_when_open(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
+    """Force-close if that is due."""
     # the peer may have what settles it
     due = "" if ch.is_doubted else ch.to_close or overdue(ch, policy) or disagreement(ch, policy)
     return force_close(ch, keys, due) if due else drop_unsigned(ch)

@@ -203,7 +203,10 @@ class Htlcs:
     # of received HTLCs
 
     def htlc_ready(self, record: Record, effect: fx.HtlcReady, seen: relay.Opened | None = None) -> None:
-        """`seen`: its onion, where it has waited for a peer, or for somebody who has let it go on."""
+        """A received HTLC is irrevocably committed. The order of these checks protects funds.
+
+        `seen`: its onion, where it has waited for a peer, or for somebody who has let it go on.
+        """
         if self.resting or record.channel.phase in ENDED:
             return  # the next life asks about it again; what a closed channel holds pays for nothing any more
         htlc = _incoming(record, effect.htlc)
@@ -212,12 +215,26 @@ class Htlcs:
         if record.channel.unproven:  # not even an interceptor is asked: it may pay for the preimage
             self._unconfirmed.setdefault(record, []).append((effect, seen))
             return
+        opened = self._open_or_fail(record, effect, htlc, seen)
+        if opened is None:
+            return
+        if self.intercept is not None and seen is None and self.intercept(record, effect, htlc, opened):
+            return
+        if record.channel.is_unconfirmed:  # in a machine snapshot it may have been failed back long ago
+            self._unconfirmed.setdefault(record, []).append((effect, seen))
+            return
+        self._route(record, effect, htlc, opened)
+
+    def _open_or_fail(
+        self, record: Record, effect: fx.HtlcReady, htlc: relay.IncomingHtlc, seen: relay.Opened | None
+    ) -> relay.Opened | None:
+        """Its onion; or None, and it has been failed: malformed, replayed, or unsafe to take."""
         opened = seen or self._peeler.peel(record, htlc)
         if isinstance(opened, relay.FailMalformed):
             self._htlcs.answer(
                 htlc.key, ev.FailMalformed(htlc.key.htlc_id, opened.sha256_of_onion, opened.failure_code)
             )
-            return
+            return None
         if seen is None:
             opened = self._admit(htlc, opened)
         must_fail = effect.htlc.must_fail or not record.channel.is_backed
@@ -225,12 +242,13 @@ class Htlcs:
             opened = relay.refuse(opened)
         if isinstance(opened, relay.Fail):
             self.fail(FailHtlc(htlc.key, opened.reason))
-            return
-        if self.intercept is not None and seen is None and self.intercept(record, effect, htlc, opened):
-            return
-        if record.channel.is_unconfirmed:  # in a machine snapshot it may have been failed back long ago
-            self._unconfirmed.setdefault(record, []).append((effect, seen))
-            return
+            return None
+        return opened
+
+    def _route(
+        self, record: Record, effect: fx.HtlcReady, htlc: relay.IncomingHtlc, opened: relay.Opened
+    ) -> None:
+        """Forward it, receive it, hold it or fail it."""
         decision = relay.decide(htlc, opened, self.late_height, self._lookup)
         match decision:
             case relay.Forward():
