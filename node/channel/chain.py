@@ -80,7 +80,8 @@ def funding_unconfirmed(ch: Channel) -> tuple[Channel, Effects]:
     first_height = ch.funding.earliest_height if ch.is_recovered else ch.height  # its rescan may not be over
     funding = replace(ch.funding, height=0, tx_index=0, first_height=first_height)
     # the short channel id that was announced is void; the next one has to be signed anew
-    return replace(ch, funding=funding, announcement_sent=False, remote_announcement=None), (Store(),)
+    announcement = replace(ch.announcement, sent=False, remote_signatures=None)
+    return replace(ch, funding=funding, announcement=announcement), (Store(),)
 
 
 def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
@@ -95,8 +96,9 @@ def funding_spent(ch: Channel, event: events.FundingSpent, keys: ChannelKeys) ->
     after, effects = _spent(replace(ch, spent=funding_spent_by(ch, kind, number, event)), kind, event)
     if kind == "local" and ch.phase not in ENDED:
         # The database does not know that we broadcast it. It is stale, although this channel's state is the last.
-        return replace(after, doubted_until=0), (*effects, DataLost(was_known=ch.unproven))
-    if (ch.unproven and ch.phase in ENDED) or not _is_of_our_future(ch, kind, number):
+        after = replace(after, restart=replace(after.restart, grace_until_height=0))
+        return after, (*effects, DataLost(was_known=ch.restart.is_old_copy))
+    if (ch.restart.is_old_copy and ch.phase in ENDED) or not _is_of_our_future(ch, kind, number):
         return after, effects
     after, more = outdated(after)
     return after, effects + more
@@ -225,7 +227,7 @@ def _block_after_mutual_close(ch: Channel, close_height: int, policy: Policy) ->
 
 
 def _block_when_ended(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
-    if ch.phase is Phase.FORCE_CLOSED and ch.spent is None and ch.height == ch.doubted_until:
+    if ch.phase is Phase.FORCE_CLOSED and ch.spent is None and ch.height == ch.restart.grace_until_height:
         return ch, publish_again(ch, keys)  # the close may have vanished while ours was not to be published
     if ch.phase is Phase.DATA_LOSS and ch.spent is None and ch.link not in {Link.OFFLINE, Link.HELD}:
         # once is not enough: Core Lightning seems to lose one that comes while its channel daemon ends
@@ -235,8 +237,9 @@ def _block_when_ended(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]
 
 def _block_when_open(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
     """Force-close if that is due."""
-    # the peer may have what settles it
-    due = "" if ch.is_doubted else ch.to_close or overdue(ch, policy) or disagreement(ch, policy)
+    if ch.is_broadcast_unsafe:  # the peer may have what settles it
+        return drop_unsigned(ch)
+    due = ch.restart.deferred_close_reason or overdue(ch, policy) or disagreement(ch, policy)
     return force_close(ch, keys, due) if due else drop_unsigned(ch)
 
 
@@ -246,12 +249,12 @@ def _is_never_funded(ch: Channel, policy: Policy) -> bool:
     return (
         not ch.is_opener
         # what was in use may hold money of ours, should its funding confirm after all
-        and (is_empty or not ch.ready_sent)
+        and (is_empty or not ch.ready.sent)
         and ch.phase in _FORGETTABLE
         and ch.spent is None
         and ch.funding is not None
         and not ch.funding.height
-        and ch.height >= ch.doubted_until  # after a start the rescan may still find it
+        and ch.height >= ch.restart.grace_until_height  # after a start the rescan may still find it
         and ch.height >= ch.funding.first_height + policy.forget_after_blocks  # bolt2.channel_ready.forget
     )
 

@@ -131,7 +131,7 @@ def local_commitment(ch: Channel, keys: ChannelKeys, commit: LocalCommit) -> Com
 
 def remote_next_commitment(ch: Channel, commit: RemoteCommit) -> Commitment:
     """The peer's commitment that we signed and that it has not acknowledged, for signing it once more."""
-    return rebuilt(ch, views.SIGNED, commit, ch.remote_next_point)
+    return rebuilt(ch, views.SIGNED, commit, ch.revocations.next_point)
 
 
 def rebuilt(ch: Channel, states: tuple[range, range], commit: RemoteCommit, point: bytes) -> Commitment:

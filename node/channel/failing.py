@@ -45,7 +45,7 @@ def fail(ch: Channel, keys: ChannelKeys, reason: str) -> tuple[Channel, Effects]
     if ch.phase is Phase.CLOSING:
         # bolt5.failing.mutual_close
         return warn(ch, reason)  # both have signed the end already: nothing better to publish
-    if ch.is_doubted and not ch.unproven:
+    if ch.is_broadcast_unsafe and not ch.restart.is_old_copy:
         return warn(ch, reason)  # it may say this to have us publish what is revoked
     return force_close(ch, keys, reason)
 
@@ -70,13 +70,13 @@ def forget(ch: Channel, reason: str, *, tell: bool = True, told: str = "") -> tu
 
 def force_close(ch: Channel, keys: ChannelKeys, reason: str, *, tell: bool = True) -> tuple[Channel, Effects]:
     """Publish our commitment; everything that claiming from the chain needs stays in the channel."""
-    if ch.is_pending and not ch.unproven:
+    if ch.is_pending_inbound and not ch.restart.is_old_copy:
         # There is nothing to close: an opener that lost our funding_signed, or that never meant it, publishes nothing.
         return forget(ch, reason, tell=tell)
-    if ch.unproven:  # bolt5.failing.outdated
+    if ch.restart.is_old_copy:  # bolt5.failing.outdated
         return lose_data(ch, reason)
-    if ch.is_doubted:
-        return replace(ch, to_close=reason), (Store(),)
+    if ch.is_broadcast_unsafe:
+        return replace(ch, restart=replace(ch.restart, deferred_close_reason=reason)), (Store(),)
     tx = commitments.published(ch, keys)  # bolt5.failing.publish
     after, dropped = end_by_force(ch, Phase.FORCE_CLOSED, reason)
     sends = (Send(error(ch, reason)),) if tell and ch.link is not Link.OFFLINE else ()  # bolt1.error.our_use
@@ -87,7 +87,7 @@ def force_close(ch: Channel, keys: ChannelKeys, reason: str, *, tell: bool = Tru
 def publish_again(ch: Channel, keys: ChannelKeys) -> Effects:
     """Our commitment, for a channel that was closed by force while no block holds a close; else nothing."""
     is_closed = ch.spent is not None and ch.spent.height > 0
-    if ch.phase is not Phase.FORCE_CLOSED or ch.is_doubted or is_closed:
+    if ch.phase is not Phase.FORCE_CLOSED or ch.is_broadcast_unsafe or is_closed:
         return ()
     return (Publish(commitments.published(ch, keys), "commitment"),)
 
@@ -95,7 +95,7 @@ def publish_again(ch: Channel, keys: ChannelKeys) -> Effects:
 def end_by_force(ch: Channel, phase: Phase, reason: str) -> tuple[Channel, Effects]:
     """The channel where no message counts any more: what was never signed will never be on the chain."""
     after, dropped = forget_uncommitted(ch)
-    if ch.is_doubted:
+    if ch.is_broadcast_unsafe:
         # they may have been signed after the copy was made, and the chain may show their preimages
         after, dropped = replace(after, offered=ch.offered | after.offered), ()
     return replace(after, phase=phase, failure=reason), dropped
@@ -132,7 +132,7 @@ def receive_error(ch: Channel, message: bolt1.Error, keys: ChannelKeys) -> tuple
     if ch.phase in OPENING:
         return forget(ch, reason, tell=False)
     if (
-        ch.is_pending and ch.is_doubted and not ch.unproven
+        ch.is_pending_inbound and ch.is_broadcast_unsafe and not ch.restart.is_old_copy
     ):  # the rescan after a start may still find its funding
-        return replace(ch, to_close=reason), (Store(),)
+        return replace(ch, restart=replace(ch.restart, deferred_close_reason=reason)), (Store(),)
     return force_close(ch, keys, reason, tell=False)

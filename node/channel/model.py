@@ -9,12 +9,12 @@ ranges, so that a limit is checked without a walk over all HTLCs.
 from enum import Enum, IntEnum
 from typing import NamedTuple
 
-from msgspec import Struct
-from msgspec.msgpack import Decoder, Encoder
+from msgspec import Struct, field
 
 from node.bitcoin.formats import CommitmentFormat
 from node.bitcoin.transaction import txid
 from node.channel.closing.model import Closing
+from node.channel.flat_codec import FlatCodec
 from node.channel.parameters import Negotiated, Party, format_of
 from node.crypto.shachain import Shachain
 from node.wire.features import ChannelType
@@ -234,8 +234,54 @@ class Funded(NamedTuple):
     remote_commit: RemoteCommit
 
 
-class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A channel. Changed only by `node.channel.step.step`, stored whole by `encode`."""
+# Groups of a channel's fields. They are stored flat, under the names that releases have written.
+
+
+class Revocations(Struct, frozen=True, gc=False):
+    """The peer's per-commitment points, and the secrets with which it has revoked older commitments."""
+
+    point: bytes = field(default=b"", name="remote_point")  # of remote_commit
+    next_point: bytes = field(default=b"", name="remote_next_point")
+    shachain: Shachain = Shachain()
+
+
+class ReadyState(Struct, frozen=True, gc=False):
+    """The exchange of channel_ready."""
+
+    sent: bool = field(default=False, name="ready_sent")
+    received: bool = field(default=False, name="ready_received")
+    remote_alias: int | None = None
+
+
+class AnnouncementState(Struct, frozen=True, gc=False):
+    """The exchange of announcement_signatures."""
+
+    # node signature, bitcoin signature
+    remote_signatures: tuple[bytes, bytes] | None = field(default=None, name="remote_announcement")
+    sent: bool = field(default=False, name="announcement_sent")  # ours, since the last reconnection
+    # the peer's, with their short channel id, where they came before the channel was as deep for us
+    early_signatures: tuple[int, bytes, bytes] | None = field(default=None, name="early_announcement")
+
+
+class RestartState(Struct, frozen=True, gc=False):
+    """After a start, the stored state may be revoked until the peer's channel_reestablish confirms it."""
+
+    is_old_copy: bool = field(default=False, name="unproven")  # the database is known to be an older copy
+    # no force close below this height; 0 once the peer has confirmed the state
+    grace_until_height: int = field(default=0, name="doubted_until")
+    deferred_close_reason: str = field(default="", name="to_close")  # of a force close that waits for that
+
+
+class ChannelTotals(Struct, frozen=True, gc=False):
+    """For reports. A channel that an earlier release opened counts from the upgrade."""
+
+    sent_msat: int = 0  # in fulfilled HTLCs
+    received_msat: int = 0
+    withheld_msat: int = 0  # extra fees of offered HTLCs whose preimage we have
+
+
+class Channel(Struct, frozen=True, kw_only=True, gc=False):
+    """A channel. Changed only by `node.channel.step.step`, stored whole by `encode`, in the order of its fields."""
 
     channel_id: ChannelId  # the temporary one until the funding output is known
     local_node_id: NodeId
@@ -260,9 +306,7 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     local_commit: LocalCommit | None = None
     remote_commit: RemoteCommit | None = None  # the newest that is not revoked
     remote_next: RemoteCommit | None = None  # signed by us, not yet acknowledged
-    remote_point: bytes = b""  # of remote_commit
-    remote_next_point: bytes = b""
-    shachain: Shachain = Shachain()
+    revocations: Revocations = Revocations()
     revoked_last: bool = False  # our last revoke_and_ack went out after our last commitment_signed
 
     # the updates
@@ -276,31 +320,21 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     unsigned_changes: bool = False  # our next commitment_signed would change something
 
     # ready and announced
-    ready_sent: bool = False
-    ready_received: bool = False
-    remote_alias: int | None = None
-    remote_announcement: tuple[bytes, bytes] | None = None  # node signature, bitcoin signature
-    announcement_sent: bool = False  # our announcement_signatures, since the last reconnection
-    early_announcement: tuple[int, bytes, bytes] | None = (
-        None  # theirs, before the channel was as deep for us
-    )
+    ready: ReadyState = ReadyState()
+    announcement: AnnouncementState = AnnouncementState()
 
-    # the end
+    # the end, and what holds it back after a start
     closing: Closing | None = None
-    unproven: bool = False  # of an older copy of the database: what we would publish may be revoked
-    doubted_until: int = 0  # height: we have started, and the peer has not shown yet where the channel stands
-    to_close: str = ""  # why we close it by force when that is over
+    restart: RestartState = RestartState()
     failure: str = ""  # why it failed; sent again as an error to a peer that comes back
     spent: Spent | None = None
     given_up: tuple[int, ...] = ()  # offered HTLCs of which it was told that they came to nothing
     height: int = 0  # of the newest block that we were told of
     push_msat: int | None = None  # from the opener; None: opened by a release that did not store it
 
-    # for reports; a channel that an earlier release opened counts from the upgrade
+    # for reports
     memo: str = ""
-    sent_msat: int = 0  # in fulfilled HTLCs
-    received_msat: int = 0
-    withheld_msat: int = 0  # extra fees of offered HTLCs whose preimage we have
+    totals: ChannelTotals = ChannelTotals()
 
     @property
     def form(self) -> CommitmentFormat:
@@ -333,11 +367,11 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     @property
     def is_usable(self) -> bool:
         """Whether HTLCs can be added now."""
-        return self.phase is Phase.NORMAL and self.link is Link.ONLINE and self.is_backed
+        return self.phase is Phase.NORMAL and self.link is Link.ONLINE and self.has_live_funding
 
     @property
-    def is_backed(self) -> bool:
-        """Whether the chain holds what the HTLCs move: a reorganisation or a spend may have taken it away."""
+    def has_live_funding(self) -> bool:
+        """Whether the funding output is deep enough and unspent; a reorg may change that."""
         # bolt2.open_channel.push_unproven
         return self.spent is None and self.depth >= self.minimum_depth
 
@@ -357,16 +391,16 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
         return not self.minimum_depth and self.unconfirmed_blocks >= ZERO_CONF_BLOCKS
 
     @property
-    def is_on_chain(self) -> bool:
-        """Whether a block holds what ended it without the consent of both: then the chain is asked at every block."""
+    def is_force_close_confirmed(self) -> bool:
+        """Whether a block spends the funding output, other than by a mutual close."""
         return self.spent is not None and self.spent.height > 0 and self.spent.kind != "mutual"
 
     @property
-    def is_pending(self) -> bool:
+    def is_pending_inbound(self) -> bool:
         """Whether a peer opened it and no block has held its funding: it may never exist, and we have nothing in it."""
         if (
             self.is_opener
-            or (self.ready_sent and (self.ready_received or not self.is_zero_conf))
+            or (self.ready.sent and (self.ready.received or not self.is_zero_conf))
             or self.spent is not None
             or self.phase in {Phase.FORGOTTEN, Phase.DATA_LOSS}
         ):
@@ -374,20 +408,20 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
         return self.funding is None or not self.funding.height
 
     @property
-    def is_doubted(self) -> bool:
-        """Whether nothing that could be revoked may be published now."""
-        return self.unproven or self.height < self.doubted_until
+    def is_broadcast_unsafe(self) -> bool:
+        """Whether our commitment may be revoked, and must not be published now."""
+        return self.restart.is_old_copy or self.height < self.restart.grace_until_height
 
     @property
-    def is_unconfirmed(self) -> bool:
+    def awaits_reestablish(self) -> bool:
         """Whether the peer has not confirmed this state since we started, however long ago that is."""
-        return self.unproven or self.doubted_until > 0
+        return self.restart.is_old_copy or self.restart.grace_until_height > 0
 
     @property
     def is_stale(self) -> bool:
         """Whether the database is known to be old, and neither the peer nor its commitment has confirmed this state."""
         kind = self.spent.kind if self.spent is not None and self.spent.height else ""
-        is_old = self.unproven or self.phase is Phase.DATA_LOSS or kind == "future"
+        is_old = self.restart.is_old_copy or self.phase is Phase.DATA_LOSS or kind == "future"
         return is_old and kind not in {"remote", "remote_next"}
 
     @property
@@ -404,7 +438,7 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
             return self.phase is not Phase.FORGOTTEN
         return (
             self.phase in STEADY
-            and not self.unproven
+            and not self.restart.is_old_copy
             and self.remote_next is None
             and len(self.feerates) <= 1
             and all(htlc.state is State.COMMITTED for htlc in self.offered.values())
@@ -437,14 +471,14 @@ class Channel(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
         return self.local_view.remote_msat
 
 
-_ENCODER = Encoder()
-_DECODER = Decoder(Channel)
+_CODEC = FlatCodec(Channel, (Revocations, ReadyState, AnnouncementState, RestartState, ChannelTotals))
+STORED_FORM = _CODEC.flat
 
 
 def encode(channel: Channel) -> bytes:
     """The whole channel as one blob for the store."""
-    return _ENCODER.encode(channel)
+    return _CODEC.encode(channel)
 
 
 def decode(blob: bytes) -> Channel:
-    return _DECODER.decode(blob)
+    return _CODEC.decode(blob)

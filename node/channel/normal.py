@@ -43,7 +43,7 @@ def is_updating(ch: Channel) -> bool:
 def add(ch: Channel, event: Add, policy: Policy) -> tuple[Channel, Effects]:
     """Offer an HTLC."""
     if not ch.is_usable:  # bolt2.shutdown.our_adds
-        backed = "" if ch.is_backed else ", its funding output spent or not deep enough"
+        backed = "" if ch.has_live_funding else ", its funding output spent or not deep enough"
         raise Refused(f"the channel is {ch.phase.value}, {ch.link.value}{backed}")
     if ch.is_opener and ch.is_funding_overdue:
         raise Refused(f"the funding transaction is unconfirmed after {ch.unconfirmed_blocks} blocks")
@@ -119,7 +119,7 @@ def receive_add(ch: Channel, message: bolt2.UpdateAddHtlc, policy: Policy) -> tu
 
 
 def require_updating(ch: Channel) -> None:
-    if ch.phase not in UPDATING or not (ch.ready_sent and ch.ready_received):
+    if ch.phase not in UPDATING or not (ch.ready.sent and ch.ready.received):
         raise PeerFault(f"an update while {ch.phase.value}")
 
 
@@ -218,7 +218,8 @@ def receive_fulfill(ch: Channel, message: bolt2.UpdateFulfillHtlc) -> tuple[Chan
     if htlc.resolution == resolution:
         return after, ()  # learned before the last reconnection
     if htlc.extra_fee_msat:
-        after = replace(after, withheld_msat=ch.withheld_msat + htlc.extra_fee_msat)
+        withheld_msat = ch.totals.withheld_msat + htlc.extra_fee_msat
+        after = replace(after, totals=replace(after.totals, withheld_msat=withheld_msat))
     payload = message.fulfillment_payload or None
     if (
         payload and len(payload) > MAX_REASON_SIZE
@@ -288,7 +289,7 @@ def update_fee(ch: Channel, event: UpdateFee, policy: Policy) -> tuple[Channel, 
     count = ch.remote_view.untrimmed_count
     rate = capped(event.feerate_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count)
     # bolt2.update_fee.our_side
-    if not (ch.is_opener and is_updating(ch) and ch.ready_sent and ch.ready_received):
+    if not (ch.is_opener and is_updating(ch) and ch.ready.sent and ch.ready.received):
         return ch, ()
     if _is_settled_for_close(ch) or rate == views.next_feerate(ch, local=False):  # bolt2.shutdown.our_updates
         return ch, ()

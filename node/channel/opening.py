@@ -29,6 +29,7 @@ from node.channel.model import (
     Opening,
     Phase,
     RemoteCommit,
+    Revocations,
     State,
     View,
 )
@@ -158,7 +159,7 @@ def _incoming_channel(
         alias=terms.alias,
         shutdown_script=terms.params.shutdown_script,
         opening=Opening(message.push_msat, message.feerate_per_kw),
-        remote_point=message.first_per_commitment_point,
+        revocations=Revocations(message.first_per_commitment_point),
         height=terms.height,
     )
 
@@ -214,7 +215,7 @@ def receive_accept(ch: Channel, message: bolt2.AcceptChannel, policy: Policy) ->
         phase=Phase.FUNDING_TX,
         remote=open_checks.party(message),
         minimum_depth=max(0 if ch.opening.allows_zero_conf else MIN_DEPTH, message.minimum_depth),
-        remote_point=message.first_per_commitment_point,
+        revocations=replace(ch.revocations, point=message.first_per_commitment_point),
     )
     return after, (Fund(output_script(after), ch.funding_sat),)
 
@@ -272,8 +273,8 @@ def _with_first_balances(ch: Channel) -> Channel:
 
 def _sign_first(ch: Channel, keys: ChannelKeys) -> tuple[Channel, bytes]:
     balances = commitments.next_balances(ch, local=False)
-    commitment = commitments.build(ch, views.NEXT, 0, ch.remote_point, balances, local=False)
-    signature, _ = commitments.sign(ch, keys, commitment, ch.remote_point)
+    commitment = commitments.build(ch, views.NEXT, 0, ch.revocations.point, balances, local=False)
+    signature, _ = commitments.sign(ch, keys, commitment, ch.revocations.point)
     commit = RemoteCommit(
         0, commitment.txid, balances.feerate_per_kw, balances.local_msat, balances.remote_msat
     )

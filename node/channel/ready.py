@@ -24,35 +24,34 @@ def ready_message(ch: Channel, keys: ChannelKeys) -> ChannelReady:
 
 def proceed(ch: Channel, keys: ChannelKeys, policy: Policy) -> tuple[Channel, Effects]:
     """Say that we are ready, and announce, as soon as the depth allows it."""
-    if ch.link is Link.SYNCING and ch.ready_received:
+    if ch.link is Link.SYNCING and ch.ready.received:
         return _send_ready(ch, keys)  # see `receive_early_ready`
     if ch.link is not Link.ONLINE:
         return ch, ()
     ch, effects = _send_ready(ch, keys)
     # bolt7.announcement_signatures.again
-    if _may_announce(ch, policy) and not ch.announcement_sent and ch.remote_announcement is None:
+    if _may_announce(ch, policy) and not ch.announcement.sent and ch.announcement.remote_signatures is None:
         ch, more = _send_signatures(ch, keys)
         effects += more
-    if _may_announce(ch, policy) and ch.early_announcement is not None:
-        message = AnnouncementSignatures(ch.channel_id, *ch.early_announcement)
-        ch, more = receive_announcement_signatures(
-            replace(ch, early_announcement=None), message, keys, policy
-        )
+    if _may_announce(ch, policy) and ch.announcement.early_signatures is not None:
+        message = AnnouncementSignatures(ch.channel_id, *ch.announcement.early_signatures)
+        ch = replace(ch, announcement=replace(ch.announcement, early_signatures=None))
+        ch, more = receive_announcement_signatures(ch, message, keys, policy)
         effects += more
     return ch, effects
 
 
 def _send_ready(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     # bolt2.channel_ready.our_depth
-    if ch.phase is not Phase.FUNDING_CONFIRMED or ch.ready_sent or ch.depth < ch.minimum_depth:
+    if ch.phase is not Phase.FUNDING_CONFIRMED or ch.ready.sent or ch.depth < ch.minimum_depth:
         return ch, ()
-    ch, effects = _if_both(replace(ch, ready_sent=True))
+    ch, effects = _if_both(replace(ch, ready=replace(ch.ready, sent=True)))
     return ch, (Store(), Send(ready_message(ch, keys)), *effects)
 
 
 def _if_both(ch: Channel) -> tuple[Channel, Effects]:
     # bolt7.channel_update.when
-    if ch.phase is Phase.FUNDING_CONFIRMED and ch.ready_sent and ch.ready_received:
+    if ch.phase is Phase.FUNDING_CONFIRMED and ch.ready.sent and ch.ready.received:
         return replace(ch, phase=Phase.NORMAL), (Ready(),)
     return ch, ()
 
@@ -62,16 +61,15 @@ def receive_ready(ch: Channel, message: ChannelReady) -> tuple[Channel, Effects]
     if ch.phase in OPENING and ch.phase is not Phase.FUNDING_SIGNED:
         raise PeerFault("channel_ready before the funding is signed")
     if message.short_channel_id is not None:
-        ch = replace(ch, remote_alias=message.short_channel_id)
+        ch = replace(ch, ready=replace(ch.ready, remote_alias=message.short_channel_id))
     stored: Effects = () if ch.phase in OPENING else (Store(),)
-    if ch.ready_received:
+    if ch.ready.received:
         # bolt2.channel_reestablish.ready
         return ch, stored  # BOLT 2: redundant ones count for their alias only
     if not secp.is_valid_point(message.second_per_commitment_point):
         raise PeerFault("second_per_commitment_point is no point")
-    after, effects = _if_both(
-        replace(ch, ready_received=True, remote_next_point=message.second_per_commitment_point)
-    )
+    revocations = replace(ch.revocations, next_point=message.second_per_commitment_point)
+    after, effects = _if_both(replace(ch, ready=replace(ch.ready, received=True), revocations=revocations))
     return after, (*stored, *effects)
 
 
@@ -81,7 +79,7 @@ def receive_early_ready(ch: Channel, message: ChannelReady, keys: ChannelKeys) -
     If the channel was unconfirmed when LND connected, it reestablishes only once it has our channel_ready.
     """
     after, effects = receive_ready(ch, message)
-    if ch.ready_sent and not ch.ready_received:  # ours may have been lost with the last connection
+    if ch.ready.sent and not ch.ready.received:  # ours may have been lost with the last connection
         return after, (*effects, Send(ready_message(after, keys)))
     after, more = _send_ready(after, keys)
     return after, effects + more
@@ -90,7 +88,9 @@ def receive_early_ready(ch: Channel, message: ChannelReady, keys: ChannelKeys) -
 def keep_announcement_signatures(ch: Channel, message: AnnouncementSignatures) -> tuple[Channel, Effects]:
     """Until we are as far as the peer. Not stored: after a reconnection they come again."""
     early = (message.short_channel_id, message.node_signature, message.bitcoin_signature)
-    return replace(ch, early_announcement=early) if ch.announce else ch, ()
+    if ch.announce:
+        ch = replace(ch, announcement=replace(ch.announcement, early_signatures=early))
+    return ch, ()
 
 
 def _may_announce(ch: Channel, policy: Policy) -> bool:
@@ -111,7 +111,7 @@ def _send_signatures(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
         secp.sign(keys.node_secret, digest),
         secp.sign(keys.funding_secret, digest),
     )
-    return replace(ch, announcement_sent=True), (Send(message),)
+    return replace(ch, announcement=replace(ch.announcement, sent=True)), (Send(message),)
 
 
 def receive_announcement_signatures(
@@ -131,21 +131,22 @@ def receive_announcement_signatures(
     if not secp.verify(ch.remote.funding_pubkey, digest, message.bitcoin_signature):
         return warn(ch, "invalid bitcoin_signature")
     effects: Effects = ()
-    if not ch.announcement_sent:  # bolt7.announcement_signatures.again
+    if not ch.announcement.sent:  # bolt7.announcement_signatures.again
         ch, effects = _send_signatures(ch, keys)
-    if ch.remote_announcement is not None:
+    if ch.announcement.remote_signatures is not None:
         return ch, effects  # the peer asks for ours once more
-    after = replace(ch, remote_announcement=(message.node_signature, message.bitcoin_signature))
+    signatures = message.node_signature, message.bitcoin_signature
+    after = replace(ch, announcement=replace(ch.announcement, remote_signatures=signatures))
     # bolt7.announcement_signatures.announce
     return after, (Store(), *effects, Announce(announcement(after, keys)))
 
 
 def announcement(ch: Channel, keys: ChannelKeys) -> ChannelAnnouncement:
     """The whole channel_announcement of a channel whose signatures were exchanged."""
-    assert ch.remote_announcement is not None, "the peer has signed"
+    assert ch.announcement.remote_signatures is not None, "the peer has signed"
     digest = _digest(_announcement(ch, (bytes(64),) * 2, (bytes(64),) * 2))
     ours = (secp.sign(keys.node_secret, digest), secp.sign(keys.funding_secret, digest))
-    return _announcement(ch, ours, ch.remote_announcement)
+    return _announcement(ch, ours, ch.announcement.remote_signatures)
 
 
 def _announcement(ch: Channel, ours: tuple[bytes, ...], theirs: tuple[bytes, ...]) -> ChannelAnnouncement:

@@ -26,8 +26,9 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
         return forget(ch, "the connection was lost", tell=False)
     if ch.phase in ENDED:
         return replace(ch, link=Link.OFFLINE), ()
-    silent = replace(ch, link=Link.OFFLINE, announcement_sent=False, early_announcement=None)
-    if ch.is_doubted and _has_unsigned(ch):
+    announcement = replace(ch.announcement, sent=False, early_signatures=None)
+    silent = replace(ch, link=Link.OFFLINE, announcement=announcement)
+    if ch.is_broadcast_unsafe and _has_unsigned(ch):
         return silent, ()  # it may have been signed after the copy was made: only the peer can tell
     after, dropped = forget_uncommitted(silent)
     if after.closing is not None:
@@ -37,13 +38,18 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
     return after, dropped if after == silent else (Store(), *dropped)
 
 
+def _confirmed(ch: Channel) -> Channel:
+    """The peer's channel_reestablish agrees with our state."""
+    return replace(ch, restart=replace(ch.restart, is_old_copy=False, grace_until_height=0))
+
+
 def _has_unsigned(ch: Channel) -> bool:
     return any(htlc.state is State.ADD_SENT for htlc in ch.offered.values())
 
 
 def drop_unsigned(ch: Channel) -> tuple[Channel, Effects]:
     """Once the wait for the peer after a start is over, HTLCs that were kept for its answer are dropped."""
-    if not ch.is_unconfirmed or ch.is_doubted or not _has_unsigned(ch):
+    if not ch.awaits_reestablish or ch.is_broadcast_unsafe or not _has_unsigned(ch):
         return ch, ()
     after, effects = disconnected(ch)
     return replace(after, link=ch.link), effects
@@ -51,11 +57,11 @@ def drop_unsigned(ch: Channel) -> tuple[Channel, Effects]:
 
 def restored(ch: Channel) -> tuple[Channel, Effects]:
     """Nothing of this channel is published before its peer has shown where it stands."""
-    if ch.phase is Phase.FORCE_CLOSED and ch.is_unconfirmed:
+    if ch.phase is Phase.FORCE_CLOSED and ch.awaits_reestablish:
         return _give_up_state(ch)  # the peer stayed away, and what we broadcast for that may be revoked
     if ch.phase in ENDED or ch.phase in OPENING or ch.phase is Phase.CLOSING:
         return ch, ()
-    after = replace(ch, unproven=True)
+    after = replace(ch, restart=replace(ch.restart, is_old_copy=True))
     if ch.link is not Link.HELD:
         return after, (Store(),)
     after, dropped = disconnected(after)  # an adopted session has no channel_reestablish
@@ -65,11 +71,11 @@ def restored(ch: Channel) -> tuple[Channel, Effects]:
 def outdated(ch: Channel) -> tuple[Channel, Effects]:
     """The peer or the chain has proven that this channel went on beyond what the database has."""
     after, effects = _give_up_state(ch)
-    return after, (*effects, DataLost(was_known=ch.unproven))
+    return after, (*effects, DataLost(was_known=ch.restart.is_old_copy))
 
 
 def _give_up_state(ch: Channel) -> tuple[Channel, Effects]:
-    after = replace(ch, unproven=True)
+    after = replace(ch, restart=replace(ch.restart, is_old_copy=True))
     if ch.phase is Phase.DATA_LOSS or (ch.spent is not None and ch.spent.height):
         return after, (Store(),)
     return lose_data(after, "our channel state is old: please close the channel")
@@ -79,9 +85,10 @@ def started(ch: Channel, height: int) -> tuple[Channel, Effects]:
     """The database may be an older copy that nothing tells from the newest, as after a snapshot of the whole machine."""
     if ch.phase in ENDED or ch.phase in OPENING:
         return ch, ()
-    if height < ch.doubted_until:  # many restarts must not add up, or an HTLC is lost meanwhile
+    if height < ch.restart.grace_until_height:  # many restarts must not add up, or an HTLC is lost meanwhile
         return replace(ch, height=height), ()
-    after = replace(ch, height=height, doubted_until=height + deadlines.DOUBT_BLOCKS)
+    restart = replace(ch.restart, grace_until_height=height + deadlines.DOUBT_BLOCKS)
+    after = replace(ch, height=height, restart=restart)
     return after, (Store(),) if ch.offered or ch.received else ()
 
 
@@ -113,10 +120,11 @@ def held(ch: Channel) -> tuple[Channel, Effects]:
 def adopted(ch: Channel) -> tuple[Channel, Effects]:
     """Go on in the same stream of messages, with what was decided meanwhile."""
     assert ch.link is Link.HELD, "only what was held is adopted"
-    assert ch.phase in ENDED or not ch.unproven, "of an older copy nothing is held"
+    assert ch.phase in ENDED or not ch.restart.is_old_copy, "of an older copy nothing is held"
     if ch.phase in ENDED:
         return _told_again(ch)
-    after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, doubted_until=0))
+    restart = replace(ch.restart, grace_until_height=0)
+    after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, restart=restart))
     sends = tuple(Send(message) for message in decisions)
     return after, (Store(), *sends) if sends else ()
 
@@ -142,7 +150,7 @@ def _nothing_known(ch: Channel, keys: ChannelKeys) -> ChannelReestablish:
 
 def _message(ch: Channel, keys: ChannelKeys) -> ChannelReestablish:
     revoked = ch.funded.remote_commit.number
-    secret = ch.shachain.lookup(FIRST_INDEX - (revoked - 1)) if revoked else bytes(32)
+    secret = ch.revocations.shachain.lookup(FIRST_INDEX - (revoked - 1)) if revoked else bytes(32)
     assert secret is not None, "every secret received is kept"
     return ChannelReestablish(
         ch.channel_id,
@@ -168,21 +176,21 @@ def receive_reestablish(
         return force_close(ch, keys, "the peer has lost all data of this channel")
     resend_revocation = _lacks_revocation(ch, message, keys)
     resend_signature = _lacks_signature(ch, message)
-    if ch.to_close:
-        return force_close(replace(ch, unproven=False, doubted_until=0), keys, ch.to_close)
-    was_kept = ch.unproven or _has_unsigned(ch)
+    if ch.restart.deferred_close_reason:
+        return force_close(_confirmed(ch), keys, ch.restart.deferred_close_reason)
+    was_kept = ch.restart.is_old_copy or _has_unsigned(ch)
     # the peer confirms the copy, so what is unsigned in it was never signed
-    ch, dropped = disconnected(replace(ch, unproven=False, doubted_until=0)) if was_kept else (ch, ())
+    ch, dropped = disconnected(_confirmed(ch)) if was_kept else (ch, ())
     signatures = _signed_again(ch, keys) if resend_signature else []
     revocations: list[Message] = [revocation(ch, keys)] if resend_revocation else []
     # bolt2.channel_reestablish.order
     messages = signatures + revocations if ch.revoked_last else revocations + signatures
     # bolt2.channel_reestablish.our_ready
-    if ch.ready_sent and message.next_commitment_number == 1 and ch.funded.local_commit.number == 0:
+    if ch.ready.sent and message.next_commitment_number == 1 and ch.funded.local_commit.number == 0:
         messages = [ready_message(ch, keys), *messages]
     if ch.closing is not None and ch.closing.shutdown_sent:
         messages.append(shutdown_message(ch))  # bolt2.channel_reestablish.shutdown
-    after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, unproven=False, doubted_until=0))
+    after, decisions = _send_decisions(replace(_confirmed(ch), link=Link.ONLINE))
     effects: list[Effect] = [Send(sent) for sent in messages + decisions]
     return after, (Store(), *effects, *dropped) if decisions or was_kept else tuple(effects)
 
@@ -191,7 +199,7 @@ def receive_late_reestablish(
     ch: Channel, message: ChannelReestablish, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
     """The peer does not know yet that the channel has failed. Its proof that we are late counts all the same."""
-    if ch.phase is Phase.FORCE_CLOSED and not ch.unproven and _proves_our_loss(ch, message, keys):
+    if ch.phase is Phase.FORCE_CLOSED and not ch.restart.is_old_copy and _proves_our_loss(ch, message, keys):
         return outdated(ch)
     return ch, (Send(error(ch, ch.failure)),)
 
@@ -243,7 +251,7 @@ def _signed_again(ch: Channel, keys: ChannelKeys) -> list[Message]:
         messages.append(UpdateFee(ch.channel_id, ch.feerates[State.ADD_SIGNED]))
     messages += [add_message(ch, htlc) for htlc in added]
     commitment = commitments.remote_next_commitment(ch, ch.remote_next)
-    return [*messages, signed(ch, keys, commitment, ch.remote_next_point)]
+    return [*messages, signed(ch, keys, commitment, ch.revocations.next_point)]
 
 
 def _send_decisions(ch: Channel) -> tuple[Channel, list[Message]]:

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from node.bitcoin.commitment import Commitment
 from node.channel import commitments, views
 from node.channel.effects import Effects, Send, Store, StoreGone
-from node.channel.model import Channel, LocalCommit, RemoteCommit
+from node.channel.model import Channel, LocalCommit, RemoteCommit, Revocations
 from node.channel.normal import require_updating
 from node.channel.onchain import revoked
 from node.channel.updates import Turn, advance
@@ -23,7 +23,7 @@ def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Commit to everything pending, if there is anything and the peer owes us no revocation."""
     if not ch.wants_to_sign:  # bolt2.commitment_signed.our_changes
         return ch, ()
-    number, point = ch.funded.remote_commit.number + 1, ch.remote_next_point
+    number, point = ch.funded.remote_commit.number + 1, ch.revocations.next_point
     balances = commitments.next_balances(ch, local=False)
     commitment = commitments.build(ch, views.NEXT, number, point, balances, local=False)
     message = signed(ch, keys, commitment, point)
@@ -96,7 +96,7 @@ def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Ch
         raise PeerFault("revoke_and_ack where none is owed")
     secret = message.per_commitment_secret
     # bolt2.revoke_and_ack.secret
-    if not secp.is_valid_secret(secret) or secp.public_key(secret) != ch.remote_point:
+    if not secp.is_valid_secret(secret) or secp.public_key(secret) != ch.revocations.point:
         raise PeerFault("per_commitment_secret does not belong to the revoked commitment")
     if not secp.is_valid_point(message.next_per_commitment_point):
         raise PeerFault("next_per_commitment_point is no point")
@@ -105,9 +105,11 @@ def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Ch
         after,
         remote_commit=ch.remote_next,
         remote_next=None,
-        remote_point=ch.remote_next_point,
-        remote_next_point=message.next_per_commitment_point,
-        shachain=ch.shachain.insert(FIRST_INDEX - old.number, secret),
+        revocations=Revocations(
+            point=ch.revocations.next_point,
+            next_point=message.next_per_commitment_point,
+            shachain=ch.revocations.shachain.insert(FIRST_INDEX - old.number, secret),
+        ),
         spent=ch.spent and replace(ch.spent, kind=AFTER_REVOCATION.get(ch.spent.kind, ch.spent.kind)),
     )
     if gone := revoked.leaving(ch):

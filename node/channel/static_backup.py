@@ -69,7 +69,7 @@ _DECODER = Decoder(StaticBackup)
 def remains(ch: Channel, key_index: int, address: str) -> Remains | None:
     """None where there is nothing to get back: no funding that counts, or all of it over."""
     over = ch.phase in OPENING or ch.phase in {Phase.CLOSED, Phase.FORGOTTEN}
-    if over or ch.is_pending or ch.funding is None:
+    if over or ch.is_pending_inbound or ch.funding is None:
         return None
     theirs = ch.remote
     points = (

@@ -127,7 +127,7 @@ def _step(ch: Channel, event: events.Event, keys: ChannelKeys, policy: Policy) -
         case events.ForceClose(command_id, reason):
             return _force_close(ch, keys, command_id, reason)
         case events.Abandon(reason, told):
-            return forget(ch, reason, told=told) if ch.phase in OPENING or ch.is_pending else (ch, ())
+            return forget(ch, reason, told=told) if ch.phase in OPENING or ch.is_pending_inbound else (ch, ())
         case events.Funded():
             return opening.funded(ch, event, keys)
         case events.OutputSpent():

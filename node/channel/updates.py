@@ -59,10 +59,12 @@ def advance(ch: Channel, turn: Turn) -> tuple[Channel, Effects]:
     )
     if turn is Turn.THEY_REVOKE:
         view = _moved_view(after, offered, received, local=True)
-        after = replace(after, local_view=view, sent_msat=ch.sent_msat + _paid_msat(offered))
+        totals = replace(after.totals, sent_msat=ch.totals.sent_msat + _paid_msat(offered))
+        after = replace(after, local_view=view, totals=totals)
     elif turn is Turn.THEY_SIGN:
         view = _moved_view(after, offered, received, local=False)
-        after = replace(after, remote_view=view, received_msat=ch.received_msat + _paid_msat(received))
+        totals = replace(after.totals, received_msat=ch.totals.received_msat + _paid_msat(received))
+        after = replace(after, remote_view=view, totals=totals)
     if len(ch.feerates) > 1:
         after = _moved_feerates(after, moves)
     if turn is Turn.THEY_SIGN and not after.unsigned_changes:

@@ -92,14 +92,14 @@ BUGS = (
     Bug(
         "what was decided while the peer was away is not told when it is back",
         "channel/reestablish.py",
-        "after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, unproven=False, doubted_until=0))",
-        "after, decisions = replace(ch, link=Link.ONLINE, unproven=False, doubted_until=0), []",
+        "after, decisions = _send_decisions(replace(_confirmed(ch), link=Link.ONLINE))",
+        "after, decisions = replace(_confirmed(ch), link=Link.ONLINE), []",
     ),
     Bug(
         "what was decided while a session was held is not told when it is adopted",
         "channel/reestablish.py",
-        "after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, doubted_until=0))",
-        "after, decisions = replace(ch, link=Link.ONLINE, doubted_until=0), []",
+        "after, decisions = _send_decisions(replace(ch, link=Link.ONLINE, restart=restart))",
+        "after, decisions = replace(ch, link=Link.ONLINE, restart=restart), []",
     ),
     Bug(
         "a decision about an HTLC is not stored while its peer is away",
@@ -116,8 +116,8 @@ BUGS = (
     Bug(
         "the revocation of a commitment is not kept",
         "channel/signing.py",
-        "shachain=ch.shachain.insert(FIRST_INDEX - old.number, secret),",
-        "shachain=ch.shachain,",
+        "shachain=ch.revocations.shachain.insert(FIRST_INDEX - old.number, secret),",
+        "shachain=ch.revocations.shachain,",
     ),
     Bug(
         "the HTLCs of revoked commitments are not kept",
@@ -361,8 +361,8 @@ BUGS = (
     Bug(
         "channel_ready is not repeated once the peer's has come",
         "channel/reestablish.py",
-        "if ch.ready_sent and message.next_commitment_number == 1 and ch.funded.local_commit.number == 0:",
-        "if ch.ready_sent and message.next_commitment_number == 1 and not ch.ready_received:",
+        "if ch.ready.sent and message.next_commitment_number == 1 and ch.funded.local_commit.number == 0:",
+        "if ch.ready.sent and message.next_commitment_number == 1 and not ch.ready.received:",
     ),
     Bug(
         "the fee that a forward has to pay is rounded to the nearest",

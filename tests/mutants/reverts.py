@@ -148,13 +148,13 @@ REVERTS = (
     Bug(
         "a forward that was failed back is paid out",
         "backend/relay/htlcs.py",
-        "if record.channel.unproven:  # not even",
+        "if record.channel.restart.is_old_copy:  # not even",
         "if False:  # not even",
         test="tests/node/backend/recovery/test_stale_database.py::test_a_forward_that_was_failed_back_is_not_paid_out",
         also=(
             Edit(
                 "backend/relay/htlcs.py",
-                "if record.channel.is_unconfirmed:  # in a machine",
+                "if record.channel.awaits_reestablish:  # in a machine",
                 "if False:  # in a machine",
             ),
         ),
@@ -166,7 +166,13 @@ REVERTS = (
         "is_in_doubt = all(stale) if stale else row.is_in_doubt",
         "is_in_doubt = False",
         test="tests/node/backend/recovery/test_stale_database.py::test_a_hold_invoice_of_a_stale_channel_is_neither_paid_nor_cancelled",
-        also=(Edit("backend/relay/channel_htlcs.py", "            and not record.channel.unproven\n", ""),),
+        also=(
+            Edit(
+                "backend/relay/channel_htlcs.py",
+                "            and not record.channel.restart.is_old_copy\n",
+                "",
+            ),
+        ),
         needs="data_loss:database,peer_offline",
     ),
     Bug(

@@ -19,7 +19,7 @@ from node.backend.offers.refunding import OwnRefund
 from node.backend.payments.learned import Stored
 from node.backend.payments.receiving import Received
 from node.backend.store.store import SCHEMA
-from node.channel.model import Channel
+from node.channel.model import STORED_FORM
 from node.channel.onchain.revoked import CommitmentOf010, GoneHtlc
 from node.payment.forward import Forward
 from node.payment.lsps.order import Order
@@ -29,7 +29,7 @@ from node.runtime.config.stored import Record
 
 # By table: what its column `data` holds (`value` of meta, for one of its keys).
 STORED = {
-    "channels": Channel,
+    "channels": STORED_FORM,
     "revoked": CommitmentOf010,
     "gone_htlcs": tuple[GoneHtlc, ...],
     "forwards": Forward,

@@ -137,7 +137,7 @@ class Habits:
     def _unless_pending(self, session: Session, channel: Channel, message: Message) -> bool:
         if isinstance(message, bolt2.ChannelReestablish):
             self._withheld.pop(channel.channel_id, None)
-            if not channel.ready_sent:
+            if not channel.ready.sent:
                 self._withheld[channel.channel_id] = session, []
         if channel.channel_id not in self._withheld or isinstance(message, bolt2.ChannelReady):
             return True
@@ -146,7 +146,7 @@ class Habits:
 
     def _applied(self, record: Record, event: Event) -> Effects:
         effects, channel = self._apply(record, event), record.channel
-        if channel.channel_id in self._withheld and channel.ready_sent and channel.ready_received:
+        if channel.channel_id in self._withheld and channel.ready.sent and channel.ready.received:
             session, messages = self._withheld.pop(channel.channel_id)
             for message in messages:
                 session.post(self._backend.journal, message)

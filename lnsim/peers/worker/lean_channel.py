@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from node.bitcoin.commitment import Commitment, HtlcOutput, build_commitment
 from node.channel import commitments, signing, views
 from node.channel.events import Add
-from node.channel.model import SAT, Channel, Link, LocalCommit, RemoteCommit, View
+from node.channel.model import SAT, Channel, Link, LocalCommit, RemoteCommit, Revocations, View
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, per_commitment_point, per_commitment_secret
 from node.crypto.shachain import FIRST_INDEX
@@ -107,8 +107,8 @@ class LeanChannel:
         self._signed: bolt2.CommitmentSigned | None = None  # our newest commitment, unless it is the first
         self._remote = channel.funded.remote_commit
         self._remote_next: RemoteCommit | None = None
-        self._point, self._next_point = channel.remote_point, channel.remote_next_point
-        self._shachain = channel.shachain
+        self._point, self._next_point = channel.revocations.point, channel.revocations.next_point
+        self._shachain = channel.revocations.shachain
         self._next_id, self._next_received_id = channel.next_offered_id, channel.next_received_id
         self._offered: dict[int, Htlc] = {}
         self._arrived: dict[Htlc, bolt2.UpdateAddHtlc] = {}  # until they are ready
@@ -319,9 +319,7 @@ class LeanChannel:
             local_commit=local_commit,
             remote_commit=self._remote,
             remote_next=None,
-            remote_point=self._point,
-            remote_next_point=self._next_point,
-            shachain=self._shachain,
+            revocations=Revocations(self._point, self._next_point, self._shachain),
             offered={},
             received={},
             next_offered_id=self._next_id,

@@ -107,7 +107,7 @@ def _stale(node: Node) -> Iterator[AlarmInfo]:
             "restore a newer database if one exists (docs/operate/backup-recovery.md); otherwise the peer "
             "force-closes the channel",
         )
-    if waiting := sum(ch.unproven and ch.phase not in ENDED for ch in channels):
+    if waiting := sum(ch.restart.is_old_copy and ch.phase not in ENDED for ch in channels):
         yield _alarm(
             f"the database is stale, and {waiting} channels are unconfirmed by their peers: they cannot be "
             "force-closed by us, not even for an expiring HTLC",

@@ -49,8 +49,8 @@ def channel_details(record: Record, node: Node) -> ChannelDetails:
         "peer_alias": node_details(peer)["alias"] if peer and peer.announcement else None,
         "memo": ch.memo,
         "push_msat": ch.push_msat,
-        "sent_total_msat": ch.sent_msat,
-        "received_total_msat": ch.received_msat,
+        "sent_total_msat": ch.totals.sent_msat,
+        "received_total_msat": ch.totals.received_msat,
         "uptime_s": uptime_s,
         "lifetime_s": lifetime_s,
         "aliases_negotiated": ch.features.scid_alias,
@@ -60,7 +60,7 @@ def channel_details(record: Record, node: Node) -> ChannelDetails:
         "remote_limits": _limits(ch.remote, set_by=ch.local),
         "commitment": _commitment(record),
         "htlcs": _htlcs(ch, node),
-        "terms": _policies(record, node) if ch.ready_sent and ch.phase is not Phase.CLOSED else None,
+        "terms": _policies(record, node) if ch.ready.sent and ch.phase is not Phase.CLOSED else None,
         "close": _close(record, node),
     }
 
@@ -205,7 +205,7 @@ def _closing_tx(record: Record) -> tuple[str | None, bytes]:
     ch = record.channel
     if ch.spent is not None:
         return ch.spent.kind, ch.spent.tx
-    if ch.phase is Phase.DATA_LOSS or (ch.phase is Phase.FORCE_CLOSED and ch.is_doubted):
+    if ch.phase is Phase.DATA_LOSS or (ch.phase is Phase.FORCE_CLOSED and ch.is_broadcast_unsafe):
         return "awaited", b""  # our commitment may be revoked, so it is not signed
     if ch.phase is Phase.FORCE_CLOSED:
         return "local", commitments.published(ch, record.keys)

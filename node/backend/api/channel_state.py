@@ -38,7 +38,7 @@ def _ended(ch: Channel) -> str:
 
 
 def _closing(ch: Channel) -> str:
-    if ch.to_close:
+    if ch.restart.deferred_close_reason:
         return "force close deferred"
     if ch.phase not in COOPERATIVE:
         return ""
@@ -66,7 +66,7 @@ def channel_info(record: Record, channels: Channels) -> ChannelInfo:
         "channel_id": ch.channel_id.hex(),
         "short_channel_id": format_scid(ch.short_channel_id),
         "alias": None if ch.is_recovered else format_scid(ch.alias),
-        "remote_alias": format_scid(ch.remote_alias),
+        "remote_alias": format_scid(ch.ready.remote_alias),
         "node_id": record.node_id.hex(),
         "phase": ch.phase.value,
         "state": channel_state(ch),
@@ -80,7 +80,9 @@ def channel_info(record: Record, channels: Channels) -> ChannelInfo:
         "capacity_sat": ch.funding_sat,
         "local_msat": ch.local_msat,
         "remote_msat": ch.remote_msat,
-        "balance_msat": 0 if ch.is_pending or ch.phase in ENDED or is_close_confirmed(ch) else owned_msat(ch),
+        "balance_msat": 0
+        if ch.is_pending_inbound or ch.phase in ENDED or is_close_confirmed(ch)
+        else owned_msat(ch),
         "spendable_msat": spendable_msat(ch, channels.policy) if usable else 0,
         "receivable_msat": receivable_msat(ch) if usable else 0,
         "offered": len(ch.offered),
@@ -91,5 +93,5 @@ def channel_info(record: Record, channels: Channels) -> ChannelInfo:
         "depth": ch.depth,
         "funding_txid": ch.funding.txid[::-1].hex() if ch.funding else None,
         "closing_txid": txid(ch.closing.txs[-1])[::-1].hex() if ch.closing and ch.closing.txs else None,
-        "failure": ch.failure or ch.to_close,
+        "failure": ch.failure or ch.restart.deferred_close_reason,
     }

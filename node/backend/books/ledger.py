@@ -32,7 +32,7 @@ class Ledger:
     def add_channel(self, ch: Channel, claims: Sequence[Claim]) -> None:
         """`claims`: all our outputs of its commitment, spent or not."""
         funding = ch.funding
-        if funding is None or ch.phase in OPENING or ch.phase is Phase.FORGOTTEN or ch.is_pending:
+        if funding is None or ch.phase in OPENING or ch.phase is Phase.FORGOTTEN or ch.is_pending_inbound:
             return
         is_from_wallet = ch.is_opener and funding.txid in self._txids
         if ch.is_opener and not (is_from_wallet or funding.height or ch.is_recovered):

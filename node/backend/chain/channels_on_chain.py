@@ -346,7 +346,9 @@ class ChannelsOnChain:
     async def _tell_height(self, height: int) -> None:
         """All but those of which the chain holds a commitment: the sweeper does. Others have turns between."""
         await asyncio.sleep(0)  # a full block was looked through just now
-        records = [record for record in self._channels.by_id.values() if not record.channel.is_on_chain]
+        records = [
+            record for record in self._channels.by_id.values() if not record.channel.is_force_close_confirmed
+        ]
         if self._watcher.lag.unread:  # the blocks ahead may show that the database is stale
             records = [record for record in records if not _may_close_unconfirmed(record.channel, height)]
         async for part in in_turns(records, CHANNELS_A_TURN):
@@ -452,5 +454,5 @@ class ChannelsOnChain:
 
 def _may_close_unconfirmed(channel: Channel, height: int) -> bool:
     """Whether this new height could make us broadcast a state that the peer has not confirmed since our start."""
-    is_doubt_over = channel.is_unconfirmed and height >= channel.doubted_until
+    is_doubt_over = channel.awaits_reestablish and height >= channel.restart.grace_until_height
     return is_doubt_over and height > channel.height and channel.phase not in ENDED

@@ -204,7 +204,7 @@ class Publisher:
         if waiting.why == CLAIM:
             return Need.SEND if waiting.spends & self._claimed else Need.KEEP
         channel = self._channel_of(waiting)
-        if waiting.why == COMMITMENT and channel is not None and channel.unproven:
+        if waiting.why == COMMITMENT and channel is not None and channel.restart.is_old_copy:
             return Need.DROP  # since it was stored, the database has turned out stale: it may be revoked
         return Need.KEEP if waiting.is_conflicted and channel is not None else need(name, channel)
 

@@ -418,8 +418,8 @@ class Channels:
 
     def distrust(self) -> None:
         """The database is stale: so is every channel whose peer has not confirmed it since our start, until it does."""
-        unconfirmed = (r for r in self.by_id.values() if r.channel.is_unconfirmed and not r.channel.unproven)
-        self.apply_all(unconfirmed, ev.Restored())
+        waiting = (r for r in self.by_id.values() if r.channel.awaits_reestablish)
+        self.apply_all((r for r in waiting if not r.channel.restart.is_old_copy), ev.Restored())
         self.delivery.distrusted()
 
     def _enter(self, record: Record) -> None:

@@ -82,8 +82,12 @@ class Places:
         if self._places is None:  # after a restart; where they came from is not known any more
             now_s = self._runtime.monotonic()
             records = self._channels.by_id.values()
-            self._places = {record: _Place("", now_s) for record in records if record.channel.is_pending}
-        self._places = {record: place for record, place in self._places.items() if record.channel.is_pending}
+            self._places = {
+                record: _Place("", now_s) for record in records if record.channel.is_pending_inbound
+            }
+        self._places = {
+            record: place for record, place in self._places.items() if record.channel.is_pending_inbound
+        }
         return self._places
 
     def check(self, session: Session) -> None:

@@ -286,7 +286,7 @@ class Announcer:
     def _tell_terms(self, record: Record, session: Session) -> None:
         channel = record.channel
         short_channel_id = _shown_id(channel)
-        if short_channel_id is not None and channel.remote_announcement is None:
+        if short_channel_id is not None and channel.announcement.remote_signatures is None:
             session.post(self._journal, self._sign_update(record, short_channel_id, private=True))
 
     def set_terms(self, scope: Scope, setting: Setting) -> list[Record]:
@@ -488,7 +488,7 @@ class Announcer:
 def _shown_id(channel: Channel) -> int | None:
     """How the peer and those who pay us name the channel; None where only an alias may, and the peer gave none."""
     # bolt2.channel_ready.alias_in_invoice
-    return channel.remote_alias or (None if channel.type.scid_alias else channel.short_channel_id)
+    return channel.ready.remote_alias or (None if channel.type.scid_alias else channel.short_channel_id)
 
 
 def _inbound_fees(discount: Fees) -> InboundFees | None:

@@ -185,14 +185,15 @@ class JitChannels:
             self._runtime.monotonic() < part.until_s
             and not is_near_expiry(held, self._htlcs.late_height)
             and held.is_open
-            and held.record.channel.is_backed
+            and held.record.channel.has_live_funding
             and self._htlcs.is_claimable(held.htlc.key)
             and self._chain.htlc_refusal(held.htlc.key.channel_id) is None
         )
 
     def _payment(self, order: Order, channel: Channel | None) -> list[Part]:
         """The parts of the first payment that is complete. One payment at a time, or each would pay the fee."""
-        if channel is not None and channel.sent_msat:  # it has claimed parts, and not those with the fee
+        # it has claimed parts, and not those with the fee
+        if channel is not None and channel.totals.sent_msat:
             return []
         size_msat = _terms(order).payment_msat
         offered = [] if channel is None else list(channel.offered.values())
@@ -294,9 +295,9 @@ class JitChannels:
         """The channel counts what was withheld of claimed HTLCs, in the transaction that stores their preimage."""
         order = self._orders.current(order)
         record = self._orders.channel(order) if order.is_unpaid else None
-        if record is None or record.channel.withheld_msat == order.paid_msat:
+        if record is None or record.channel.totals.withheld_msat == order.paid_msat:
             return order
-        order = replace(order, paid_msat=record.channel.withheld_msat)
+        order = replace(order, paid_msat=record.channel.totals.withheld_msat)
         if order.paid_msat < (order.fee_msat or 0):
             return self._orders.put(order)
         own_terms, channel_id = self._announcer.own_terms, record.channel.channel_id
@@ -311,7 +312,7 @@ class JitChannels:
         record, height = self._orders.channel(order), self._chain.height
         if record is None or record.channel.phase not in {Phase.FUNDING_CONFIRMED, Phase.NORMAL}:
             self._orders.fail(order, "its channel was closed before the fee was paid", height)
-        elif record.channel.sent_msat and not record.channel.offered:
+        elif record.channel.totals.sent_msat and not record.channel.offered:
             self._orders.fail(order, "the client claimed only a part of the payment", height)
         elif self._runtime.now() >= order.expires_s and not (
             record.channel.offered or order.alias in self._parts
@@ -339,7 +340,7 @@ def _shares(order: Order, channel: Channel, parts: list[Part]) -> list[int] | No
     pending_msat = sum(
         h.extra_fee_msat for h in channel.offered.values() if not isinstance(h.resolution, Fulfilled)
     )
-    owed_msat = max(0, fee_msat - channel.withheld_msat - pending_msat)
+    owed_msat = max(0, fee_msat - channel.totals.withheld_msat - pending_msat)
     amounts = [amount_msat(part.held) for part in parts]
     return lsps2.withhold(amounts, owed_msat, max(1, channel.remote.htlc_minimum_msat))
 

@@ -122,4 +122,4 @@ class OfflineHolds:
 
 def _is_only_offline(record: Record) -> bool:
     channel = record.channel
-    return channel.phase is Phase.NORMAL and channel.link is not Link.ONLINE and channel.is_backed
+    return channel.phase is Phase.NORMAL and channel.link is not Link.ONLINE and channel.has_live_funding

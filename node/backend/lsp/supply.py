@@ -163,7 +163,10 @@ class Supply:
             if record is None or record.channel.phase in ENDED or record.channel.phase is Phase.CLOSING:
                 continue
             channel = record.channel
-            if chain.height >= order.failed_height + FORCE_CLOSE_BLOCKS and not channel.to_close:
+            if (
+                chain.height >= order.failed_height + FORCE_CLOSE_BLOCKS
+                and not channel.restart.deferred_close_reason
+            ):
                 self._channels.apply_all([record], ev.ForceClose(INTERNAL, "the opening fee was not paid"))
             elif channel.closing is None:
                 feerates = for_close(channel, self._channels.policy)

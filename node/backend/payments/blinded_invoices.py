@@ -83,20 +83,22 @@ class BlindedInvoices:
 
     def _is_public(self, record: Record) -> bool:
         """Of its peer."""
-        return record.channel.remote_announcement is not None or record.node_id in self._graph.nodes
+        return (
+            record.channel.announcement.remote_signatures is not None or record.node_id in self._graph.nodes
+        )
 
     def _paths(
         self, usable: list[Record], ticket: Ticket, height: int, *, hidden: bool
     ) -> list[tuple[BlindedPath, BlindedPayInfo]]:
         """A path that begins at us costs the payer nothing and covers every announced channel, but names us."""
         entropy, node_id = self._runtime.entropy, self._node_id
-        public = [] if hidden else [r for r in usable if r.channel.remote_announcement is not None]
+        public = [] if hidden else [r for r in usable if r.channel.announcement.remote_signatures is not None]
         paths = []
         if public:
             paths.append(blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None))
             if sum(_inbound_msat(record)[0] for record in public) >= ticket.amount_msat:
                 return paths
-            usable = [r for r in usable if r.channel.remote_announcement is None]
+            usable = [r for r in usable if r.channel.announcement.remote_signatures is None]
         dummy_hops = entropy(1)[0] % (MAX_DUMMY_HOPS + 1)
         for entrance in self._entrances(usable, ticket.amount_msat):
             with suppress(Refused):  # a peer with absurd terms is left out

@@ -202,12 +202,12 @@ class Pathfinding:
                 record.channel.alias,
                 spendable_msat(record.channel, policy),
                 record.channel.remote.htlc_minimum_msat,
-                (record.channel.short_channel_id, record.channel.remote_alias),
+                (record.channel.short_channel_id, record.channel.ready.remote_alias),
             )
             for record in list(self._channels.by_id.values())
             if record.channel.is_usable
             and (not wanted or record.channel.alias in wanted)
-            and last.isdisjoint((record.channel.short_channel_id, record.channel.remote_alias))
+            and last.isdisjoint((record.channel.short_channel_id, record.channel.ready.remote_alias))
         )
 
     def learn(self, observations: tuple[Lesson, ...]) -> None:

@@ -563,7 +563,9 @@ class Receiving:
         for payment_hash in list(self._waiting):
             row = self._doubted(self._stranded(self._open[payment_hash]))
             # after a start no failure can be sent before the peer is back, and then it may prove the database stale
-            if not row.is_in_doubt and not all(each and each.is_doubted for each in self._channels_of(row)):
+            if not row.is_in_doubt and not all(
+                each and each.is_broadcast_unsafe for each in self._channels_of(row)
+            ):
                 self._advance(row, tick)
 
     def _doubted(self, row: Received) -> Received:

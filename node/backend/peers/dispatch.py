@@ -158,5 +158,9 @@ class Dispatcher:
     def _private_update(self, session: Session, message: ChannelUpdate, raw: bytes) -> None:
         for record in self._channels.of_peer(session.node_id):
             channel = record.channel
-            if message.short_channel_id in (channel.short_channel_id, channel.alias, channel.remote_alias):
+            if message.short_channel_id in (
+                channel.short_channel_id,
+                channel.alias,
+                channel.ready.remote_alias,
+            ):
                 self._handlers.gossip.private_update(record, message, raw)

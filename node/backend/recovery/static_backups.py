@@ -279,7 +279,7 @@ class StaticBackups:
         aside = await self._runtime.run_blocking("static backup", partial(_rename_unread, self.file))
         log.error("static_backup_not_read", error=f"{self.file}: {why}", kept_as=str(aside))
         records = self._channels.by_id.values()
-        if not records or any(record.channel.unproven for record in records):
+        if not records or any(record.channel.restart.is_old_copy for record in records):
             self.pause()
 
     def _seal(self, height: int, channels: tuple[Remains, ...]) -> tuple[bytes, bytes]:

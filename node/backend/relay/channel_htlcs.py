@@ -77,11 +77,13 @@ class ChannelHtlcs:
     def is_open(self, channel_id: ChannelId) -> bool:
         """Whether a channel goes on; of one that ended, the chain decides."""
         record = self._channels.by_id.get(channel_id)
-        return record is not None and record.channel.phase in UPDATING and not record.channel.is_doubted
+        return (
+            record is not None and record.channel.phase in UPDATING and not record.channel.is_broadcast_unsafe
+        )
 
     def has_ended(self, channel_id: ChannelId) -> bool:
         record = self._channels.by_id.get(channel_id)
-        return record is None or record.channel.phase in ENDED or record.channel.unproven
+        return record is None or record.channel.phase in ENDED or record.channel.restart.is_old_copy
 
     def is_claimable(self, key: HtlcKey) -> bool:
         """Whether a received HTLC is still there, in a channel whose peer can be asked for it."""
@@ -90,6 +92,6 @@ class ChannelHtlcs:
             record is not None
             and record.channel.phase not in ENDED
             and record.channel.spent is None
-            and not record.channel.unproven
+            and not record.channel.restart.is_old_copy
             and key.htlc_id in record.channel.received
         )

@@ -212,7 +212,7 @@ class Htlcs:
         htlc = _incoming(record, effect.htlc)
         if self.circuits.downstream(htlc.key) is not None:
             return  # forwarded before: whatever asks again, it is not paid twice
-        if record.channel.unproven:  # not even an interceptor is asked: it may pay for the preimage
+        if record.channel.restart.is_old_copy:  # not even an interceptor is asked: it may pay
             self._unconfirmed.setdefault(record, []).append((effect, seen))
             return
         opened = self._open_or_fail(record, effect, htlc, seen)
@@ -220,7 +220,7 @@ class Htlcs:
             return
         if self.intercept is not None and seen is None and self.intercept(record, effect, htlc, opened):
             return
-        if record.channel.is_unconfirmed:  # in a machine snapshot it may have been failed back long ago
+        if record.channel.awaits_reestablish:  # in a machine snapshot it may have been failed back long ago
             self._unconfirmed.setdefault(record, []).append((effect, seen))
             return
         self._route(record, effect, htlc, opened)
@@ -237,7 +237,7 @@ class Htlcs:
             return None
         if seen is None:
             opened = self._admit(htlc, opened)
-        must_fail = effect.htlc.must_fail or not record.channel.is_backed
+        must_fail = effect.htlc.must_fail or not record.channel.has_live_funding
         if isinstance(opened, relay.Opened) and (must_fail or self._is_unsafe(htlc, opened)):
             opened = relay.refuse(opened)
         if isinstance(opened, relay.Fail):
@@ -319,7 +319,7 @@ class Htlcs:
         self._decide_waiting()
 
     def _decide_confirmed(self, record: Record) -> None:
-        if record.channel.is_unconfirmed and record.channel.phase not in ENDED:
+        if record.channel.awaits_reestablish and record.channel.phase not in ENDED:
             return
         for effect, seen in self._unconfirmed.pop(record, ()):
             htlc = record.channel.received.get(effect.htlc.id)

@@ -28,8 +28,8 @@ def channel_waits(ch: Channel, *, is_lsp: bool = False) -> Iterator[Waiting]:
         case Phase.ACCEPT_CHANNEL | Phase.FUNDING_TX | Phase.FUNDING_CREATED | Phase.FUNDING_SIGNED:
             yield waiting(_OPENING[ch.phase])
         case Phase.FUNDING_CONFIRMED | Phase.NORMAL | Phase.SHUTTING_DOWN | Phase.NEGOTIATING:
-            if ch.to_close:
-                yield waiting(Wait.DEFERRED_FORCE_CLOSE, due_height=ch.doubted_until)
+            if ch.restart.deferred_close_reason:
+                yield waiting(Wait.DEFERRED_FORCE_CLOSE, due_height=ch.restart.grace_until_height)
             yield from _chain(ch)
             if ch.spent is None:
                 yield from _peer(ch, is_lsp=is_lsp)
@@ -69,7 +69,7 @@ def _peer(ch: Channel, *, is_lsp: bool) -> Iterator[Waiting]:
             yield Waiting(Wait[debt.message.upper()], channel_id, peer, debt.commitment_number)
         if (wait := _next_message(ch)) is not None:
             yield Waiting(wait, channel_id, peer)
-    elif not ch.is_backed and not ch.ready_sent:
+    elif not ch.has_live_funding and not ch.ready.sent:
         return  # nothing needs the peer yet, and LND is silent about a channel until its funding has confirmed
     elif ch.link is Link.SYNCING:
         yield Waiting(Wait.CHANNEL_REESTABLISH, channel_id, peer)
@@ -82,16 +82,20 @@ def _next_message(ch: Channel) -> Wait | None:
     if ch.closing is not None:
         if not ch.closing.local_script:
             return Wait.CLOSE_ADDRESS
-        if ch.offered or ch.received or not ch.is_backed:
+        if ch.offered or ch.received or not ch.has_live_funding:
             return None  # a peer may answer only once these are settled
         if ch.phase is Phase.NEGOTIATING:
             return Wait.CLOSING_FEE  # bolt2.closing_complete.our_patience
         return None if ch.closing.shutdown_received else Wait.SHUTDOWN
-    if not ch.is_backed:
+    if not ch.has_live_funding:
         return None
     if ch.phase is Phase.FUNDING_CONFIRMED:
         return Wait.CHANNEL_READY
-    return Wait.ANNOUNCEMENT_SIGNATURES if ch.announcement_sent and ch.remote_announcement is None else None
+    return (
+        Wait.ANNOUNCEMENT_SIGNATURES
+        if ch.announcement.sent and ch.announcement.remote_signatures is None
+        else None
+    )
 
 
 def _htlcs(ch: Channel) -> Iterator[Waiting]:

@@ -166,7 +166,9 @@ def _of_theirs(ch: Channel, spent: Spent) -> Iterator[Claim]:
     output, and a small one must not stand for a large one.
     """
     is_next = spent.kind == "remote_next"
-    commit, point = (ch.remote_next, ch.remote_next_point) if is_next else (ch.remote_commit, ch.remote_point)
+    commit, point = (
+        (ch.remote_next, ch.revocations.next_point) if is_next else (ch.remote_commit, ch.revocations.point)
+    )
     assert commit is not None, "it is the commitment that was confirmed"
     states = views.SIGNED if is_next else views.UNREVOKED  # bolt5.theirs.either
     offered, received = views.select(ch, states, local=False)
@@ -197,7 +199,7 @@ def _of_theirs(ch: Channel, spent: Spent) -> Iterator[Claim]:
 
 def _of_revoked(ch: Channel, spent: Spent) -> Iterator[Claim]:
     """All of it, before the peer can (BOLT 5, revoked transaction close handling)."""
-    secret = ch.shachain.lookup(FIRST_INDEX - spent.number)
+    secret = ch.revocations.shachain.lookup(FIRST_INDEX - spent.number)
     if secret is None:
         return
     points = commitments.points(ch, secp.public_key(secret), local=False)
@@ -309,7 +311,7 @@ def second_stage_script(ch: Channel, keys: ChannelKeys, spent: Spent) -> bytes:
 def _point_or_secret(ch: Channel, keys: ChannelKeys, spent: Spent) -> bytes:
     """Our own per-commitment point, or the secret that the peer gave up."""
     if spent.kind == "revoked":
-        return ch.shachain.lookup(FIRST_INDEX - spent.number) or b""
+        return ch.revocations.shachain.lookup(FIRST_INDEX - spent.number) or b""
     return per_commitment_point(keys.commitment_seed, spent.number)
 
 

@@ -168,7 +168,7 @@ def _without_output(ch: Channel) -> Iterator[int]:
     """Offered HTLCs that no commitment has an output for which a block may hold: they need not wait for one."""
     if (
         ch.phase is not Phase.FORCE_CLOSED
-        or ch.is_doubted
+        or ch.is_broadcast_unsafe
         or (ch.spent is not None and ch.spent.kind not in JUDGED)
     ):
         return
@@ -260,6 +260,7 @@ def learn(ch: Channel, preimages: Collection[bytes]) -> tuple[Channel, Effects]:
         if ch.phase in ENDED or htlc.state <= State.COMMITTED:
             # else the peer's failure is half way through the commitments, and both sides must go on counting with it
             offered[htlc.id] = replace(htlc, resolution=resolution)
-            ch = replace(ch, withheld_msat=ch.withheld_msat + htlc.extra_fee_msat)
+            withheld_msat = ch.totals.withheld_msat + htlc.extra_fee_msat
+            ch = replace(ch, totals=replace(ch.totals, withheld_msat=withheld_msat))
         told.append(HtlcFulfilled(htlc.id, resolution.preimage))
     return (replace(ch, offered=offered), (Store(), *told)) if told else (ch, ())

@@ -361,7 +361,7 @@ async def test_many_closes_in_one_block_leave_the_loop_its_turns(road):
 
     script = await bench.chain.client("").new_script()
     bench.chain.chain.mine(script, 1, closed)
-    await bench.until(lambda: all(record.channel.is_on_chain for record in records))
+    await bench.until(lambda: all(record.channel.is_force_close_confirmed for record in records))
     await rest(bench)
     for _ in range(2):
         bench.chain.chain.mine(script, 1, [])

@@ -120,7 +120,7 @@ async def test_accepted_nothing_is_published_and_the_peer_that_knows_more_is_ask
     await bench.backend.stop()
     await bench.drop()
     await restored.start(accept_older=True)
-    assert restored.channel.unproven
+    assert restored.channel.restart.is_old_copy
     assert restored.channel.local_commit.number < alice.channel.local_commit.number
     bench.chain.mine(1)
     await bench.settle()
@@ -140,7 +140,7 @@ async def test_what_was_accepted_is_still_unproven_after_a_crash_at_once(restore
     await restored.start(accept_older=True)
     await bench.drop()
     await bench.start()
-    assert restored.channel.unproven
+    assert restored.channel.restart.is_old_copy
 
 
 @pytest.mark.parametrize("lives", [1, 2])
@@ -161,7 +161,7 @@ async def test_accepted_no_session_goes_on_and_the_peer_has_to_show_where_it_sta
         await bench.start()
 
     assert bench.backend.store.rows("SELECT * FROM sessions") == []
-    assert (held.channel.link, held.channel.unproven) == (Link.OFFLINE, True)
+    assert (held.channel.link, held.channel.restart.is_old_copy) == (Link.OFFLINE, True)
     frontend = await present(held)
     assert [each.cause for each in frontend.heard(lm.CloseSession)] == ["not held"]
     assert not frontend.heard(lm.Adopted)
@@ -188,16 +188,16 @@ async def test_accepted_a_peer_that_knows_no_more_goes_on_as_before(restored):
     await bench.backend.stop()
     await bench.drop()
     await restored.start(accept_older=True)
-    assert restored.channel.unproven
+    assert restored.channel.restart.is_old_copy
 
     await bench.connect(alice, bench.frontend())
     await bench.settle()
     assert restored.channel.phase is Phase.NORMAL
-    assert not restored.channel.unproven
+    assert not restored.channel.restart.is_old_copy
     await update(bench, alice, 3)
     await bench.drop()
     await bench.start(accept_older=True)  # the new mark is that of the copy: the option means nothing more
-    assert not restored.channel.unproven
+    assert not restored.channel.restart.is_old_copy
     await bench.drop()
 
 

@@ -134,7 +134,7 @@ def test_what_may_be_revoked_is_not_published_for_a_close_that_is_gone():
     pair = Pair().ready(ANCHORS)
     alice = pair.alice
     alice.do(FundingSpent(published(pair.bob.channel, pair.bob.keys), HEIGHT + 9))
-    alice.channel = replace(alice.channel, unproven=True)
+    alice.channel = replace(alice.channel, restart=replace(alice.channel.restart, is_old_copy=True))
     assert alice.do(FundingUnspent()) == (fx.Store(),)
     assert alice.do(ForceClose(7, "please"))[-1].error
 

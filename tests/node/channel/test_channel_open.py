@@ -52,10 +52,10 @@ def test_the_flow_is_that_of_the_bolt():
     assert fx.Reply(1, value=pair.alice.channel.channel_id) in pair.alice.log
     assert pair.alice.told(fx.Announce) == pair.bob.told(fx.Announce) != []
     assert pair.alice.channel.short_channel_id == (HEIGHT + 1) << 40 | 7 << 16
-    assert pair.alice.channel.remote_alias == pair.bob.channel.alias  # bolt2.channel_ready.our_alias
+    assert pair.alice.channel.ready.remote_alias == pair.bob.channel.alias  # bolt2.channel_ready.our_alias
     assert pair.alice.channel.local_msat == 600_000_000
     # bolt2.channel_ready.our_point
-    assert pair.bob.channel.remote_next_point == per_commitment_point(pair.alice.keys.commitment_seed, 1)
+    assert pair.bob.channel.revocations.next_point == per_commitment_point(pair.alice.keys.commitment_seed, 1)
 
 
 def test_the_id_of_a_channel_is_made_of_its_funding_output():
@@ -463,7 +463,7 @@ def test_a_channel_ready_before_channel_reestablish_is_taken(is_first):
     )
     effects = alice.do(Received(early))
     assert not any(isinstance(effect, fx.Disconnect) for effect in effects)
-    assert alice.channel.remote_alias == 77
+    assert alice.channel.ready.remote_alias == 77
     pair.settle()
     assert [end.channel.phase for end in pair.ends] == [Phase.NORMAL] * 2
     pair.add(alice)
@@ -476,7 +476,7 @@ def test_a_redundant_channel_ready_counts_for_its_alias_only():  # bolt2.channel
     before = pair.alice.channel
     message = bolt2.ChannelReady(before.channel_id, pair.bob.node_id, short_channel_id=77)
     pair.alice.do(Received(message))
-    assert pair.alice.channel == replace(before, remote_alias=77)
+    assert pair.alice.channel == replace(before, ready=replace(before.ready, remote_alias=77))
 
 
 def test_htlcs_before_channel_ready_are_a_fault():
@@ -491,13 +491,13 @@ def test_htlcs_before_channel_ready_are_a_fault():
 def test_announcement_signatures_that_do_not_verify_are_warned_of():  # bolt7.announcement_signatures.wrong
     pair = Pair().ready(announce=True)
     alice = pair.alice
-    before = replace(alice.channel, remote_announcement=None)
+    before = replace(alice.channel, announcement=replace(alice.channel.announcement, remote_signatures=None))
     honest = pair.bob.sent(AnnouncementSignatures)[0]
     for changes in ({"node_signature": bytes(64)}, {"bitcoin_signature": bytes(64)}, {"short_channel_id": 1}):
         alice.channel = before
         effects = alice.do(Received(replace(honest, **changes)))
         assert isinstance(effects[0].message, bolt1.Warning)
-        assert alice.channel.remote_announcement is None
+        assert alice.channel.announcement.remote_signatures is None
 
 
 # bolt7.announcement_signatures.when, bolt7.announcement_signatures.early

@@ -511,7 +511,7 @@ def test_a_restored_state_that_the_peer_confirms_is_as_good_as_any():
     pair = restored_with_an_htlc()
     pair.reconnect()
     pair.settle()
-    assert not pair.alice.channel.unproven
+    assert not pair.alice.channel.restart.is_old_copy
     pair.alice.do(Block(HEIGHT + 201))
     assert pair.alice.channel.phase is Phase.FORCE_CLOSED
     assert commitments_published(pair.alice)

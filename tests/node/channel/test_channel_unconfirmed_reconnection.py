@@ -46,7 +46,7 @@ def test_the_channel_opens_whoever_sees_the_confirmation_first(we_open, first, a
     pair.settle()
     for end in pair.ends:
         assert (end.channel.phase, end.channel.link) == (Phase.NORMAL, Link.ONLINE)
-        assert (end.channel.remote_announcement is not None) is announce
+        assert (end.channel.announcement.remote_signatures is not None) is announce
         assert not end.sent(bolt1.Warning)
 
 

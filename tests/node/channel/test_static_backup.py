@@ -173,7 +173,7 @@ def test_a_pending_channel_is_not_forgotten_before_the_rescan_after_a_start() ->
     late = HEIGHT + pair.bob.policy.forget_after_blocks + 10
     pair.bob.do(ev.Started(late))
     pair.bob.do(ev.Block(late))
-    assert pair.bob.channel.is_pending
+    assert pair.bob.channel.is_pending_inbound
     pair.bob.do(ev.Block(late + DOUBT_BLOCKS))
     assert pair.bob.channel.phase is Phase.FORGOTTEN
 

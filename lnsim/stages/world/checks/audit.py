@@ -199,7 +199,7 @@ def _unowned(backend: Backend, state: Inspection, channel: Channel) -> Iterator[
             yield f"nobody knows what offered HTLC {htlc.id} is for"
     deciding = set(state.owned_received)
     # a channel that is closing never becomes usable, so the next sweep decides its HTLCs
-    if channel.is_unconfirmed or channel.closing is not None:
+    if channel.awaits_reestablish or channel.closing is not None:
         deciding.update(state.waiting_for_reestablish)
     for htlc in channel.received.values():
         key = HtlcKey(channel.channel_id, False, htlc.id)
@@ -285,7 +285,8 @@ def _channels(by_id: Mapping[ChannelId, Record]) -> Mapping[Any, Any]:
 
 def _resumed(channel: Channel) -> Channel:
     """As it is once the connection is lost; blocks are told again."""
-    return replace(disconnected(channel)[0], height=0, doubted_until=0)
+    offline, _ = disconnected(channel)
+    return replace(offline, height=0, restart=replace(offline.restart, grace_until_height=0))
 
 
 def _forwards(ties: Mapping[HtlcKey, Forward]) -> Mapping[Any, Any]:

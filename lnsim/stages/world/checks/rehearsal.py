@@ -153,7 +153,7 @@ def _too_soon(end: _End, ended: Channel, ours: Iterable[Claim]) -> Iterator[str]
 def _too_late(end: _End) -> Iterator[str]:
     """BOLT 2, cltv_expiry_delta: with a peer that says no more, what is worth a close has one by its deadline."""
     channel = end.record.channel
-    if channel.is_doubted:
+    if channel.is_broadcast_unsafe:
         return
     worth_msat = 2 * views.cost_msat(
         channel, views.next_feerate(channel, local=True), channel.local_view.untrimmed_count

@@ -42,7 +42,9 @@ class AccountingHandlers(Handlers):
         async for some in in_turns(channels.values(), CHANNELS_PER_TURN):
             for ch, key_index in some:
                 claims = (
-                    outputs(ch, node.channels.keys(key_index, ch.remote_node_id)) if ch.is_on_chain else ()
+                    outputs(ch, node.channels.keys(key_index, ch.remote_node_id))
+                    if ch.is_force_close_confirmed
+                    else ()
                 )
                 ledger.add_channel(ch, claims)
         async for transactions in in_turns(wallet, CHUNK_SIZE):

@@ -18,7 +18,7 @@ def can_close(ch: Channel) -> bool:
     """Whether it has a commitment that a block could take, or has taken with HTLCs."""
     if ch.local_commit is None or ch.phase in OPENING or ch.phase is Phase.CLOSING:
         return False
-    if ch.is_on_chain:
+    if ch.is_force_close_confirmed:
         return bool(ch.offered or ch.received)
     return bool(ch.depth) or ch.is_zero_conf
 
@@ -45,7 +45,7 @@ class Closes:
             is_ours = ch.spent.kind == "local"
         else:
             is_ours = ch.phase is Phase.FORCE_CLOSED or (self._we_close and not ch.is_stale)
-        if ch.is_on_chain:
+        if ch.is_force_close_confirmed:
             return Close(
                 channel_id=ch.channel_id,
                 is_ours=is_ours,

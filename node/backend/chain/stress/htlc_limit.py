@@ -92,13 +92,17 @@ class HtlcLimit:
     def _is_in_flight(self, key: HtlcKey) -> bool:
         """A closed channel keeps its HTLCs long after they are decided."""
         htlc, channel = self._received(key), self._channel(key.channel_id)
-        if htlc is None or channel is None or (channel.is_on_chain and channel.height > htlc.cltv_expiry):
+        if (
+            htlc is None
+            or channel is None
+            or (channel.is_force_close_confirmed and channel.height > htlc.cltv_expiry)
+        ):
             return False
         return htlc.resolution is None or isinstance(htlc.resolution, Fulfilled)
 
     def _cpfp_sat(self, channel_id: ChannelId) -> int:
         ch = self._channel(channel_id)
-        if ch is None or ch.local_commit is None or ch.is_on_chain:
+        if ch is None or ch.local_commit is None or ch.is_force_close_confirmed:
             return 0
         count = max(ch.local_view.untrimmed_count, ch.remote_view.untrimmed_count)
         paid_sat = commitment_fee_sat(ch.form, ch.local_commit.feerate_per_kw, count)

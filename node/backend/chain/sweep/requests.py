@@ -42,7 +42,7 @@ class Stuck(Struct, frozen=True):
 def is_waiting(channel: Channel) -> bool:
     """Whether it was force-closed, by us or by the peer, and no block holds the commitment."""
     if channel.spent is None:
-        return channel.phase is Phase.FORCE_CLOSED and not channel.is_doubted
+        return channel.phase is Phase.FORCE_CLOSED and not channel.is_broadcast_unsafe
     if channel.is_stale and channel.spent.kind in {"local", "own_old"}:  # it may be revoked
         return False
     return channel.spent.kind != "mutual" and not channel.spent.height
@@ -93,14 +93,16 @@ def exposure_of(channel: Channel, height: int, is_forward: IsForward) -> Exposur
         return None
     least_sat = _dust_limit_sat(channel)
     amounts = [sat for sat in _exposed_sat(channel, height, is_forward) if sat >= least_sat]
-    if not amounts or (channel.is_on_chain and not _is_ours(channel)):
+    if not amounts or (channel.is_force_close_confirmed and not _is_ours(channel)):
         return None
     size = commitment_weight(channel.form, channel.local_view.untrimmed_count) + CHILD_WEIGHT
-    return Exposure(sum(amounts), len(amounts) * HTLC_TX_WEIGHT + (0 if channel.is_on_chain else size))
+    return Exposure(
+        sum(amounts), len(amounts) * HTLC_TX_WEIGHT + (0 if channel.is_force_close_confirmed else size)
+    )
 
 
 def _exposed_sat(channel: Channel, height: int, is_forward: IsForward) -> Iterator[int]:
-    is_open = not channel.is_on_chain and not is_waiting(channel)
+    is_open = not channel.is_force_close_confirmed and not is_waiting(channel)
     if is_open:
         yield from (sat for sat, _ in awaited(channel, is_forward))
     for htlc in channel.received.values():

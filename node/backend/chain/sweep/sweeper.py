@@ -269,7 +269,7 @@ class Sweeper:
     async def _tell_height(self) -> None:
         """Closed channels settle as they get deeper. It takes a moment for each of them, so the loop has turns between."""
         for record in list(self._channels.closing.values()):
-            if record.channel.is_on_chain and record.channel.height != self._height:
+            if record.channel.is_force_close_confirmed and record.channel.height != self._height:
                 self._channels.apply_all([record], ev.Block(self._height))
                 await asyncio.sleep(0)
 
@@ -327,7 +327,7 @@ class Sweeper:
     ) -> Demand:
         channels = [record.channel for record in self._channels.by_id.values()]
         exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in channels)
-        still_open = (each for each in channels if not each.is_on_chain and not is_waiting(each))
+        still_open = (each for each in channels if not each.is_force_close_confirmed and not is_waiting(each))
         return Demand(
             height=height,
             estimates=estimates,

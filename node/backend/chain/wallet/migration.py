@@ -292,7 +292,7 @@ class Migration:
         for record in self._channels.by_id.values():
             ch = record.channel
             name = f"channel {ch.channel_id.hex()}"
-            if ch.is_on_chain:
+            if ch.is_force_close_confirmed:
                 continue
             if ch.closing is not None and ch.closing.local_script:
                 yield f"the cooperative close of {name} pays it", ch.closing.local_script

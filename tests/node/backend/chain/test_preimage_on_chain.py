@@ -71,7 +71,7 @@ def claim_from_ours(half) -> bytes:
     channel, commit = half.channel, half.channel.remote_commit
     balances = commitments.Balances(commit.feerate_per_kw, commit.local_msat, commit.remote_msat)
     ours = commitments.build(
-        channel, views.UNREVOKED, commit.number, channel.remote_point, balances, local=False
+        channel, views.UNREVOKED, commit.number, channel.revocations.point, balances, local=False
     )
     (htlc,) = ours.htlcs
     spent, paid = (
@@ -79,7 +79,7 @@ def claim_from_ours(half) -> bytes:
         Output(AMOUNT_MSAT // 1_000 - CLAIM_FEE_SAT, b"\0\x14" + bytes(20)),
     )
     claim = Transaction(2, (spent,), (paid,), 0).serialize()
-    secret = derive_secret(half.keys.htlc_base_secret, channel.remote_point)
+    secret = derive_secret(half.keys.htlc_base_secret, channel.revocations.point)
     signature = secp.sign(secret, sighash(claim, 0, htlc.script, AMOUNT_MSAT // 1_000))
     return with_witness(claim, 0, (script_signature(signature), PREIMAGE, htlc.script))
 

@@ -37,6 +37,7 @@ async def test_no_invoice_gives_a_hidden_channel_away(bench):
     announcer.learn_terms(record, next(m for m in alice.heard if isinstance(m, ChannelUpdate)))
 
     ((hop,),) = announcer.route_hints()
-    assert hop.short_channel_id == record.channel.remote_alias
-    record.channel = replace(record.channel, remote_alias=None)  # a peer that has told us none
+    assert hop.short_channel_id == record.channel.ready.remote_alias
+    ready = replace(record.channel.ready, remote_alias=None)  # a peer that has told us none
+    record.channel = replace(record.channel, ready=ready)
     assert announcer.route_hints() == ()  # bolt2.channel_ready.alias_in_invoice

@@ -197,7 +197,7 @@ async def test_a_peer_with_a_channel_has_places_of_its_own(bench):
         await fake(bench, f"fake {number}")
     friend.open(bench.backend.node_id)
     await bench.settle()
-    assert len([r for r in bench.backend.channels.by_id.values() if r.channel.is_pending]) == 7
+    assert len([r for r in bench.backend.channels.by_id.values() if r.channel.is_pending_inbound]) == 7
     assert not [message for message in friend.heard if isinstance(message, bolt1.Error)]
 
 

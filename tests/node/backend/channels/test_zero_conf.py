@@ -82,7 +82,7 @@ async def test_a_force_close_confirms_with_its_funding(road):
     await road.ask("forceclose", channel_id=made["channel_id"])
     await road.bench.until(lambda: len(road.ledger.rpc("getrawmempool")) >= 2)
     await road.blocks(1)
-    await road.bench.until(lambda: road.channel(road.bob).is_on_chain)
+    await road.bench.until(lambda: road.channel(road.bob).is_force_close_confirmed)
     assert road.channel(road.bob).spent.kind == "local"
     assert await road.claims("to_local")
 

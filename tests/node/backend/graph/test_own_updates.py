@@ -99,7 +99,10 @@ async def test_what_a_peer_asks_for_its_end_goes_into_our_invoices(chain, tmp_pa
     roomy = bench.record(peer).channel
     unsigned = replace(unsigned, short_channel_id=roomy.alias)
     (hint,), (second,) = await hints(peer.half.keys.node_secret)
-    assert (hint.short_channel_id, second.short_channel_id) == (roomy.remote_alias, channel.remote_alias)
+    assert (hint.short_channel_id, second.short_channel_id) == (
+        roomy.ready.remote_alias,
+        channel.ready.remote_alias,
+    )
     assert (hint.node_id, hint.fee_base_msat, hint.fee_proportional_millionths, hint.cltv_expiry_delta) == (
         peer.node_id,
         1_234,

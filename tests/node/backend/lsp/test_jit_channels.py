@@ -336,7 +336,7 @@ async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_chann
     free, charged = sorted(record.channel.received.values(), key=lambda each: each.extra_fee_msat)
     assert (free.extra_fee_msat, charged.extra_fee_msat) == (0, FEE_MSAT)
     dave.channels.apply(record, ev.Fulfill(free.id, preimage))
-    await line.until(lambda: record.channel.received_msat and record.channel.is_quiet)
+    await line.until(lambda: record.channel.totals.received_msat and record.channel.is_quiet)
     await elapse(1)
 
     await line.start("erin")  # Alice's payment is over

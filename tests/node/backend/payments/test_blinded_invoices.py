@@ -46,7 +46,9 @@ def tell_terms(road, peer, **changes):
 def announce(road, peer):
     record = road.bench.record(peer)
     signatures = AnnouncementSignatures(record.channel.channel_id, 1, bytes(64), bytes(64))
-    record.channel = replace(record.channel, remote_announcement=signatures)
+    record.channel = replace(
+        record.channel, announcement=replace(record.channel.announcement, remote_signatures=signatures)
+    )
 
 
 def issue(road, amount_msat=AMOUNT_MSAT, **options):

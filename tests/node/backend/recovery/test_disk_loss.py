@@ -102,7 +102,7 @@ async def test_a_backup_of_an_earlier_release_is_enough_across_a_restart(rig, is
     await start(rig)
     await rig.restart()
     channel = rig.channel(rig.alice)
-    assert (channel.is_pending, channel.funding.height) == (False, kept.funding_height)
+    assert (channel.is_pending_inbound, channel.funding.height) == (False, kept.funding_height)
     assert channel.short_channel_id in (
         None,
         kept.funding_height << 40 | kept.tx_index << 16 | kept.output_index,

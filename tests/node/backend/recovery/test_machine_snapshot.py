@@ -95,7 +95,7 @@ async def test_one_peers_proof_counts_for_those_who_stay_away(machine):
     await machine.put_back()
     await machine.bench.connect(machine.alice, machine.bench.frontend())
     await machine.bench.settle()
-    assert machine.channel(machine.bob).unproven
+    assert machine.channel(machine.bob).restart.is_old_copy
     await machine.mine(DOUBT_BLOCKS)
     closing = asyncio.ensure_future(
         machine.bench.backend.commands.forceclose(channel_id=machine.channel(machine.bob).channel_id.hex())

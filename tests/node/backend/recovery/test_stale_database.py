@@ -104,7 +104,7 @@ async def test_a_commitment_that_is_out_already_is_not_broadcast_again(rig, witn
 
     await rig.meet(getattr(rig, witness))
     assert rig.channel(rig.bob).phase is Phase.DATA_LOSS
-    assert rig.channel(rig.alice).unproven
+    assert rig.channel(rig.alice).restart.is_old_copy
     await rig.restart()
     assert "commitment" not in rig.bench.backend.chain.publisher.waiting.values()
 

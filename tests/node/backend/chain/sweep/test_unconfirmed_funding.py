@@ -147,7 +147,7 @@ async def test_a_commitment_with_htlcs_follows_its_funding_at_once_however_late_
     rig.ledger.mine_only(rig.alice.funding_tx)
     await rig.seen()
     await rig.blocks(1)
-    assert rig.channel(rig.alice).is_on_chain
+    assert rig.channel(rig.alice).is_force_close_confirmed
 
 
 @pytest.mark.parametrize("is_closed", [True, False])

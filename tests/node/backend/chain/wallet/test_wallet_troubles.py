@@ -112,7 +112,11 @@ async def test_no_failing_call_blocks_the_claims_that_do_not_need_it(rig, method
     rig.ledger.failing = {method: MISC_ERROR}
     await rig.ask("forceclose", channel_id=rig.id_of(carol))
     rig.ledger.mine_only(revoked, rig.channel(rig.alice).spent.tx)
-    await rig.bench.until(lambda: rig.channel(rig.bob).is_on_chain and rig.channel(rig.alice).is_on_chain)
+    await rig.bench.until(
+        lambda: (
+            rig.channel(rig.bob).is_force_close_confirmed and rig.channel(rig.alice).is_force_close_confirmed
+        )
+    )
     await rig.bench.settle()
     await rig.bench.until(lambda: not rig.bench.backend.chain.sweeper._is_running)
 
