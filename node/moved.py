@@ -204,6 +204,7 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "node.backend.api.lsp_views": "node.backend.api.handlers.lsp",
     "node.backend.api.members": ("node.backend.api.handlers.members", "node.backend.api.member_alarms"),
     "node.backend.api.news": "node.backend.api.handlers.events",
+    "node.backend.api.node": "node.backend.node",
     "node.backend.api.offer_views": "node.backend.api.handlers.offers",
     "node.backend.api.page": "node.backend.api.web_page",
     "node.backend.api.spending": "node.backend.api.payer",

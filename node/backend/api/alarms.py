@@ -5,11 +5,11 @@ from itertools import islice
 
 from node.backend.api.bitcoinds import bitcoind_alarms
 from node.backend.api.member_alarms import member_alarms
-from node.backend.api.node import Node
 from node.backend.api.offer_alarms import offer_alarms
 from node.backend.api.wait_alarms import wait_alarms
 from node.backend.api.wallet_alarms import reserve_remedy, wallet_alarms
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
+from node.backend.node import Node
 from node.channel.model import ENDED, SAT, Phase
 from node.payment.lsps.order import State
 from node.schema.status import AlarmInfo

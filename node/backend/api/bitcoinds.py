@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from node.backend.api.node import Node
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds, Status
 from node.backend.chain.chain_start import UNSEEN
+from node.backend.node import Node
 from node.schema.cluster import BitcoindInfo
 
 REMEDIES = {

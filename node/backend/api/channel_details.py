@@ -4,10 +4,10 @@ from node.backend.api.channel_state import channel_info
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.forwards import policy_fields
 from node.backend.api.handlers.graph import node_details
-from node.backend.api.node import Node
 from node.backend.chain.wallet.fundings import named
 from node.backend.channels.channels import Record
 from node.backend.graph.own_terms import amounts_msat
+from node.backend.node import Node
 from node.bitcoin.addresses import address_of
 from node.bitcoin.fees import commitment_fee_sat
 from node.bitcoin.transaction import parse, txid, weight

@@ -24,8 +24,8 @@ from node.backend.api.handlers.signing import SigningHandlers
 from node.backend.api.handlers.status import StatusHandlers
 from node.backend.api.handlers.transactions import TransactionHandlers
 from node.backend.api.handlers.wallet import WalletHandlers
-from node.backend.api.node import Node
 from node.backend.api.payer import Payer
+from node.backend.node import Node
 from node.schema.api import CALLS, Calls
 from node.schema.call import Dispatcher
 

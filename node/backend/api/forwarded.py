@@ -6,8 +6,8 @@ from contextlib import suppress
 from msgspec import msgpack
 from starlette.types import Message
 
-from node.backend.api.node import Node
 from node.backend.api.server import ApiServer, Rights
+from node.backend.node import Node
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.http.forwarding import BEAT_S, FAILURES, MAX_FRAME_BYTES, Call, Frames, Head, Kind

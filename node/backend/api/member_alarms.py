@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from node.backend.api.node import Node
 from node.backend.members.membership import DOWN_AFTER_S, Membership
 from node.backend.members.registry import day
 from node.backend.members.tokens import command_for, id_of, members_of
+from node.backend.node import Node
 from node.backend.store.tables import MemberRow
 from node.inputs.text import printable
 from node.runtime.membership.files import firewall_failure

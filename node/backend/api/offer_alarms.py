@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 
-from node.backend.api.node import Node
+from node.backend.node import Node
 from node.backend.offers.reach import Problem
 from node.backend.offers.shelf import Entry
 

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from node.backend.api.node import Node
 from node.backend.books.allowance import Allowance
+from node.backend.node import Node
 from node.errors import Already, ErrorCode, Refused
 from node.payment import send
 from node.payment.send import Payment

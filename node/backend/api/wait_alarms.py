@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from node.backend.api.node import Node
+from node.backend.node import Node
 from node.backend.wait_table import Limit, Wait
 from node.backend.waits.monitor import Timed
 from node.schema.status import AlarmInfo

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from node.backend.api.node import Node
+from node.backend.node import Node
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 
 DEPOSIT = "send on-chain funds to `lnnode address`"

@@ -5,10 +5,10 @@ from functools import partial
 from typing import Any, TypeVar
 
 from node.backend.api import arguments
-from node.backend.api.node import Node
 from node.backend.api.payer import Payer
 from node.backend.books.numbers import PER_S
 from node.backend.channels.channels import Record
+from node.backend.node import Node
 from node.backend.store.tables import LAST, Page, Rows
 from node.channel.limits import receivable_msat
 from node.errors import ErrorCode, Refused

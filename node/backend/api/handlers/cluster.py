@@ -2,8 +2,8 @@
 
 from node.backend.api.bitcoinds import bitcoinds
 from node.backend.api.handlers.base import Handlers
-from node.backend.api.node import Node
 from node.backend.link.links import FrontendLink
+from node.backend.node import Node
 from node.errors import ErrorCode, Invalid, Refused
 from node.link import frames
 from node.link.messages import DRAINS, Drain

@@ -8,7 +8,7 @@ from node.backend.api import arguments
 from node.backend.api.chunked import collect
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
-from node.backend.api.node import Node
+from node.backend.node import Node
 from node.errors import Invalid, MalformedMessage, Missing
 from node.gossip import raw as gossip
 from node.gossip.graph import KnownChannel, KnownNode

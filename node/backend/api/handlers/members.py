@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.member_alarms import member_warning
-from node.backend.api.node import Node
 from node.backend.members.firewall import Policy, checked_networks
 from node.backend.members.membership import Membership
 from node.backend.members.registry import addresses
 from node.backend.members.standby_settings import standby_warnings
 from node.backend.members.tokens import id_of, members_of
+from node.backend.node import Node
 from node.backend.store.tables import MemberRow, TokenRow
 from node.errors import Invalid, Misconfigured
 from node.runtime import logs

@@ -12,7 +12,7 @@ from node.backend.api.alarms import alarms
 from node.backend.api.bitcoinds import bitcoinds
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.cluster import frontend_info
-from node.backend.api.node import Node
+from node.backend.node import Node
 from node.backend.waits.monitor import Timed
 from node.errors import Invalid, Refused
 from node.runtime.addresses import is_loopback

@@ -2,10 +2,10 @@
 
 from node.backend.api import arguments
 from node.backend.api.handlers.base import Handlers
-from node.backend.api.node import Node
 from node.backend.chain.bitcoind.chain_client import AddressType
 from node.backend.chain.wallet.fundings import named
 from node.backend.chain.wallet.scanner import Progress
+from node.backend.node import Node
 from node.backend.store.tables import LABELS
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Invalid, Missing, Refused
