@@ -25,7 +25,7 @@ from node.operations.daily import (
     shown_sat,
     waiting,
 )
-from node.schema.forwards import ChannelPolicy, DefaultPolicy, FeePolicies, PeerPolicy
+from node.schema.forwards import ChannelPolicy, DefaultPolicy, FeePolicies, PeerPolicy, ValueSources
 
 DEFAULT = "default"
 NODE_ID_DIGITS = 66
@@ -217,7 +217,7 @@ def _rows(seen: Policies, ours: dict[str, str]) -> Iterator[tuple[str, ...]]:
         yield channel_name(each), each["node_id"][:16], local, *_terms(each, each["from"])
 
 
-def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: dict[str, str]) -> Iterable[str]:
+def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: ValueSources) -> Iterable[str]:
     """In satoshis, and "-" for what is not said."""
     off_msat: int = each.get("inbound_discount_base_msat", 0)
     off_ppm: int = each.get("inbound_discount_ppm", 0)
@@ -236,11 +236,11 @@ def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: dict[str, 
     )
 
 
-def _nearer(sources: dict[str, str]) -> str:
+def _nearer(sources: ValueSources) -> str:
     """Which terms are not the default's; whether it is disabled is said already."""
-    sources = {name: source for name, source in sources.items() if name != "disabled"}
+    named = {name: source for name, source in sources.items() if name != "disabled"}
     places = {
-        place: dict.fromkeys(SHORT.get(name, name) for name, source in sources.items() if source == place)
+        place: dict.fromkeys(SHORT.get(name, name) for name, source in named.items() if source == place)
         for place in ("channel", "peer")
     }
     return "; ".join(f"{place}: {', '.join(names)}" for place, names in places.items() if names)

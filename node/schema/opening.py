@@ -127,7 +127,7 @@ class OpeningCalls:
 
         Returns the outputs to pay, also as a PSBT without inputs. Sign a transaction that pays them, **do not broadcast
         it**, and give it to `fundpsbt` within `timeout_s`. Peers have limits of their own: LND waits ten minutes, and
-        this node one. A disconnect or a restart ends the open.
+        this node 15. A disconnect or a restart ends the open.
         """
 
     @call(Permission.ADMIN)

@@ -26,8 +26,8 @@ from node.backend.api.handlers.transactions import TransactionHandlers
 from node.backend.api.handlers.wallet import WalletHandlers
 from node.backend.api.payer import Payer
 from node.backend.node import Node
-from node.schema.api import CALLS, Calls
-from node.schema.call import Dispatcher
+from node.schema.api import CALLS, Calls, calls_with
+from node.schema.call import Dispatcher, Permission
 
 SUBJECTS: tuple[type[Handlers], ...] = (
     AccountingHandlers,
@@ -53,6 +53,7 @@ SUBJECTS: tuple[type[Handlers], ...] = (
     WalletHandlers,
 )
 HANDLERS = {name: subject for subject in SUBJECTS for name in vars(subject) if not name.startswith("_")}
+READS = calls_with(Permission.READ)
 
 
 class Commands(Calls, Dispatcher):

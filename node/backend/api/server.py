@@ -17,7 +17,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
 from node.backend.api.chunked import encode_json
-from node.backend.api.commands import Commands
+from node.backend.api.commands import READS, Commands
 from node.backend.api.wait_alarms import start_alarm
 from node.errors import Already, ErrorCode, Invalid, Missing, Refused
 from node.inputs.amounts import parse_field
@@ -36,7 +36,6 @@ WRONG_PASSWORD_S = 1.0
 REFUSALS: dict[type[Refused], int] = {Missing: 404, Already: 409}
 
 OPENAPI = "openapi.json"  # served to every valid password
-READ_CALLS = calls_with(Permission.READ)
 ALLOWANCE_CALLS = calls_with(Permission.READ, Permission.SPEND)
 ONION_CALLS = calls_with(Permission.ONION)
 
@@ -111,7 +110,7 @@ class ApiServer:
         )
         self._access = {
             Rights.ALL: Access(calls, commands),
-            Rights.READ: Access(READ_CALLS, commands),
+            Rights.READ: Access(READS, commands),
             Rights.ONION: Access(ONION_CALLS, commands),
         }
         if limited is not None:
@@ -136,11 +135,7 @@ class ApiServer:
         if name not in CALLS:
             return error_response(f"no such call; there are: {', '.join(CALLS)}", ErrorCode.UNKNOWN_CALL, 404)
         if name not in access.calls:
-            opens = (
-                "only reads"
-                if access.calls is READ_CALLS
-                else f"opens only {', '.join(sorted(access.calls))}"
-            )
+            opens = "only reads" if access.calls is READS else f"opens only {', '.join(sorted(access.calls))}"
             return error_response(
                 f"{name}: this password {opens}; use api_password", ErrorCode.FORBIDDEN, 403
             )

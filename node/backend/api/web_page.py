@@ -12,8 +12,8 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Mount, Route
 from starlette.types import Receive, Scope, Send
 
-from node.backend.api.commands import Commands
-from node.backend.api.server import READ_CALLS, ApiServer
+from node.backend.api.commands import READS, Commands
+from node.backend.api.server import ApiServer
 from node.runtime.config.web import WebConfig
 
 CONTROLS = frozenset({"drain", "undrain", "createoffer", "disableoffer"})
@@ -31,9 +31,7 @@ HEADERS = {
 class WebPage:
     def __init__(self, commands: Commands, web: WebConfig) -> None:
         self._web = web
-        self._api = ApiServer(
-            commands, web.password, calls=READ_CALLS | CONTROLS if web.controls else READ_CALLS
-        )
+        self._api = ApiServer(commands, web.password, calls=READS | CONTROLS if web.controls else READS)
         self._calls = self._api.application
 
     @property

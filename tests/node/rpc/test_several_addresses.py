@@ -7,7 +7,7 @@ import json
 import pytest
 
 from lndapi.backend import Backend
-from node.backend.api.server import READ_CALLS
+from node.backend.api.commands import READS
 from node.client import AsyncClient, Client
 from node.rpc import failover
 from node.rpc.errors import AlreadyExists, InvalidArgument, NotFound, OutcomeUnknown, Unreachable
@@ -123,4 +123,4 @@ def test_addresses_are_checked_and_a_path_may_hold_a_comma():
 
 
 def test_only_reads_are_repeated_without_a_key():
-    assert failover.REPEATABLE <= READ_CALLS
+    assert failover.REPEATABLE <= READS

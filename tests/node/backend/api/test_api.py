@@ -8,7 +8,8 @@ import pytest
 from few_commands import FewCommands
 
 from lnsim.process.api_client import NodeApi, Unreachable
-from node.backend.api.server import ONION_CALLS, READ_CALLS, ApiServer
+from node.backend.api.commands import READS
+from node.backend.api.server import ONION_CALLS, ApiServer
 from node.runtime.http.body import MAX_BODY
 from node.runtime.http.server import HttpServer
 from node.schema.api import CALLS
@@ -92,7 +93,7 @@ async def test_the_password_for_reading_opens_what_changes_nothing(api) -> None:
 @pytest.mark.usefixtures("guessing")
 @pytest.mark.parametrize(
     ("password", "opens"),
-    [("pass word", set(CALLS)), ("eyes only", READ_CALLS), ("tor alone", ONION_CALLS), ("no", set())],
+    [("pass word", set(CALLS)), ("eyes only", READS), ("tor alone", ONION_CALLS), ("no", set())],
 )
 async def test_each_password_opens_its_calls_and_no_other(api, password, opens) -> None:
     """An argument that no call knows: what is open says so, and nothing happens."""
@@ -107,12 +108,12 @@ async def test_the_password_of_a_tor_host_opens_what_it_needs_alone(api) -> None
     status, answer = await api("getinfo", password="tor alone")
     assert status == 403
     assert answer["error"] == "getinfo: this password opens only onion_address; use api_password"
-    assert READ_CALLS.isdisjoint(ONION_CALLS)
+    assert READS.isdisjoint(ONION_CALLS)
 
 
 def test_only_these_calls_are_not_for_reading() -> None:
     """A new call is for the owner alone until somebody decides otherwise, here."""
-    assert set(CALLS) - READ_CALLS == {
+    assert set(CALLS) - READS == {
         "backup", "drain", "undrain", "stop", "connect", "disconnect", "open", "close", "forceclose",
         "invoice", "settle", "cancel", "pay", "keysend", "onion_address", "bump", "recover",
         "newaddress", "withdraw", "signmessage", "signwithaddress", "setfees", "rebalance", "sendtoroute", "note", "openmany",
@@ -125,7 +126,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",
         "sendmessage", "messages", "token", "remove", "balancers", "firewall", "renew", "rotate_ca",
     }  # fmt: skip
-    assert set(CALLS) >= READ_CALLS
+    assert set(CALLS) >= READS
 
 
 async def test_a_stream_ends_with_the_server_without_a_traceback(tmp_path, caplog) -> None:

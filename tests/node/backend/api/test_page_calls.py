@@ -6,7 +6,7 @@ import aiohttp
 import pytest
 from few_commands import FewCommands
 
-from node.backend.api.server import READ_CALLS
+from node.backend.api.commands import READS
 from node.backend.api.web_page import CONTROLS, WebPage
 from node.errors import Refused
 from node.runtime.config.web import WebConfig, check_web
@@ -39,7 +39,7 @@ async def page(request, monkeypatch):
 async def test_what_the_page_may_ask(page):
     statuses = {name: (await page("POST", f"call/{name}", OURS))[0] for name in CALLS}
     opened = {name for name, status in statuses.items() if status != 403}
-    assert opened == (READ_CALLS | CONTROLS if page.controls else READ_CALLS)
+    assert opened == (READS | CONTROLS if page.controls else READS)
 
 
 async def test_another_site_can_not_have_a_browser_ask(page):

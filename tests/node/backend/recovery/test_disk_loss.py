@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 from msgspec.structs import replace
 
-from node.backend.api.server import READ_CALLS
+from node.backend.api.commands import READS
 from node.backend.recovery.static_backups import FILE
 from node.backend.store.identity import backup_secret
 from node.channel import effects as fx
@@ -152,7 +152,7 @@ async def test_every_view_of_a_recovered_channel_is_answered_and_invents_nothing
     await rig.meet(rig.alice)
     commands = rig.bench.backend.commands
     for name in sorted(
-        READ_CALLS - {"events", "graphchannel", "received"}
+        READS - {"events", "graphchannel", "received"}
     ):  # the last two need one of two arguments
         call = getattr(commands, name, None)
         if call is not None and len(call.__kwdefaults__ or ()) == call.__code__.co_kwonlyargcount:
