@@ -71,7 +71,7 @@ def document(version: str) -> Json:
             "responses": {
                 f"Error{code}": {"description": text, "content": error} for code, text in ERRORS.items()
             },
-            "schemas": components,
+            "schemas": _without_tuples(components),
         },
     }
 
@@ -120,6 +120,16 @@ def _arguments_type(call: Declaration) -> type:
     ]
     name = call.name.title().replace("_", "") + "Arguments"
     return msgspec.defstruct(name, fields, kw_only=True, forbid_unknown_fields=True)
+
+
+def _without_tuples(schema: Any) -> Any:
+    """A pair of one type becomes an array of two, since client generators refuse JSON Schema's form of a tuple."""
+    if not isinstance(schema, dict):
+        return schema
+    plain = {key: _without_tuples(value) for key, value in schema.items()}
+    if (items := plain.get("prefixItems")) and all(each == items[0] for each in items):
+        plain["items"] = plain.pop("prefixItems")[0]
+    return plain
 
 
 def _bounded(kind: Any) -> Any:

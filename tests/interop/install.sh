@@ -13,6 +13,7 @@
 #   Ray (PyPI, 80 MB)              -> .venv, as the extra `ray` of this project: its actors run the project's code
 #   pyln-proto (PyPI)              -> .venv-peers, its own because its coincurve fork shadows ours
 #   onionbalance (PyPI)            -> .peers/onionbalance, its own because nothing of ours needs what it brings
+#   schemathesis and openapi-python-client (PyPI) -> .peers/schemathesis, its own because their versions conflict with ours
 # Run again at will: what is there already stays. `make peers` calls it.
 set -eu
 
@@ -159,6 +160,12 @@ install_onionbalance() {
     own_virtualenv "$peers/onionbalance" onionbalance==0.2.4 pycryptodomex==3.24.2 setproctitle==1.3.8
 }
 
+install_openapi_tools() {
+    export LNSIM_PINS="$here/openapi-tools.txt"
+    own_virtualenv "$peers/schemathesis" $(grep -E '^(schemathesis|openapi-python-client)==' "$LNSIM_PINS")
+    unset LNSIM_PINS
+}
+
 # own_virtualenv DIRECTORY PACKAGE...: the first package is what it is for
 own_virtualenv() {
     directory=$1
@@ -181,5 +188,6 @@ install_checkers
 install_ray
 install_pyln
 install_onionbalance
+install_openapi_tools
 [ -z "$missing" ] || { echo "peers: not installed:$missing; their tests will be skipped (and fail in CI)" >&2; exit 1; }
-echo "peers: LDK, Electrum, PostgreSQL, tor, Prometheus, HAProxy, nftables, Chromium, systemd-analyze, Compose, Ray, pyln-proto, onionbalance: installed"
+echo "peers: LDK, Electrum, PostgreSQL, tor, Prometheus, HAProxy, nftables, Chromium, systemd-analyze, Compose, Ray, pyln-proto, onionbalance, OpenAPI tools: installed"
