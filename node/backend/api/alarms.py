@@ -23,7 +23,7 @@ LATE_COMMITMENT_BLOCKS = 18  # its HTLC transactions have to confirm after it
 def alarms(node: Node) -> Iterator[AlarmInfo]:
     """`urgent`: money may be lost, or nothing works."""
     yield from _chain(node)
-    yield from _blind_spots(node)
+    yield from _unreadable_chain(node)
     yield from _wallet(node)
     yield from _closes(node)
     yield from _zero_conf(node)
@@ -155,8 +155,8 @@ def _chain(node: Node) -> Iterator[AlarmInfo]:
         )
 
 
-def _blind_spots(node: Node) -> Iterator[AlarmInfo]:
-    """What the node can't see, although it follows the chain."""
+def _unreadable_chain(node: Node) -> Iterator[AlarmInfo]:
+    """Alarms for a mempool or blocks that the node cannot read."""
     if node.chain.outlook.is_blocks_only:
         yield _alarm(BLOCKS_ONLY, RELAY_TRANSACTIONS)
     if (failure := node.chain.mempool_failure) and not node.chain.failure:

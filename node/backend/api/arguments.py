@@ -42,7 +42,7 @@ def node_id(text: str) -> NodeId:
 
 
 def short_channel_id(text: str, name: str) -> int:
-    """BxTxO."""
+    """From BLOCKxTXxOUTPUT."""
     parts = text.split("x")
     if len(parts) != 3 or not all(part.isascii() and part.isdigit() and len(part) <= 8 for part in parts):
         raise Invalid(
@@ -112,7 +112,7 @@ def page(after: int | None, before: int | None, count: int, most: int) -> Page:
 
 
 def paged(entries: Iterable[T], page: Page, number: Callable[[T], int]) -> list[T]:
-    """What `tables.Pages` finds, of entries in memory."""
+    """One page of entries in memory, ordered as `tables.Pages` orders stored ones."""
     found = [entry for entry in entries if (page.after or 0) < number(entry) < page.before]
     found.sort(key=number, reverse=page.after is None)
     return found[: page.most]

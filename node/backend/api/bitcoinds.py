@@ -1,4 +1,4 @@
-"""Several bitcoinds as the API shows them, and their alarms. With a single one there is nothing to show."""
+"""The status and alarms of several bitcoinds. With a single one, both are empty."""
 
 from collections.abc import Iterator
 

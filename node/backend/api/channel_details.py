@@ -66,7 +66,7 @@ def channel_details(record: Record, node: Node) -> ChannelDetails:
 
 
 def _limits(party: Party, *, set_by: Party) -> ChannelLimits:
-    """What one side has to keep to."""
+    """The limits that bind one side of the channel."""
     return {
         "to_self_delay": set_by.to_self_delay,
         "reserve_sat": set_by.channel_reserve_sat,
@@ -78,7 +78,7 @@ def _limits(party: Party, *, set_by: Party) -> ChannelLimits:
 
 
 def _commitment(record: Record) -> CommitmentInfo | None:
-    """Our latest. The opener's balance is without the commitment fee and the anchors."""
+    """Our latest commitment. The opener's balance is without the commitment fee and the anchors."""
     ch, commit = record.channel, record.channel.local_commit
     if commit is None or ch.remote_commit is None:
         return None
@@ -116,7 +116,7 @@ def _fee_sat(ch: Channel, tx: bytes) -> int:
 
 
 def _htlcs(ch: Channel, node: Node) -> list[CommitmentHtlc]:
-    """Those of our latest commitment."""
+    """The HTLCs of our latest commitment."""
     ours, theirs = sides.select(ch, sides.SIGNED, local=True), sides.select(ch, sides.UNREVOKED, local=False)
     found = []
     for is_offered, htlcs, in_theirs in zip((True, False), ours, theirs, strict=True):

@@ -14,7 +14,7 @@ encode = msgspec.json.encode
 
 
 async def collect(entries: Iterable[T]) -> list[T]:
-    """All of them; `entries` makes each when it is asked for."""
+    """Make a list of a lazy iterable, and yield to the event loop after each chunk."""
     made = []
     for entry in entries:
         made.append(entry)
@@ -24,7 +24,7 @@ async def collect(entries: Iterable[T]) -> list[T]:
 
 
 async def encode_json(value: object) -> bytes:
-    """As JSON. What is long in it are lists, on the first or the second level."""
+    """Encode a result, in chunks wherever it has a list."""
     if isinstance(value, list):
         return b"[" + b",".join(await collect(map(encode, value))) + b"]"
     if isinstance(value, dict):

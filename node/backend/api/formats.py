@@ -14,7 +14,7 @@ def format_scid(value: int) -> str: ...
 @overload
 def format_scid(value: None) -> None: ...
 def format_scid(value: int | None) -> str | None:
-    """BxTxO, as people write it."""
+    """A short channel id as BLOCKxTXxOUTPUT."""
     return None if value is None else f"{value >> 40}x{value >> 16 & 0xFFFFFF}x{value & 0xFFFF}"
 
 

@@ -20,7 +20,7 @@ log = logs.get("api")
 
 
 class ForwardedCalls:
-    """A standby holds the seed, so it is believed about its caller's rights. No other member is heard."""
+    """Accepts calls from standbys only. A standby holds the seed, so it is trusted to state its caller's rights."""
 
     def __init__(self, node: Node, api: ApiServer) -> None:
         self._node = node
@@ -55,7 +55,7 @@ class ForwardedCalls:
         return member.role is Role.BACKEND
 
     async def _serve(self, frames: Frames, member: Member) -> None:
-        beating = asyncio.ensure_future(self._beat(frames, member))
+        beating = asyncio.ensure_future(self._heartbeat(frames, member))
         try:
             with suppress(*FAILURES):
                 await frames.send(Kind.READY)
@@ -66,7 +66,7 @@ class ForwardedCalls:
             beating.cancel()
             frames.close()
 
-    async def _beat(self, frames: Frames, member: Member) -> None:
+    async def _heartbeat(self, frames: Frames, member: Member) -> None:
         """Also ends the streams of a standby that was removed."""
         with suppress(*FAILURES):
             while not self._is_removed(member):

@@ -39,7 +39,7 @@ OLDER_RELEASE = "its release takes no forwarded calls; ask it yourself, or upgra
 
 
 class CannotForward(Refused):
-    """Waiting would not help."""
+    """The leader cannot be reached in this way, and a retry would not help."""
 
 
 def outcome_unknown(name: str) -> Response:
@@ -58,7 +58,7 @@ class JoinPortDialler:
         self._last = ""  # the address that answered last
 
     async def connect(self, held: AsyncExitStack) -> Frames | str:
-        """Raises NoWay."""
+        """Raises CannotForward."""
         roster, failures = read_roster(self._directory), []
         others = [each.join for each in roster.backends if each.name != roster.name] if roster else []
         for address in sorted(others, key=lambda each: each != self._last):

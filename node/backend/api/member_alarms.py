@@ -76,7 +76,7 @@ def _backup_missing(node: Node) -> Iterator[tuple[str, str, bool]]:
 
 
 def _token_expiring(node: Node) -> Iterator[tuple[str, str, bool]]:
-    """Otherwise an autoscaling group finds out when it next adds a frontend."""
+    """Warn before a reusable token expires, or an autoscaling group finds out when it next adds a frontend."""
     membership = node.membership
     reusable = [row for row in membership.tokens.rows.values() if row.max_members]
     for row in reusable:

@@ -13,7 +13,7 @@ from node.schema.payments import PaymentFailure, PaymentOutcome
 
 
 class Payer:
-    """Every payment that a call begins goes through `run`."""
+    """Sends the payments of API calls. Every one goes through `run`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

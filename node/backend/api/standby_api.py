@@ -1,4 +1,4 @@
-"""The API of a backend that stands by: it checks the password, and passes the call on to the leader (decision 47)."""
+"""A standby backend's API: it checks the password, and forwards the call to the leader (decision 47)."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
@@ -24,7 +24,7 @@ RETRY_S = 0.25
 
 
 class StandbyApi:
-    """An ASGI application. A call is sent at most once, so passing it on never repeats a payment."""
+    """An ASGI application. A call is sent at most once, so forwarding it never repeats a payment."""
 
     def __init__(self, config: BackendConfig, runtime: Runtime) -> None:
         self._config = config

@@ -11,7 +11,7 @@ MAX_ALARMS = 5  # of one kind of wait; the others are counted
 
 
 def start_alarm(why: str) -> AlarmInfo:
-    """The only one of a backend that has not started."""
+    """The only alarm of a backend that has not started."""
     row = Wait.BITCOIND_START.row
     return {"text": f"the backend has not started: {why}", "remedy": row.remedy, "urgent": row.is_urgent}
 

@@ -62,7 +62,7 @@ class AccountingHandlers(Handlers):
         }
 
     async def _transactions(self) -> list[WalletTransaction]:
-        """Of both wallets, during and after a migration, for as long as bitcoind's is there."""
+        """The wallet's transactions; during and after a migration also those of bitcoind's, while that is loaded."""
         wallets = self._node.wallets
         current = await wallets.current.wallet_transactions()
         if wallets.kind == "bitcoind":

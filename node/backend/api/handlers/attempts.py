@@ -326,7 +326,7 @@ def _metadata(text: str) -> bytes:
 
 
 def _given_route(hops: Sequence[RouteHop], height: int) -> Route:
-    """Raises Refused for what is no route."""
+    """Raises Invalid if the hops do not form a route."""
     if not 0 < len(hops) <= MAX_HOPS:
         raise Invalid(f"hops: {len(hops)} entries given; use 1 to {MAX_HOPS}")
     route = tuple(

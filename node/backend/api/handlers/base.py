@@ -44,11 +44,11 @@ class Handlers:
         return record
 
     def _first_channels(self, out_channel: str | None) -> tuple[int, ...]:
-        """The channels that a payment may leave by, as `Payment` names them; none: all."""
+        """The aliases of the channels allowed as first hop; empty allows all."""
         return () if out_channel is None else (self._record(out_channel, "out_channel").channel.alias,)
 
     def _payee(self, node_id: str) -> NodeId:
-        """One that is paid without an invoice, so its announcement is all that we know of its features."""
+        """A payee without an invoice, whose features we know only from its node_announcement."""
         destination = arguments.node_id(node_id)
         known = self._node.graph.nodes.get(destination)
         # bolt7.node_announcement.pay
@@ -59,14 +59,14 @@ class Handlers:
         return destination
 
     def _aliases(self, short_channel_ids: Iterable[str]) -> tuple[int, ...]:
-        """Channels of ours as `Payment` names them. An id that none of them has is kept, and allows no channel."""
+        """The aliases of our channels with these ids. An unknown id is kept, and so matches no channel."""
         wanted = [arguments.short_channel_id(each, "out_channels") for each in short_channel_ids]
         channels = (record.channel for record in self._node.channels.by_id.values() if wanted)
         aliases = {each.short_channel_id: each.alias for each in channels if not each.is_recovered}
         return tuple(aliases.get(each, each) for each in wanted)
 
     def _inbound_hops(self) -> list[tuple[Record, HintHop]]:
-        """Usable channels whose peers have named their fees; those that can receive the most first."""
+        """Usable channels for which we have the peer's channel_update, by inbound capacity, largest first."""
         records = [record for record in self._node.channels.by_id.values() if record.channel.is_usable]
         records.sort(key=lambda record: receivable_msat(record.channel), reverse=True)
         return [(each, hop) for each in records if (hop := self._node.announcer.way_in(each)) is not None]
@@ -101,14 +101,14 @@ class Handlers:
         )
 
     async def _read(self, query: Callable[[Rows], T]) -> T:
-        """From the database, with what was decided until now."""
+        """Run a query once all pending writes are stored."""
         await self._node.journal.stored()
         return await self._node.runtime.run_blocking("store", partial(query, self._node.store))
 
     async def _read_span(
         self, read: Callable[[Page], Awaitable[list[Entry]]], page: Page, number: str, time_s: str
     ) -> list[Entry]:
-        """`after` and `before` together are also a span of time, which numbers overshoot once the clock was set back."""
+        """Read a page. With both bounds it is also a time range, whose entries have higher numbers after the clock was set back."""
         found = await read(page)
         if page.after is None or not self._node.books.numbers.are_ahead_of(page.before):
             return found

@@ -72,7 +72,7 @@ class ChannelHandlers(Handlers):
 def _pending_htlcs(
     record: Record, tied_to: Callable[[HtlcKey], HtlcKey | None], height: int
 ) -> Iterator[PendingHtlc]:
-    """Every HTLC of a channel: how far it is, what it waits for, and which other one it belongs to."""
+    """Each HTLC of a channel, with its state and the other HTLC of its forward."""
     ch = record.channel
     for pending, offered in ((ch.offered, True), (ch.received, False)):
         for htlc in pending.values():

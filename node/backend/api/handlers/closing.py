@@ -146,7 +146,7 @@ class ClosingHandlers(Handlers):
 
 
 def _force_close(record: Record, claims: list[SweepInfo]) -> ForceCloseInfo:
-    """A channel that ended without the peer's consent."""
+    """A force-closed channel with its unswept outputs."""
     ch, spent = record.channel, record.channel.spent
     return {
         "channel_id": ch.channel_id.hex(),

@@ -39,7 +39,7 @@ class ClusterHandlers(Handlers):
 
 
 def _cluster_info(node: Node) -> ClusterInfo:
-    """Who is here, what each does, and how it is."""
+    """The leader, its connected frontends, and those whose sessions are held."""
     return {
         "backend": {
             "node_id": node.node_id.hex(),
@@ -96,7 +96,7 @@ def _state(link: FrontendLink) -> str:
 
 
 def sessions(link: FrontendLink) -> int:
-    """Of peers that have shown who they are."""
+    """The count of sessions that have completed their handshake."""
     return sum(1 for session in link.sessions.values() if session.node_id)
 
 

@@ -47,7 +47,7 @@ from node.schema.forwards import (
 )
 
 MAX_CHANNELS = 1_000  # of a filter
-ROWS_AT_ONCE = 100  # of each of them
+ROWS_AT_ONCE = 100  # read from each channel of a filter
 
 ACTIONS = ("resume", "fail", "settle")
 
@@ -203,7 +203,7 @@ class ForwardHandlers(Handlers):
 
 
 def _intercepted_htlc(held: Held) -> InterceptedHtlc:
-    """What a payer asks for, and somebody decides about."""
+    """The incoming HTLC, and the forward that its onion asks for."""
     ch, htlc, payload = held.record.channel, held.htlc, held.opened.payload
     assert payload.amt_to_forward is not None, "only complete forwards are intercepted"
     assert payload.outgoing_cltv_value is not None

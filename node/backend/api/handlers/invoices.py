@@ -209,7 +209,7 @@ def invoice_info(row: Received, now_s: float = 0.0) -> InvoiceInfo:
 
 
 def _origin(data: bytes) -> InvoiceOrigin:
-    """Of a payment for one of our offers; a refund that we claimed has a `payer_id` alone."""
+    """The offer that a payment was for; a refund that we claimed has a `payer_id` alone."""
     found = origin.decode(data) if data else None
     of_offer = None if found is None or found.is_refund else found
     return {

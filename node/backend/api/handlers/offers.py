@@ -122,7 +122,7 @@ class OfferHandlers(Handlers):
         return await self._node.once.run(key, "payoffer", asked, work, resume=self._outcome)
 
     async def _outcome(self, payment_hash: str) -> OfferPaymentOutcome:
-        """Of a payment that began before the node stopped."""
+        """The outcome of a payment that began before the node stopped."""
         found = await self._node.sending.find(bytes.fromhex(payment_hash))
         if found is None:
             raise Already(

@@ -72,7 +72,7 @@ class OpeningHandlers(Handlers):
                 return await self._published([record])
 
     async def _choices(self, request: ChannelRequest) -> Choices:
-        """Raises Refused for what is wrong with it, before any peer is asked."""
+        """Validate a request before any peer is asked. Raises Refused."""
         arguments.channel_type(request.channel_type, scid_alias=request.scid_alias)
         options = request.options or ChannelOptions()
         script = await self._node.wallet.script_of(options.close_address) if options.close_address else b""
@@ -153,8 +153,8 @@ class OpeningHandlers(Handlers):
         return await self._published([task.result() for task in opening])
 
     def _reserve_funds(self, *channels: ChannelRequest) -> AbstractAsyncContextManager[None]:
-        """Looks at the wallet before any peer is asked. Raises Refused."""
-        self._node.chain.outlook.check_channels()  # where bitcoind is away, that is what to say
+        """Reserve the wallet's funds before any peer is asked. Raises Refused."""
+        self._node.chain.outlook.check_channels()  # an unreachable bitcoind is the first thing to report
         return self._node.chain.reserve.promise(sum(each.funding_sat for each in channels), len(channels))
 
     def _session(self, request: ChannelRequest) -> Session:
@@ -184,7 +184,7 @@ class OpeningHandlers(Handlers):
         )
 
     async def _published(self, records: list[Record]) -> OpenResult:
-        """What was opened, once bitcoind has it: who mines next finds it in the mempool."""
+        """The result of an open, after the funding was broadcast, so that the next block can include it."""
         funding = records[0].channel.funding
         assert funding is not None
         await self._node.chain.publisher.tried(funding.txid)

@@ -162,7 +162,7 @@ class RouteHandlers(Handlers):
         return self._route(found)
 
     def _route(self, route: Route) -> RouteInfo:
-        """The first hop by the id that `channels` shows first."""
+        """A route whose first hop has the channel's real short channel id, if it has one."""
         first = replace(
             route[0], short_channel_id=self._node.announcer.short_channel_id(route[0].short_channel_id)
         )

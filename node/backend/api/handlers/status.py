@@ -162,7 +162,7 @@ class StatusHandlers(Handlers):
         }
 
     def _check_frontends_are_hidden(self) -> None:
-        """One that is not would exit when it hears of `tor.only`."""
+        """A frontend that listens beyond loopback would exit when it receives `tor.only`."""
         for name, link in self._node.switchboard.links.items():
             if link.address and not is_loopback(link.address):
                 raise Invalid(
