@@ -57,38 +57,41 @@ class OpeningHandlers(Handlers):
         request = ChannelRequest(
             node_id, funding_sat or 0, push_msat, announce, channel_type, scid_alias, options, zero_conf
         )
-        purse = funding_options(feerate_per_kw, coins, min_confirmations)
-        work = partial(self._open, request, await self._choices(request), purse, is_all=funding_sat is None)
+        tx_options = funding_options(feerate_per_kw, coins, min_confirmations)
+        work = partial(
+            self._open, request, await self._overrides(request), tx_options, is_all=funding_sat is None
+        )
         return await self._node.once.run(key, "open", (node_id, funding_sat, push_msat), work)
 
     async def _open(
-        self, request: ChannelRequest, choices: Choices, purse: Purse, *, is_all: bool
+        self, request: ChannelRequest, overrides: Choices, tx_options: Purse, *, is_all: bool
     ) -> OpenResult:
         async with self._node.chain.precedence.own():
             if is_all:
-                request, purse = await self._largest(request, purse)
+                request, tx_options = await self._largest(request, tx_options)
             async with self._reserve_funds(request):
-                record = await self._negotiate(request, choices, self._node.openings.batch(1, purse))
+                record = await self._negotiate(request, overrides, self._node.openings.batch(1, tx_options))
                 return await self._published([record])
 
-    async def _choices(self, request: ChannelRequest) -> Choices:
+    async def _overrides(self, request: ChannelRequest) -> Choices:
         """Validate a request before any peer is asked. Raises Refused."""
         arguments.channel_type(request.channel_type, scid_alias=request.scid_alias)
         options = request.options or ChannelOptions()
         script = await self._node.wallet.script_of(options.close_address) if options.close_address else b""
         setting = self._node.announcer.own_terms.setting
-        choices = _choices_of(options, script, setting(arguments.node_id(request.node_id)), setting(None))
-        return replace(choices, zero_conf=request.zero_conf)
+        overrides = _overrides_of(options, script, setting(arguments.node_id(request.node_id)), setting(None))
+        return replace(overrides, zero_conf=request.zero_conf)
 
-    async def _largest(self, request: ChannelRequest, purse: Purse) -> tuple[ChannelRequest, Purse]:
+    async def _largest(self, request: ChannelRequest, tx_options: Purse) -> tuple[ChannelRequest, Purse]:
         """The largest channel that the wallet can fund, with the inputs and the feerate at which that holds."""
         chain, most_sat = self._node.chain, self._node.channels.policy.max_funding_sat
         if not self._session(request).features.supports(Feature.OPTION_SUPPORT_LARGE_CHANNEL):
             most_sat = min(most_sat, LARGE_FUNDING_SAT - 1)
-        kept_sat, rate = chain.reserve.wanted_sat(1), purse.feerate_per_kw or chain.feerate_per_kw
+        kept_sat, rate = chain.reserve.wanted_sat(1), tx_options.feerate_per_kw or chain.feerate_per_kw
         free_sat = await chain.reserve.balance_sat() - chain.reserve.promised_sat - kept_sat
         all_sat = min(
-            free_sat, await chain.fundings.selectable_sat(purse.min_confirmations, purse.coins, rate)
+            free_sat,
+            await chain.fundings.selectable_sat(tx_options.min_confirmations, tx_options.coins, rate),
         )
         if all_sat < self._node.channels.policy.min_funding_sat:
             raise Refused(
@@ -96,15 +99,15 @@ class OpeningHandlers(Handlers):
                 "which is too little for a channel"
             )
         quote = await chain.quote(
-            [Output(all_sat, p2wsh(b""))], replace(purse, feerate_per_kw=rate), less_fee=True
+            [Output(all_sat, p2wsh(b""))], replace(tx_options, feerate_per_kw=rate), less_fee=True
         )
         tx = parse(quote.tx)
         # without change to absorb it, bitcoind's rounding of each input's fee would leave the inputs short
         margin_sat = 0 if len(tx.outputs) > 1 else fee_sat(rate, 4 * (len(tx.inputs) + 1))
         funding_sat = all_sat - quote.fee_sat - margin_sat
-        coins = tuple(each.outpoint for each in tx.inputs) if funding_sat <= most_sat else purse.coins
+        coins = tuple(each.outpoint for each in tx.inputs) if funding_sat <= most_sat else tx_options.coins
         return replace(request, funding_sat=min(funding_sat, most_sat)), Purse(
-            coins, rate, purse.min_confirmations
+            coins, rate, tx_options.min_confirmations
         )
 
     async def openmany(
@@ -119,28 +122,28 @@ class OpeningHandlers(Handlers):
     ) -> OpenResult:
         if not 0 < len(channels) <= MAX_BATCH:
             raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_BATCH}")
-        choices = [await self._choices(each) for each in channels]
-        purse = funding_options(feerate_per_kw, coins, min_confirmations)
-        work = partial(self._open_many, channels, choices, purse, checked_label(label))
+        overrides = [await self._overrides(each) for each in channels]
+        tx_options = funding_options(feerate_per_kw, coins, min_confirmations)
+        work = partial(self._open_many, channels, overrides, tx_options, checked_label(label))
         return await self._node.once.run(key, "openmany", tuple(_identity(each) for each in channels), work)
 
     async def _open_many(
-        self, channels: Sequence[ChannelRequest], choices: list[Choices], purse: Purse, label: str
+        self, channels: Sequence[ChannelRequest], overrides: list[Choices], tx_options: Purse, label: str
     ) -> OpenResult:
         async with self._node.chain.precedence.own(), self._reserve_funds(*channels):
             made = await self._open_together(
-                channels, choices, self._node.openings.batch(len(channels), purse)
+                channels, overrides, self._node.openings.batch(len(channels), tx_options)
             )
         if label:
             self._node.journal.write(LABELS.put, *LabelRow(bytes.fromhex(made["funding_txid"])[::-1], label))
         return made
 
     async def _open_together(
-        self, channels: Sequence[ChannelRequest], choices: list[Choices], batch: Batch
+        self, channels: Sequence[ChannelRequest], overrides: list[Choices], batch: Batch
     ) -> OpenResult:
         opening = [
             asyncio.ensure_future(self._negotiate(*each, batch))
-            for each in zip(channels, choices, strict=True)
+            for each in zip(channels, overrides, strict=True)
         ]
         ended, _ = await asyncio.wait(opening, return_when=asyncio.FIRST_EXCEPTION)
         batch.give_up("another channel of the same transaction can't be opened")
@@ -166,7 +169,7 @@ class OpeningHandlers(Handlers):
             )
         return session
 
-    async def _negotiate(self, request: ChannelRequest, choices: Choices, batch: Batch) -> Record:
+    async def _negotiate(self, request: ChannelRequest, overrides: Choices, batch: Batch) -> Record:
         session, kind = (
             self._session(request),
             arguments.channel_type(request.channel_type, scid_alias=request.scid_alias),
@@ -180,7 +183,7 @@ class OpeningHandlers(Handlers):
             announce=request.announce,
             kind=kind,
             batch=batch,
-            choices=choices,
+            choices=overrides,
         )
 
     async def _published(self, records: list[Record]) -> OpenResult:
@@ -196,11 +199,11 @@ class OpeningHandlers(Handlers):
             raise Invalid(f"channels: {len(channels)} entries given; use 1 to {MAX_BATCH}")
         if not 0 < timeout_s <= MAX_TIMEOUT_S:
             raise Invalid(f"timeout_s: {timeout_s} is out of range; use 1 to {MAX_TIMEOUT_S}")
-        choices = [await self._choices(each) for each in channels]
+        overrides = [await self._overrides(each) for each in channels]
         await self._check_anchor_reserve(len(channels))
         external = self._node.openings.external
         funding = external.begin(len(channels), timeout_s)
-        opening = self._open_together(channels, choices, funding.batch)
+        opening = self._open_together(channels, overrides, funding.batch)
         self._node.runtime.spawn(funding.run(opening), "psbt open")
         await funding.accepted()
         await external.remember(funding)
@@ -289,7 +292,7 @@ class OpeningHandlers(Handlers):
         await self._node.chain.conflicts.note_ancestors(parse_transaction(tx))
 
 
-def _choices_of(options: ChannelOptions, close_script: bytes, *inherited: Setting) -> Choices:
+def _overrides_of(options: ChannelOptions, close_script: bytes, *inherited: Setting) -> Choices:
     """`inherited`: the routing policies set for its peer and for the node."""
     is_unset = all(each.htlc_minimum_msat is None for each in inherited)
     least_msat = LND_MIN_FORWARD_MSAT if options.lnd_defaults and is_unset else None

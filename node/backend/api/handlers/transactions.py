@@ -103,12 +103,12 @@ class TransactionHandlers(Handlers):
         min_confirmations: int,
         label: str,
     ) -> SentTransaction:
-        purse, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
+        tx_options, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
         return await self._node.once.run(
             key,
             "withdraw",
             (address, amount_sat),
-            lambda: self._withdraw(address, amount_sat, {}, purse, label),
+            lambda: self._withdraw(address, amount_sat, {}, tx_options, label),
         )
 
     async def withdrawmany(
@@ -121,13 +121,13 @@ class TransactionHandlers(Handlers):
         min_confirmations: int,
         label: str,
     ) -> SentTransaction:
-        purse, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
+        tx_options, label = funding_options(feerate_per_kw, coins, min_confirmations), checked_label(label)
         first, *more = _checked(outputs).items()
         return await self._node.once.run(
             key,
             "withdrawmany",
             tuple(sorted(outputs.items())),
-            lambda: self._withdraw(*first, dict(more), purse, label),
+            lambda: self._withdraw(*first, dict(more), tx_options, label),
         )
 
     async def withdrawfee(
@@ -138,11 +138,11 @@ class TransactionHandlers(Handlers):
         coins: Sequence[str] | None,
         min_confirmations: int,
     ) -> WithdrawalQuote:
-        purse, chain = funding_options(feerate_per_kw, coins, min_confirmations), self._node.chain
-        quote = await chain.quote(await self._outputs(_checked(outputs)), purse, less_fee=False)
+        tx_options, chain = funding_options(feerate_per_kw, coins, min_confirmations), self._node.chain
+        quote = await chain.quote(await self._outputs(_checked(outputs)), tx_options, less_fee=False)
         return {
             "fee_sat": quote.fee_sat,
-            "feerate_per_kw": purse.feerate_per_kw or chain.feerate_per_kw,
+            "feerate_per_kw": tx_options.feerate_per_kw or chain.feerate_per_kw,
             "coins": [named(each.outpoint) for each in parse(quote.tx).inputs],
         }
 
@@ -153,12 +153,12 @@ class TransactionHandlers(Handlers):
         ]
 
     async def _withdraw(
-        self, address: str, amount_sat: int | None, more: dict[str, int], purse: Purse, label: str
+        self, address: str, amount_sat: int | None, more: dict[str, int], tx_options: Purse, label: str
     ) -> SentTransaction:
         chain = self._node.chain
         async with chain.spending():
             free_sat = (await wallet_balance(self._node))["free_sat"]
-            sent_sat = await self._all_sat(purse, free_sat) if amount_sat is None else amount_sat
+            sent_sat = await self._all_sat(tx_options, free_sat) if amount_sat is None else amount_sat
             if not 0 < (total_sat := sent_sat + sum(more.values())) <= free_sat:
                 raise Refused(
                     f"amount_sat: {total_sat} is out of range; use 1 to {free_sat}, since the rest of the wallet is the "
@@ -168,24 +168,24 @@ class TransactionHandlers(Handlers):
             self._node.openings.external.check_not_paid([first, *others])
             sending = chain.fundings.withdraw(
                 first,
-                purse.feerate_per_kw or chain.feerate_per_kw,
-                purse.coins,
+                tx_options.feerate_per_kw or chain.feerate_per_kw,
+                tx_options.coins,
                 less_fee=amount_sat is None,
                 height=chain.height,
                 more=others,
-                min_confirmations=purse.min_confirmations,
+                min_confirmations=tx_options.min_confirmations,
             )
             return self._labelled(await _sent(sending), label)
 
-    async def _all_sat(self, purse: Purse, free_sat: int) -> int:
+    async def _all_sat(self, tx_options: Purse, free_sat: int) -> int:
         chain = self._node.chain
-        rate = purse.feerate_per_kw or chain.feerate_per_kw
-        held_sat = await chain.fundings.selectable_sat(purse.min_confirmations, purse.coins, rate)
+        rate = tx_options.feerate_per_kw or chain.feerate_per_kw
+        held_sat = await chain.fundings.selectable_sat(tx_options.min_confirmations, tx_options.coins, rate)
         if free_sat and not held_sat:
             raise Refused(
-                f"the wallet has no UTXO with {purse.min_confirmations} confirmations that is free; see `coins`"
+                f"the wallet has no UTXO with {tx_options.min_confirmations} confirmations that is free; see `coins`"
             )
-        return held_sat if purse.coins else min(held_sat, free_sat)
+        return held_sat if tx_options.coins else min(held_sat, free_sat)
 
     def _labelled(self, txid: bytes, label: str) -> SentTransaction:
         """The answer does not wait for the database: the transaction is out, and the caller has to hear of it."""
