@@ -77,6 +77,10 @@ class Declaration:
 
     def arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         """By name, in the caller's order. Raises TypeError."""
+        if (
+            unknown := kwargs.keys() - self.signature.parameters.keys()
+        ):  # or a typo is reported as a missing one
+            raise TypeError(f"{self.name}() got an unexpected keyword argument {min(unknown)!r}")
         self.signature.bind(*args, **kwargs)
         return dict(zip(self.signature.parameters, args, strict=False)) | kwargs
 
