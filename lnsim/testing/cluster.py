@@ -32,6 +32,7 @@ from lnsim.testing.topology import scenario_of
 from node.client.calls import BlockingCalls
 from node.errors import Refused
 from node.rpc.errors import refusal
+from node.schema.api import BlockingApi
 
 T = TypeVar("T")
 
@@ -140,7 +141,7 @@ class Cluster:
             lambda: [
                 f"{name} lacks block {height}"
                 for name, node in nodes
-                if node.call("getinfo")["block_height"] < height
+                if BlockingApi(node.call).getinfo()["block_height"] < height
             ]
         )
         return height
@@ -232,7 +233,7 @@ class Cluster:
             f"channel {channel['channel_id'][:8]} of {name} is {'still' if channel['usable'] else 'not'} usable "
             f"({channel.get('state', channel['phase'])})"
             for name, node in nodes.items()
-            for channel in node.call("channels")
+            for channel in BlockingApi(node.call).channels()
             if channel["phase"] in TO_BE_USABLE and channel["usable"] == (channel["node_id"] in stopped)
         ]
 

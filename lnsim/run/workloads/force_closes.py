@@ -19,6 +19,7 @@ from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import HUB
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.errors import ErrorCode
+from node.schema.api import AsyncApi
 from node.schema.payments import PaymentOutcome
 
 ASK_TIMEOUT_S = 60.0  # for a backend to be back
@@ -240,7 +241,7 @@ class ByForce(Repeated[wl.ByForce]):
         if spec.by != "deadline":
             await self._close(node, channel_id, by_hub=spec.by != "peer")
         if payee == HUB:
-            await asyncio.gather(*(self._tell(HUB, "settle", preimage=each.hex()) for each in preimages))
+            await asyncio.gather(*(self._telling(HUB).settle(preimage=each.hex()) for each in preimages))
             self._context.background.begin(self._expect_alarm(channel_id, hop["cltv_expiry"]), "alarm")
         if spec.by == "race":
             await asyncio.sleep(RACE_S)
@@ -291,8 +292,12 @@ class ByForce(Repeated[wl.ByForce]):
                 return True
         except CallFailed as error:
             self._recorder.fail(f"stuck_htlcs: {error}")
-        await self._tell(payee, "cancel", payment_hash=payment_hash)
+        await self._telling(payee).cancel(payment_hash=payment_hash)
         return False
+
+    def _telling(self, name: str) -> AsyncApi:
+        """For calls whose results are not read."""
+        return AsyncApi(partial(self._tell, name))
 
     async def _tell(self, name: str, call: str, **arguments: Any) -> None:
         """Again while the node is down; a refusal is its answer."""
