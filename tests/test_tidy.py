@@ -79,6 +79,11 @@ BANS = [
         CODE,
         but=("lndapi/", "lnsim/peers/foreign/running/", "lnsim/commands/importer/polar.py"),  # decision 50
     ),
+    Ban(
+        r"\.(call|ask|lines)\([\"']|\bcall\(api",
+        "the declared method, such as node.getinfo(), so that mypy checks the call",
+        ("node/operations", "lndapi"),
+    ),
     # monkeypatch may lower a named limit, so that a test reaches it, or move temporary files; not replace behaviour.
     Ban(
         r"\bunittest\b|\bMagicMock\b|\bmonkeypatch\.setattr\((?![\w.]*tempfile,|(\w+, ['\"]|['\"][\w.]+\.)[A-Z_]+['\"])",
