@@ -1,18 +1,18 @@
-"""What an operator has to see to now, each with its remedy. Prometheus knows more: what grows, and for how long."""
+"""The node's alarms, each with its remedy. Alerts on rates and durations are left to Prometheus."""
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from node.backend.api.bitcoinds import bitcoind_troubles
-from node.backend.api.members import troubles
-from node.backend.api.node import Node
-from node.backend.api.offer_alarms import offer_troubles
-from node.backend.api.views import View
-from node.backend.api.wait_views import wait_troubles
-from node.backend.api.wallet_alarms import reserve_remedy, wallet_troubles
+from node.backend.api.bitcoinds import bitcoind_alarms
+from node.backend.api.member_alarms import member_alarms
+from node.backend.api.offer_alarms import offer_alarms
+from node.backend.api.wait_alarms import wait_alarms
+from node.backend.api.wallet_alarms import reserve_remedy, wallet_alarms
 from node.backend.chain.chain_start import BLOCKS_ONLY, RELAY_TRANSACTIONS, TELL_TRANSACTIONS, UNSEEN
+from node.backend.node import Node
 from node.channel.model import ENDED, SAT, Phase
 from node.payment.lsps.order import State
+from node.schema.status import AlarmInfo
 
 LATE_BLOCKS = 12  # two hours: enough to pay more, little enough to wake somebody
 LATE_FUNDING_S = 20.0  # of an LSP order: a broadcast takes a moment
@@ -20,15 +20,15 @@ MAX_NAMED = 5  # channels in one alarm
 LATE_COMMITMENT_BLOCKS = 18  # its HTLC transactions have to confirm after it
 
 
-def alarms(node: Node) -> Iterator[View]:
+def alarms(node: Node) -> Iterator[AlarmInfo]:
     """`urgent`: money may be lost, or nothing works."""
     yield from _chain(node)
-    yield from _blind_spots(node)
+    yield from _unreadable_chain(node)
     yield from _wallet(node)
     yield from _closes(node)
     yield from _zero_conf(node)
     yield from _lsp(node)
-    yield from (_alarm(text, remedy, urgent=urgent) for text, remedy, urgent in offer_troubles(node))
+    yield from (_alarm(text, remedy, urgent=urgent) for text, remedy, urgent in offer_alarms(node))
     for node_id in node.switchboard.link_resets.persistent:
         yield _alarm(
             f"peer {node_id.hex()} keeps sending errors for a channel that it has not closed",
@@ -37,12 +37,12 @@ def alarms(node: Node) -> Iterator[View]:
         )
     if not node.switchboard.links:
         yield _alarm("no frontend is connected: no peer can reach the node", "start `lnnode frontend`")
-    for text, remedy, is_urgent in (*bitcoind_troubles(node), *troubles(node), *wallet_troubles(node)):
+    for text, remedy, is_urgent in (*bitcoind_alarms(node), *member_alarms(node), *wallet_alarms(node)):
         yield _alarm(text, remedy, urgent=is_urgent)
     for text, remedy, is_urgent in node.settings.troubles():
         yield _alarm(text, remedy, urgent=is_urgent)
     yield from _stale(node)
-    for text, remedy, is_urgent in wait_troubles(node):
+    for text, remedy, is_urgent in wait_alarms(node):
         yield _alarm(text, remedy, urgent=is_urgent)
     if failure := node.recovery.backups.failure:
         yield _alarm(
@@ -52,7 +52,7 @@ def alarms(node: Node) -> Iterator[View]:
         )
 
 
-def _zero_conf(node: Node) -> Iterator[View]:
+def _zero_conf(node: Node) -> Iterator[AlarmInfo]:
     channels = (record.channel for record in node.channels.by_id.values())
     late = [ch for ch in channels if ch.unconfirmed_blocks >= LATE_BLOCKS and ch.is_zero_conf]
     if ours := [ch for ch in late if ch.is_opener]:
@@ -76,7 +76,7 @@ def _zero_conf(node: Node) -> Iterator[View]:
         )
 
 
-def _lsp(node: Node) -> Iterator[View]:
+def _lsp(node: Node) -> Iterator[AlarmInfo]:
     late_s = node.runtime.now() - LATE_FUNDING_S
     if late := [o for o in node.lsp.orders.unpaid.values() if o.awaits_broadcast and o.opened_s < late_s]:
         yield _alarm(
@@ -99,7 +99,7 @@ def _named(ids: Sequence[bytes]) -> str:
     return ", ".join(each.hex() for each in ids[:MAX_NAMED]) + (", ..." if len(ids) > MAX_NAMED else "")
 
 
-def _stale(node: Node) -> Iterator[View]:
+def _stale(node: Node) -> Iterator[AlarmInfo]:
     channels = [record.channel for record in node.channels.by_id.values()]
     if any(ch.phase is Phase.DATA_LOSS or (ch.phase in ENDED and ch.is_stale) for ch in channels):
         yield _alarm(
@@ -107,7 +107,7 @@ def _stale(node: Node) -> Iterator[View]:
             "restore a newer database if one exists (docs/operate/backup-recovery.md); otherwise the peer "
             "force-closes the channel",
         )
-    if waiting := sum(ch.unproven and ch.phase not in ENDED for ch in channels):
+    if waiting := sum(ch.restart.is_old_copy and ch.phase not in ENDED for ch in channels):
         yield _alarm(
             f"the database is stale, and {waiting} channels are unconfirmed by their peers: they cannot be "
             "force-closed by us, not even for an expiring HTLC",
@@ -122,7 +122,7 @@ def _stale(node: Node) -> Iterator[View]:
         )
 
 
-def _chain(node: Node) -> Iterator[View]:
+def _chain(node: Node) -> Iterator[AlarmInfo]:
     trouble, reserve = node.chain.outlook.trouble, node.chain.reserve
     if node.chain.failure:
         yield _alarm(
@@ -155,8 +155,8 @@ def _chain(node: Node) -> Iterator[View]:
         )
 
 
-def _blind_spots(node: Node) -> Iterator[View]:
-    """What the node can't see, although it follows the chain."""
+def _unreadable_chain(node: Node) -> Iterator[AlarmInfo]:
+    """Alarms for a mempool or blocks that the node cannot read."""
     if node.chain.outlook.is_blocks_only:
         yield _alarm(BLOCKS_ONLY, RELAY_TRANSACTIONS)
     if (failure := node.chain.mempool_failure) and not node.chain.failure:
@@ -174,7 +174,7 @@ def _blind_spots(node: Node) -> Iterator[View]:
         )
 
 
-def _wallet(node: Node) -> Iterator[View]:
+def _wallet(node: Node) -> Iterator[AlarmInfo]:
     wallet = node.chain.wallet
     if wallet.trouble is not None:
         what, remedy = wallet.trouble.value
@@ -193,7 +193,7 @@ def _wallet(node: Node) -> Iterator[View]:
         )
 
 
-def _closes(node: Node) -> Iterator[View]:
+def _closes(node: Node) -> Iterator[AlarmInfo]:
     found = node.chain.sweeper.open
     deadline = found.unconfirmed_deadline_height
     if deadline is not None and deadline - node.chain.height < LATE_COMMITMENT_BLOCKS:
@@ -231,5 +231,5 @@ def _closes(node: Node) -> Iterator[View]:
         )
 
 
-def _alarm(text: str, remedy: str, *, urgent: bool = True) -> View:
+def _alarm(text: str, remedy: str, *, urgent: bool = True) -> AlarmInfo:
     return {"text": text, "remedy": remedy, "urgent": urgent}

@@ -1,11 +1,11 @@
-"""Several bitcoinds as the API shows them, and their alarms. With a single one there is nothing to show."""
+"""The status and alarms of several bitcoinds. With a single one, both are empty."""
 
 from collections.abc import Iterator
 
-from node.backend.api.node import Node
-from node.backend.api.views import View
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds, Status
 from node.backend.chain.chain_start import UNSEEN
+from node.backend.node import Node
+from node.schema.cluster import BitcoindInfo
 
 REMEDIES = {
     "away": "check that it is running and reachable; it is used again by itself",
@@ -20,7 +20,7 @@ def statuses(node: Node) -> list[Status]:
     return node.client.statuses if isinstance(node.client, Bitcoinds) else []
 
 
-def bitcoinds(node: Node) -> list[View]:
+def bitcoinds(node: Node) -> list[BitcoindInfo]:
     return [
         {
             "url": each.url,
@@ -34,7 +34,7 @@ def bitcoinds(node: Node) -> list[View]:
     ]
 
 
-def bitcoind_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
+def bitcoind_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
     """Text, remedy and urgency. One that is missing costs only redundancy; two that disagree may mean an attack."""
     for each in statuses(node):
         if each.is_alarming:

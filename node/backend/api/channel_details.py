@@ -1,13 +1,13 @@
-"""Everything that the API tells of one channel, beyond `views.channel`."""
+"""Builds the result of `channeldetails` for one channel."""
 
-from msgspec.structs import asdict
-
-from node.backend.api import graph_details, views
-from node.backend.api.node import Node
-from node.backend.api.views import View
+from node.backend.api.channel_state import channel_info
+from node.backend.api.formats import format_scid
+from node.backend.api.handlers.forwards import policy_fields
+from node.backend.api.handlers.graph import node_details
 from node.backend.chain.wallet.fundings import named
 from node.backend.channels.channels import Record
 from node.backend.graph.own_terms import amounts_msat
+from node.backend.node import Node
 from node.bitcoin.addresses import address_of
 from node.bitcoin.fees import commitment_fee_sat
 from node.bitcoin.transaction import parse, txid, weight
@@ -18,28 +18,39 @@ from node.channel.model import Channel, Htlc, Phase
 from node.channel.onchain.resolutions import Resolution, resolutions
 from node.channel.parameters import Party
 from node.payment.htlc import HtlcKey
+from node.schema.channels import (
+    ChannelDetails,
+    ChannelLimits,
+    ChannelPolicies,
+    CloseDetails,
+    CommitmentHtlc,
+    CommitmentInfo,
+    LocalPolicy,
+    OutputResolution,
+)
+from node.schema.graph import AnnouncedPolicy
 
 FUNDING_WITNESS_WEIGHT = 224  # BOLT 3, expected weight of a commitment
 
 
-def details(record: Record, node: Node) -> View:
+def channel_details(record: Record, node: Node) -> ChannelDetails:
     ch = record.channel
     funding, close_script = ch.funding, ch.local.upfront_shutdown_script
     uptime_s, lifetime_s = node.switchboard.uptime_s(record)
     peer = node.graph.nodes.get(record.node_id)
     return {
-        **views.channel(record, node.channels),
+        **channel_info(record, node.channels),
         "funding_outpoint": named((funding.txid, funding.output_index)) if funding else None,
         "funding_height": funding.height if funding else 0,
         "first_height": funding.first_height if funding else 0,
         "minimum_depth": ch.minimum_depth,
         "height": node.chain.height,
         "chain_hash": ch.chain_hash[::-1].hex(),
-        "peer_alias": graph_details.node_of(peer)["alias"] if peer and peer.announcement else None,
+        "peer_alias": node_details(peer)["alias"] if peer and peer.announcement else None,
         "memo": ch.memo,
         "push_msat": ch.push_msat,
-        "sent_total_msat": ch.sent_msat,
-        "received_total_msat": ch.received_msat,
+        "sent_total_msat": ch.totals.sent_msat,
+        "received_total_msat": ch.totals.received_msat,
         "uptime_s": uptime_s,
         "lifetime_s": lifetime_s,
         "aliases_negotiated": ch.features.scid_alias,
@@ -49,13 +60,13 @@ def details(record: Record, node: Node) -> View:
         "remote_limits": _limits(ch.remote, set_by=ch.local),
         "commitment": _commitment(record),
         "htlcs": _htlcs(ch, node),
-        "terms": _terms(record, node) if ch.ready_sent and ch.phase is not Phase.CLOSED else None,
+        "terms": _policies(record, node) if ch.ready.sent and ch.phase is not Phase.CLOSED else None,
         "close": _close(record, node),
     }
 
 
-def _limits(party: Party, *, set_by: Party) -> View:
-    """What one side has to keep to."""
+def _limits(party: Party, *, set_by: Party) -> ChannelLimits:
+    """The limits that bind one side of the channel."""
     return {
         "to_self_delay": set_by.to_self_delay,
         "reserve_sat": set_by.channel_reserve_sat,
@@ -66,8 +77,8 @@ def _limits(party: Party, *, set_by: Party) -> View:
     }
 
 
-def _commitment(record: Record) -> View | None:
-    """Our latest. The opener's balance is without the commitment fee and the anchors."""
+def _commitment(record: Record) -> CommitmentInfo | None:
+    """Our latest commitment. The opener's balance is without the commitment fee and the anchors."""
     ch, commit = record.channel, record.channel.local_commit
     if commit is None or ch.remote_commit is None:
         return None
@@ -104,19 +115,19 @@ def _fee_sat(ch: Channel, tx: bytes) -> int:
     return ch.funding_sat - sum(output.sat for output in parse(tx).outputs)
 
 
-def _htlcs(ch: Channel, node: Node) -> list[View]:
-    """Those of our latest commitment."""
+def _htlcs(ch: Channel, node: Node) -> list[CommitmentHtlc]:
+    """The HTLCs of our latest commitment."""
     ours, theirs = sides.select(ch, sides.SIGNED, local=True), sides.select(ch, sides.UNREVOKED, local=False)
     found = []
     for is_offered, htlcs, in_theirs in zip((True, False), ours, theirs, strict=True):
         ids = {each.id for each in in_theirs}
         for htlc in htlcs:
             key = HtlcKey(ch.channel_id, is_offered, htlc.id)
-            found.append(_htlc(htlc, key, node) | {"in_both_commitments": htlc.id in ids})
+            found.append(_htlc(htlc, key, node, is_in_both=htlc.id in ids))
     return found
 
 
-def _htlc(htlc: Htlc, key: HtlcKey, node: Node) -> View:
+def _htlc(htlc: Htlc, key: HtlcKey, node: Node, *, is_in_both: bool) -> CommitmentHtlc:
     other = node.htlcs.tied_to(key)
     record = None if other is None else node.channels.by_id.get(other.channel_id)
     number = None if record is None else record.channel.short_channel_id or record.channel.alias
@@ -126,24 +137,25 @@ def _htlc(htlc: Htlc, key: HtlcKey, node: Node) -> View:
         "payment_hash": htlc.payment_hash.hex(),
         "amount_msat": htlc.amount_msat,
         "cltv_expiry": htlc.cltv_expiry,
-        "forward_channel": views.short_channel_id(number),
+        "forward_channel": format_scid(number),
         "forward_id": None if other is None else other.htlc_id,
+        "in_both_commitments": is_in_both,
     }
 
 
-def _terms(record: Record, node: Node) -> View:
+def _policies(record: Record, node: Node) -> ChannelPolicies:
     """Both routing policies; the peer's only as it told us directly, which it does while the channel is unannounced."""
     ours, theirs = node.announcer.own_terms.of(record), node.announcer.peer_terms(record)
     least_msat, most_msat = amounts_msat(record, ours)
-    local = {
-        **asdict(ours),
+    local: LocalPolicy = {
+        **policy_fields(ours),
         "htlc_minimum_msat": least_msat,
         "htlc_maximum_msat": most_msat,
         "updated_s": node.announcer.signed_s(record),
     }
     if theirs is None:
         return {"local": local, "remote": None}
-    remote = {
+    remote: AnnouncedPolicy = {
         "base_msat": theirs.fee_base_msat,
         "ppm": theirs.fee_proportional_millionths,
         "cltv_delta": theirs.cltv_expiry_delta,
@@ -155,7 +167,7 @@ def _terms(record: Record, node: Node) -> View:
     return {"local": local, "remote": remote}
 
 
-def _close(record: Record, node: Node) -> View | None:
+def _close(record: Record, node: Node) -> CloseDetails | None:
     """None until a close has begun."""
     ch, spent, closing = record.channel, record.channel.spent, record.channel.closing
     kind, tx = _closing_tx(record)
@@ -193,7 +205,7 @@ def _closing_tx(record: Record) -> tuple[str | None, bytes]:
     ch = record.channel
     if ch.spent is not None:
         return ch.spent.kind, ch.spent.tx
-    if ch.phase is Phase.DATA_LOSS or (ch.phase is Phase.FORCE_CLOSED and ch.is_doubted):
+    if ch.phase is Phase.DATA_LOSS or (ch.phase is Phase.FORCE_CLOSED and ch.is_broadcast_unsafe):
         return "awaited", b""  # our commitment may be revoked, so it is not signed
     if ch.phase is Phase.FORCE_CLOSED:
         return "local", commitments.published(ch, record.keys)
@@ -202,7 +214,7 @@ def _closing_tx(record: Record) -> tuple[str | None, bytes]:
     return None, b""
 
 
-def _resolution(each: Resolution) -> View:
+def _resolution(each: Resolution) -> OutputResolution:
     return {
         "what": each.what,
         "outpoint": named((each.txid, each.output_index)),

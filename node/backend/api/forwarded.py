@@ -1,4 +1,4 @@
-"""The leader's side of the API calls that standbys pass on."""
+"""Serves the API calls that standbys forward to the leader."""
 
 import asyncio
 from contextlib import suppress
@@ -6,8 +6,8 @@ from contextlib import suppress
 from msgspec import msgpack
 from starlette.types import Message
 
-from node.backend.api.api import Api, Rights
-from node.backend.api.node import Node
+from node.backend.api.server import ApiServer, Rights
+from node.backend.node import Node
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.http.forwarding import BEAT_S, FAILURES, MAX_FRAME_BYTES, Call, Frames, Head, Kind
@@ -20,9 +20,9 @@ log = logs.get("api")
 
 
 class ForwardedCalls:
-    """A standby holds the seed, so it is believed about its caller's rights. No other member is heard."""
+    """Accepts calls from standbys only. A standby holds the seed, so it is trusted to state its caller's rights."""
 
-    def __init__(self, node: Node, api: Api) -> None:
+    def __init__(self, node: Node, api: ApiServer) -> None:
         self._node = node
         self._api = api
         self._calls: set[asyncio.Task[None]] = set()
@@ -55,7 +55,7 @@ class ForwardedCalls:
         return member.role is Role.BACKEND
 
     async def _serve(self, frames: Frames, member: Member) -> None:
-        beating = asyncio.ensure_future(self._beat(frames, member))
+        beating = asyncio.ensure_future(self._heartbeat(frames, member))
         try:
             with suppress(*FAILURES):
                 await frames.send(Kind.READY)
@@ -66,7 +66,7 @@ class ForwardedCalls:
             beating.cancel()
             frames.close()
 
-    async def _beat(self, frames: Frames, member: Member) -> None:
+    async def _heartbeat(self, frames: Frames, member: Member) -> None:
         """Also ends the streams of a standby that was removed."""
         with suppress(*FAILURES):
             while not self._is_removed(member):

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from node.backend.api.node import Node
+from node.backend.node import Node
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 
 DEPOSIT = "send on-chain funds to `lnnode address`"
@@ -27,7 +27,7 @@ def reserve_remedy(node: Node) -> tuple[str, str]:
     return "", DEPOSIT
 
 
-def wallet_troubles(node: Node) -> Iterator[tuple[str, str, bool]]:
+def wallet_alarms(node: Node) -> Iterator[tuple[str, str, bool]]:
     builtin, migration = node.wallets.builtin, node.migration
     if builtin is not None and (progress := builtin.progress).failure:
         yield (

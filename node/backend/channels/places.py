@@ -7,7 +7,6 @@ channel that we have forgotten: so everybody has a while to show it, and until t
 
 import ipaddress
 from collections import Counter
-from collections.abc import Callable
 from math import inf
 from typing import Protocol
 
@@ -70,7 +69,7 @@ class Places:
         runtime: Runtime,
         channels: Channels,
         config: ChannelConfig,
-        chain: Callable[[], Chain],
+        chain: Chain,
     ) -> None:
         self._runtime = runtime
         self._channels = channels
@@ -83,8 +82,12 @@ class Places:
         if self._places is None:  # after a restart; where they came from is not known any more
             now_s = self._runtime.monotonic()
             records = self._channels.by_id.values()
-            self._places = {record: _Place("", now_s) for record in records if record.channel.is_pending}
-        self._places = {record: place for record, place in self._places.items() if record.channel.is_pending}
+            self._places = {
+                record: _Place("", now_s) for record in records if record.channel.is_pending_inbound
+            }
+        self._places = {
+            record: place for record, place in self._places.items() if record.channel.is_pending_inbound
+        }
         return self._places
 
     def check(self, session: Session) -> None:
@@ -135,7 +138,7 @@ class Places:
 
     async def look(self) -> None:
         for record, place in list(self.taken().items()):
-            place.is_funded = await self._chain().has_funding(record.channel)
+            place.is_funded = await self._chain.has_funding(record.channel)
             now_s = self._runtime.monotonic()
             if record.channel.funding is not None and not place.is_signed:
                 place.is_signed, place.since_s = True, now_s

@@ -2,7 +2,7 @@
 unannounced channel.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
@@ -93,6 +93,10 @@ class Announcer:
         self._node = b""  # our latest node_announcement
         self._repeat_node_s = 0.0
 
+    @property
+    def terms_by_channel(self) -> Mapping[ChannelId, PeerTerms]:
+        return self._terms
+
     def load(self, store: Store) -> None:
         for row in TERMS.all.read(store):
             self._terms[row.channel_id] = msgpack.decode(row.data, type=PeerTerms)
@@ -171,7 +175,7 @@ class Announcer:
     def route_hints(self) -> tuple[tuple[HintHop, ...], ...]:
         """How to reach us over unannounced channels, where no announced one does."""
         records = [r for r in self._channels.by_id.values() if r.channel.is_usable]
-        if any(record.channel.remote_announcement is not None for record in records):
+        if any(record.channel.announcement.remote_signatures is not None for record in records):
             return ()
         records = [record for record in records if not record.channel.announce]
         records.sort(key=lambda record: receivable_msat(record.channel), reverse=True)  # bolt11.fields.order
@@ -283,7 +287,7 @@ class Announcer:
     def _tell_terms(self, record: Record, session: Session) -> None:
         channel = record.channel
         short_channel_id = _shown_id(channel)
-        if short_channel_id is not None and channel.remote_announcement is None:
+        if short_channel_id is not None and channel.announcement.remote_signatures is None:
             session.post(self._journal, self._sign_update(record, short_channel_id, private=True))
 
     def set_terms(self, scope: Scope, setting: Setting) -> list[Record]:
@@ -485,7 +489,7 @@ class Announcer:
 def _shown_id(channel: Channel) -> int | None:
     """How the peer and those who pay us name the channel; None where only an alias may, and the peer gave none."""
     # bolt2.channel_ready.alias_in_invoice
-    return channel.remote_alias or (None if channel.type.scid_alias else channel.short_channel_id)
+    return channel.ready.remote_alias or (None if channel.type.scid_alias else channel.short_channel_id)
 
 
 def _inbound_fees(discount: Fees) -> InboundFees | None:

@@ -77,6 +77,6 @@ class Reach:
         for record in self._channels.by_id.values():
             channel, peer = record.channel, record.node_id
             if channel.is_usable or (channel.phase is Phase.NORMAL and self._ways.is_present(peer)):
-                is_public = channel.remote_announcement is not None or peer in self._graph.nodes
+                is_public = channel.announcement.remote_signatures is not None or peer in self._graph.nodes
                 found[None if is_public else peer] += receivable_msat(channel)
         return found

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import NamedTuple, Protocol, assert_never
 
@@ -126,6 +126,7 @@ class Sending:
         channels: Channels,
         htlcs: Htlcs,
         pathfinder: Pathfinder,
+        searches: Searches,
         channel_of: Callable[[int], ChannelId | None],
         short_channel_id: Callable[[int], int] = lambda alias: alias,
         with_usable_paths: Callable[[send.Payment], send.Payment] = lambda payment: payment,
@@ -150,9 +151,19 @@ class Sending:
         self._waiting: deque[tuple[Outgoing, send.FindRoutes]] = deque()
         self._is_retrying = False
         self.history = PairHistory()
-        self.searches = Searches(runtime)
+        self.searches = searches
         self.resting = False  # the backend stops: payments that run go on in its next life
         journal.after_commit(self._find_again)
+
+    @property
+    def by_hash(self) -> Mapping[bytes, Outgoing]:
+        """The payments in flight."""
+        return self._running
+
+    @property
+    def parts(self) -> Mapping[HtlcKey, tuple[Outgoing, int]]:
+        """The payment and the part id of each HTLC."""
+        return self._parts
 
     def load(self, store: Store) -> None:
         """Take up what was under way; `resume` goes on with it."""

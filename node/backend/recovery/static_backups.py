@@ -27,6 +27,7 @@ from node.runtime import logs
 from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.in_turns import Rounds
 from node.runtime.runtime import Runtime
+from node.schema.status import BackupStatus
 from node.wire.bolt1 import PeerStorage
 from node.wire.features import Feature
 from node.wire.ids import ChannelId, NodeId
@@ -68,8 +69,12 @@ class StaticBackups:
         directory: Path,
         height: Callable[[], int],
         take_up: Callable[[StaticBackup], Awaitable[object]],
+        on_sealed: Callable[[bytes, bytes], None],
     ) -> None:
-        """`height`: of the chain, once the backend has started. `take_up`: recovers what the file alone knows."""
+        """`height`: of the chain. `take_up`: recovers what the file alone knows.
+
+        `on_sealed` is called with the digest of an edition's channels, and the edition.
+        """
         self._runtime = runtime
         self._journal = journal
         self._channels = channels
@@ -78,8 +83,7 @@ class StaticBackups:
         self._directory = directory
         self._config = self._wanted = config
         self._has_begun = False
-        # called with the digest of an edition's channels, and the edition
-        self.on_sealed: Callable[[bytes, bytes], None] = lambda _digest, _sealed: None
+        self._on_sealed = on_sealed
         self._take_up = take_up
         self._in_file = b""  # digest of what we last read or wrote there
         self._delivered = b""  # digest of the command, and the channels that it last took
@@ -122,7 +126,7 @@ class StaticBackups:
             self._start()
 
     @property
-    def state(self) -> dict[str, object]:
+    def state(self) -> BackupStatus:
         """Of the newest backup: what it holds, and who has it."""
         current = sum(kept.edition == self._edition for kept in self._peers.values())
         return {"channels": len(self._remains), "failure": self.failure, "peers": current}
@@ -230,7 +234,7 @@ class StaticBackups:
                 self._written = self._edition
                 seal = partial(self._seal, self._remains_height, self._remains)
                 data, timeless = await self._runtime.run_blocking("static backup", seal)
-                self.on_sealed(sha256(timeless), data)  # first: the file or the command may fail
+                self._on_sealed(sha256(timeless), data)  # first: the file or the command may fail
                 keep = partial(self._keep, data, timeless)
                 if digest := await self._runtime.run_blocking("static backup", keep):
                     self._delivered = digest
@@ -275,7 +279,7 @@ class StaticBackups:
         aside = await self._runtime.run_blocking("static backup", partial(_rename_unread, self.file))
         log.error("static_backup_not_read", error=f"{self.file}: {why}", kept_as=str(aside))
         records = self._channels.by_id.values()
-        if not records or any(record.channel.unproven for record in records):
+        if not records or any(record.channel.restart.is_old_copy for record in records):
             self.pause()
 
     def _seal(self, height: int, channels: tuple[Remains, ...]) -> tuple[bytes, bytes]:

@@ -1,6 +1,6 @@
 """What connects a received HTLC with the one that was offered for it: in memory, and in the transaction that offers it."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
@@ -26,6 +26,14 @@ class Circuits:
         """Those that there are now, whatever becomes of them meanwhile."""
         return iter(list(self._forwards.items()))
 
+    @property
+    def by_downstream(self) -> Mapping[HtlcKey, Forward]:
+        return self._forwards
+
+    @property
+    def upstream_keys(self) -> Collection[HtlcKey]:
+        return self._by_upstream.keys()
+
     def load(self, store: Store) -> None:
         for row in FORWARDS.all.read(store):
             circuit = msgspec.msgpack.decode(row.data, type=Forward)
@@ -37,6 +45,13 @@ class Circuits:
 
     def downstream(self, upstream: HtlcKey) -> HtlcKey | None:
         return self._by_upstream.get(upstream)
+
+    def tied_to(self, key: HtlcKey) -> HtlcKey | None:
+        """The other HTLC of a forward."""
+        if key.offered:
+            circuit = self.get(key)
+            return None if circuit is None else circuit.upstream
+        return self.downstream(key)
 
     def add(self, downstream: HtlcKey, circuit: Forward) -> None:
         self._enter(downstream, circuit)

@@ -1,6 +1,7 @@
 """The options and the output of `lnnode doctor`. It imports its checks when it runs."""
 
 import asyncio
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
 
@@ -12,6 +13,7 @@ from node.runtime.addresses import split_address
 from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, find_configs
 from node.runtime.config.loading import KINDS
 from node.runtime.config.model import BackendConfig, StandaloneConfig
+from node.runtime.config.section import Section
 from node.runtime.runtime import SystemRuntime
 
 SIGNS = {Level.GOOD: "ok  ", Level.WARNING: "WARN", Level.BAD: "BAD "}
@@ -52,20 +54,9 @@ def doctor(
         raise Refused("--through and --socks need --cluster")
     for address in (*(through or ()), *filter(None, [socks])):
         split_address(address)
-    paths = (
-        [config] if config else [path for each in ([kind] if kind else KINDS) for path in find_configs(each)]
-    )
-    named = [config] if config else [] if kind else find_configs("balancer")
-    balancers = [each for each in named if each.name == "balancer.yaml"]
-    paths = [each for each in paths if each not in balancers]
-    if not (paths or balancers):
-        raise Refused(
-            f"no configuration in {USER_DIRECTORY} or {SYSTEM_DIRECTORY}; name a file, or run `lnnode init`"
-        )
+    paths, balancers = _config_files(config, kind)
     patients = {path: patient(path, kind) for path in paths}
-    sections = (each.config for each in patients.values())
-    backends = [each.backend if isinstance(each, StandaloneConfig) else each for each in sections]
-    backend = next((each for each in backends if isinstance(each, BackendConfig)), None)
+    backend = _first_backend(each.config for each in patients.values())
     if cluster and backend is None:
         raise Refused("--cluster: needs a backend's configuration; run it on a backend's host")
     now = SystemRuntime(lambda *_: None).now
@@ -82,6 +73,27 @@ def doctor(
         raise typer.Exit(1)
 
 
+def _config_files(config: Path | None, kind: str | None) -> tuple[list[Path], list[Path]]:
+    """Those of the node's processes, and those of balancers. Raises Refused if there is none."""
+    if config:
+        return ([], [config]) if config.name == "balancer.yaml" else ([config], [])
+    named = [] if kind else find_configs("balancer")
+    balancers = [each for each in named if each.name == "balancer.yaml"]
+    paths = [
+        path for each in ([kind] if kind else KINDS) for path in find_configs(each) if path not in balancers
+    ]
+    if not (paths or balancers):
+        raise Refused(
+            f"no configuration in {USER_DIRECTORY} or {SYSTEM_DIRECTORY}; name a file, or run `lnnode init`"
+        )
+    return paths, balancers
+
+
+def _first_backend(configs: Iterable[Section]) -> BackendConfig | None:
+    sections = (each.backend if isinstance(each, StandaloneConfig) else each for each in configs)
+    return next((each for each in sections if isinstance(each, BackendConfig)), None)
+
+
 def _balancer(path: Path) -> list[Finding]:
     from node.operations.doctor.balancer import examine  # noqa: PLC0415 - only here
 
@@ -91,11 +103,12 @@ def _balancer(path: Path) -> list[Finding]:
 def _cluster(config: BackendConfig, through: list[str], socks: str, now_s: float) -> list[Finding]:
     from node.operations.doctor import backend as doctor_backend  # noqa: PLC0415 - only here
     from node.operations.doctor import cluster as doctor_cluster  # noqa: PLC0415 - only here
-    from node.runtime.http.api_client import NobodyAnswers, api_of, call, call_if_known  # noqa: PLC0415 - as above
+    from node.runtime.http.api_client import NobodyAnswers, api_of, backend_at, if_known  # noqa: PLC0415 - as above
 
     try:
-        info, members = (call(api_of(config), name) for name in ("getinfo", "members"))
-        stored, role = (call_if_known(api_of(config), name) for name in ("getconfig", "role"))
+        api = backend_at(api_of(config))
+        info, members = api.getinfo(), api.members()
+        stored, role = if_known(api.getconfig), if_known(api.role)
     except NobodyAnswers as error:
         why = f": {error}" if error.error_code in (ErrorCode.NOT_LEADER, ErrorCode.STARTING) else ""
         return [bad(f"no backend leads on this host{why}", "start it, or run this on the leader's host")]

@@ -4,17 +4,18 @@ import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, suppress
-from typing import Any
 
+from node.backend.chain.bitcoind.bitcoind_wallet import wallet_of
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.wallet import choice
 from node.backend.store.sqlite_store import DATABASE
 from node.errors import Refused
-from node.operations.doctor.backend import contents
+from node.operations.doctor.database import contents
 from node.operations.doctor.finding import Finding, bad, good, warn
 from node.operations.wallet_upkeep import migration_text, rescan_text
 from node.runtime.config.model import BackendConfig
-from node.runtime.http.api_client import api_of, call
+from node.runtime.http.api_client import api_of, backend_at
+from node.schema.wallet import WalletStatusInfo
 
 ANSWER_S = 5.0
 
@@ -33,8 +34,8 @@ async def examine(config: BackendConfig, client: ChainClient) -> AsyncIterator[F
         yield good("wallet: built in; the recovery words restore it")
     else:
         name = config.bitcoind.wallet
-        yield good(f'wallet: "{name}" is loaded, {await client.bitcoind_wallet.wallet_balance()} sat')
-        if await client.bitcoind_wallet.is_wallet_locked():
+        yield good(f'wallet: "{name}" is loaded, {await wallet_of(client).wallet_balance()} sat')
+        if await wallet_of(client).is_wallet_locked():
             yield warn(
                 f'wallet: "{name}" is locked, no channel can be opened',
                 "unlock it with bitcoin-cli walletpassphrase",
@@ -43,7 +44,7 @@ async def examine(config: BackendConfig, client: ChainClient) -> AsyncIterator[F
         yield each
 
 
-def under_way(status: dict[str, Any]) -> Iterator[Finding]:
+def under_way(status: WalletStatusInfo) -> Iterator[Finding]:
     if rescan := status["rescan"]:
         yield warn(
             f"wallet: rescanning, {rescan_text(rescan)}",
@@ -63,10 +64,10 @@ def under_way(status: dict[str, Any]) -> Iterator[Finding]:
         )
 
 
-def _status(config: BackendConfig) -> dict[str, Any] | None:
+def _status(config: BackendConfig) -> WalletStatusInfo | None:
     """None unless a backend of this release leads here."""
     try:
-        return dict(call(api_of(config), "walletstatus", answer_s=ANSWER_S))
+        return backend_at(api_of(config), ANSWER_S).walletstatus()
     except Refused:
         return None
 

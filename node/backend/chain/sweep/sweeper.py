@@ -10,7 +10,6 @@ import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
 from msgspec import Struct
 
@@ -39,6 +38,8 @@ from node.errors import Refused
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
 from node.runtime.runtime import Runtime
+from node.schema.channels import PendingSweep
+from node.schema.closing import SweepInfo
 from node.wire.ids import ChannelId
 
 AT_ONCE = 8  # sweeps that share one commit of the database
@@ -75,7 +76,6 @@ class Sweeper:
         wallets: Wallets,
         wallet: WalletHealth,
         tied_to: Callable[[HtlcKey], HtlcKey | None],
-        height: int,
     ) -> None:
         """`tied_to`: the incoming HTLC that an outgoing one was forwarded for."""
         self._runtime = runtime
@@ -85,7 +85,7 @@ class Sweeper:
         self._client = client
         self._fundings = fundings
         self._publisher = publisher
-        self._height = height
+        self._height = 0
         self._wallet = wallet
         self._tied_to = tied_to
         self._bids = Bids(client, publisher)
@@ -105,21 +105,24 @@ class Sweeper:
         self._is_running = self._is_asked = False
         self._put_off = 0  # height at which what has no deadline began to wait for others
 
+    def start(self, height: int) -> None:
+        self._height = height
+
     def bump(self, record: Record, feerate_per_kw: int) -> None:
         """Pay at least this for what is to be had of a channel, and for its commitment where that waits."""
         self._bids.wish(record, feerate_per_kw)
         self.look()
 
-    def overview(self, record: Record) -> list[dict[str, Any]]:
+    def overview(self, record: Record) -> list[SweepInfo]:
         """For people: what there is to be had of a closed channel, until when, and what is out for it."""
         return [self._shown(claim) for claim in self._claims(record)]
 
-    def pending(self, record: Record) -> list[dict[str, Any]]:
+    def pending(self, record: Record) -> list[PendingSweep]:
         """As `overview`, with our anchor while the commitment is unconfirmed."""
         anchor = stuck_of(record).anchor if is_waiting(record.channel) else None
         wished = self._bids.wished(record) or None
         return [
-            self._shown(claim) | {"from_height": claim.from_height, "bumped_per_kw": wished}
+            {**self._shown(claim), "from_height": claim.from_height, "bumped_per_kw": wished}
             for claim in (*self._claims(record), *filter(None, [anchor]))
         ]
 
@@ -131,7 +134,7 @@ class Sweeper:
     def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
         return self._tied_to(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
-    def _shown(self, claim: Claim) -> dict[str, Any]:
+    def _shown(self, claim: Claim) -> SweepInfo:
         bid = self._bids.get(claim.outpoint)
         if claim.from_height > self._height + 1:
             state = f"waits for block {claim.from_height}"
@@ -266,7 +269,7 @@ class Sweeper:
     async def _tell_height(self) -> None:
         """Closed channels settle as they get deeper. It takes a moment for each of them, so the loop has turns between."""
         for record in list(self._channels.closing.values()):
-            if record.channel.is_on_chain and record.channel.height != self._height:
+            if record.channel.is_force_close_confirmed and record.channel.height != self._height:
                 self._channels.apply_all([record], ev.Block(self._height))
                 await asyncio.sleep(0)
 
@@ -324,7 +327,7 @@ class Sweeper:
     ) -> Demand:
         channels = [record.channel for record in self._channels.by_id.values()]
         exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in channels)
-        still_open = (each for each in channels if not each.is_on_chain and not is_waiting(each))
+        still_open = (each for each in channels if not each.is_force_close_confirmed and not is_waiting(each))
         return Demand(
             height=height,
             estimates=estimates,

@@ -10,8 +10,7 @@ from wallets import rpc
 from world_line import elapse
 
 from node.backend import metrics
-from node.backend.api.calls.route_calls import GivenHop
-from node.backend.api.given import short_channel_id
+from node.backend.api.arguments import short_channel_id
 from node.backend.chain.sweep.sweeper import OpenClaims
 from node.backend.lsp import jit, supply
 from node.backend.lsp.supply import FORCE_CLOSE_BLOCKS
@@ -24,6 +23,7 @@ from node.operations.lsp import orders
 from node.payment.invoice_fields import HintHop
 from node.payment.lsps.rpc import scid_text
 from node.runtime.config.stress import StressConfig
+from node.schema.routes import RouteHop
 
 
 async def bought(line, amount_msat, size_msat, *, agreed_msat=10**7, cltv_delta=80):
@@ -54,8 +54,8 @@ async def send_part(line, hints, payment_hash, amount_msat, payer="alice"):
     """One HTLC for an order of Dave's."""
     (first,), expiry = await line[payer].channels(), line.chain.chain.height + 60
     hops = [
-        GivenHop(line.id("bob").hex(), first["short_channel_id"], amount_msat, expiry + 80),
-        GivenHop(line.id("dave").hex(), scid_text(hints[0][0].short_channel_id), amount_msat, expiry),
+        RouteHop(line.id("bob").hex(), first["short_channel_id"], amount_msat, expiry + 80),
+        RouteHop(line.id("dave").hex(), scid_text(hints[0][0].short_channel_id), amount_msat, expiry),
     ]
     await line[payer].startpart(
         payment_hash=payment_hash.hex(), hops=hops, payment_secret="00" * 32, total_msat=2 * AMOUNT_MSAT
@@ -350,7 +350,7 @@ async def test_a_client_that_claims_only_a_part_gets_no_more_and_loses_the_chann
     free, charged = sorted(record.channel.received.values(), key=lambda each: each.extra_fee_msat)
     assert (free.extra_fee_msat, charged.extra_fee_msat) == (0, FEE_MSAT)
     dave.channels.apply(record, ev.Fulfill(free.id, preimage))
-    await line.until(lambda: record.channel.received_msat and record.channel.is_quiet)
+    await line.until(lambda: record.channel.totals.received_msat and record.channel.is_quiet)
     await elapse(1)
 
     await line.start("erin")  # Alice's payment is over
@@ -474,8 +474,8 @@ async def test_a_part_that_overpays_joins_the_parts_that_wait(line):
     (first,), expiry = await line["alice"].channels(), line.chain.chain.height + 60
     for count, overpaid_msat in enumerate((0, 50_000), 1):
         hops = [
-            GivenHop(line.id("bob").hex(), first["short_channel_id"], 9_000_000 + overpaid_msat, expiry + 80),
-            GivenHop(line.id("carol").hex(), scid_text(hop.short_channel_id), 9_000_000, expiry),
+            RouteHop(line.id("bob").hex(), first["short_channel_id"], 9_000_000 + overpaid_msat, expiry + 80),
+            RouteHop(line.id("carol").hex(), scid_text(hop.short_channel_id), 9_000_000, expiry),
         ]
         await line["alice"].startpart(
             payment_hash="11" * 32, hops=hops, payment_secret="00" * 32, total_msat=AMOUNT_MSAT

@@ -8,11 +8,11 @@ from contextlib import aclosing, contextmanager
 
 from lsp_line import AMOUNT_MSAT, with_an_lsp
 from msgspec.structs import replace
+from node.backend.api.calls.route_calls import GivenHop
+from node.backend.api.wanted import Wanted
 from wallets import rpc
 from world_line import elapse
 
-from node.backend.api.calls.route_calls import GivenHop
-from node.backend.api.wanted import Wanted
 from node.backend.peers.peer import EXPECTED_S
 from node.backend.wait_table import Limit, Wait
 
