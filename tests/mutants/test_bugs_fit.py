@@ -5,11 +5,12 @@ from pathlib import Path
 import pytest
 from bugs import BUGS
 from reverts import REVERTS
+from unseen import UNSEEN
 
 NODE = Path(__file__).parents[2] / "node"
 
 
-@pytest.mark.parametrize("bug", [*BUGS, *REVERTS], ids=lambda bug: bug.what)
+@pytest.mark.parametrize("bug", [*BUGS, *REVERTS, *UNSEEN], ids=lambda bug: bug.what)
 def test_a_bug_can_be_planted(bug):
     for path, planted in bug.planted(NODE).items():
         assert planted != path.read_text()
