@@ -33,6 +33,7 @@ UNPUBLISHED_S = 6.0  # longer than between two of its looks into the mempool
 PARTS_TIMEOUT_S = 90.0  # bLIP 52: how long the parts of a first payment wait
 RELEASE_BLOCKS = 12  # the manual's: so near its expiry no forward waits for a wallet
 MIN_HOLD_S, NOTICE_S = 4.0, 0.5
+GONE_S = 6.0  # until then, forwards wait for any peer whose connection has ended
 MAX_BROADCASTS = 10
 BROADCASTS = ("sendrawtransaction", "submitpackage")
 
@@ -284,7 +285,7 @@ class LspCases(LspOrderCases):
         await at_rest(self._context)
         await node.call("fall_silent")
         try:
-            await asyncio.sleep(NOTICE_S)
+            await asyncio.sleep(GONE_S)
             yield self._begin(self._send(node.name, offer))
         finally:
             await self._reconnect(node)
