@@ -119,6 +119,7 @@ class Announcer:
             self._named.pop(short_channel_id, None)
         self._updates.pop(record.channel.channel_id, None)
         self._signed_s.pop(record.channel.channel_id, None)
+        self._offline_since.pop(record.channel.channel_id, None)
         self.own_terms.forget(record.channel.channel_id)
         if self._terms.pop(record.channel.channel_id, None) is not None:
             self._journal.write(TERMS.delete, record.channel.channel_id)
