@@ -30,10 +30,10 @@ SOAK, GROWTH = "soak.", "growth."  # of the workload `growth`: its samples, and 
 CALL_COST, WORST_CALL = "cost.", "worst_call_share"
 DATABASE_BYTES, PER_PAYMENT = "database.bytes", "database.per_payment_bytes"
 CONTAINER, WORST_CONTAINER = "container.", "worst_container"  # of a world
-WALLET_HISTORY, DAILY_TOTALS, LEARNED = KEPT = (
+WALLET_HISTORY, DAILY_TOTALS, LARGE_CACHES = KEPT = (
     "wallet_history",
     "daily_totals",
-    "learned",
+    "large_caches",
 )  # are meant to grow
 PAGE = {"count": 10}
 TIMED_READS: dict[str, dict[str, int]] = {

@@ -6,7 +6,7 @@ from collections.abc import Set as AbstractSet
 from operator import attrgetter
 from typing import Any
 
-from lnsim.scenario.metrics import DAILY_TOTALS, LEARNED, WALLET_HISTORY
+from lnsim.scenario.metrics import DAILY_TOTALS, LARGE_CACHES, WALLET_HISTORY
 from node.backend.backend import Backend
 from node.backend.store.tables import TABLES
 
@@ -19,7 +19,7 @@ KEPT = {
         "Addresses.paths", "Addresses._scripts", "Addresses._paid",
     ),
     DAILY_TOTALS: ("Totals._days",),
-    LEARNED: ("Records._rows",),
+    LARGE_CACHES: ("Records._rows", "ChannelLookup._txids"),
 }  # fmt: skip
 SCALARS = frozenset({bytes, int, str, float, bool, type(None)})
 
