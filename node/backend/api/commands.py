@@ -1,5 +1,6 @@
 """Dispatches API calls to their handlers. The HTTP server, the simulator and the tests all come through here."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from node.backend.api.handlers.accounting import AccountingHandlers
@@ -67,3 +68,7 @@ class Commands(Calls, Dispatcher):
         """A handler gets every argument: the declaration has the defaults."""
         handler = getattr(HANDLERS[name](self._node, self._payer), name)
         return await handler(**CALLS[name].defaults | arguments)
+
+    def _ways_in(self) -> Sequence[object]:
+        """The channels that can be the last hop of a route hint or a blinded path. Tests wait for these."""
+        return Handlers(self._node, self._payer)._inbound_hops()  # noqa: SLF001 - a public name there would be a call

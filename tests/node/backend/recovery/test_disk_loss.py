@@ -12,6 +12,7 @@ from node.backend.store.identity import backup_secret
 from node.channel import effects as fx
 from node.channel.static_backup import pack, unpack
 from node.errors import Refused
+from node.schema.api import CALLS
 
 BALANCE_SAT = 400_000
 CLAIM_FEE_SAT = 1_000
@@ -150,12 +151,10 @@ async def test_every_view_of_a_recovered_channel_is_answered_and_invents_nothing
     await rig.lose_disk()
     await start(rig)
     await rig.meet(rig.alice)
-    commands = rig.bench.backend.commands
     for name in sorted(
         READS - {"events", "graphchannel", "received"}
     ):  # the last two need one of two arguments
-        call = getattr(commands, name, None)
-        if call is not None and len(call.__kwdefaults__ or ()) == call.__code__.co_kwonlyargcount:
+        if len(CALLS[name].defaults) == len(CALLS[name].signature.parameters):
             json.dumps(await rig.ask(name))
     (after,) = await rig.ask("channels")
     assert (after["short_channel_id"], after["alias"]) == (before["short_channel_id"], None)
