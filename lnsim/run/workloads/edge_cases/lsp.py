@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from lnsim.run.workloads.edge_cases.suite import (
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB
 from node.runtime.config.lsp import LspConfig
+from node.schema.payments import PaymentOutcome
 
 SMALL_MSAT, LARGE_MSAT = (20_000_000, 30_000_000), (250_000_000, 350_000_000)  # of a first payment
 LATER_MSAT = 1_234_567
@@ -204,7 +205,7 @@ class LspCases(LspOrderCases):
             is_early = any(each["channel_id"] for each in await client.call("channels"))
             results = [await part(1), await first]
             result = max(results, key=lambda each: each["status"] != "settled")
-            self._ledger.book(self._payer.name, client.name, amount_msat, result)
+            self._ledger.book(self._payer.name, client.name, amount_msat, cast(PaymentOutcome, result))
             return result | {"is_early": is_early}
 
         result = await self._ended(

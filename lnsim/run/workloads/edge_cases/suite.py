@@ -6,7 +6,7 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -17,6 +17,7 @@ from lnsim.run.context import Context
 from lnsim.run.host import host_of
 from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import BACKEND, HUB, EdgeCases
+from node.schema.payments import PaymentOutcome
 
 FINAL_BLOCKS = 80  # more than any invoice of a case asks for
 PAY_TIMEOUT_S = 10.0
@@ -130,7 +131,7 @@ class EdgeCaseSuite(ABC):
         except CallFailed:
             self._ledger.unknown(payer)
             raise
-        self._ledger.book(payer, payee, amount_msat, result)
+        self._ledger.book(payer, payee, amount_msat, cast(PaymentOutcome, result))
         return result
 
     async def _pay(self, payer: str, payee: str, amount_msat: int, invoice: str, **options: Any) -> View:
@@ -201,7 +202,7 @@ class EdgeCaseSuite(ABC):
 
     async def _send(self, payee: str, offer: Offer) -> View:
         result: View = await self._payer.call("offer", **msgspec.to_builtins(offer))
-        self._ledger.book(self._payer.name, payee, offer.hops[-1].amount_msat, result)
+        self._ledger.book(self._payer.name, payee, offer.hops[-1].amount_msat, cast(PaymentOutcome, result))
         return result
 
 
