@@ -3,10 +3,12 @@
 from backend_bench import Bench
 from force_closes import close, mine, paid
 
+from lnsim.stages.world.checks.sizes import attributes_within
 from node.backend.channels import past
 from node.backend.channels.past import Past
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.tables import GONE_HTLCS, GONE_HTLCS_OF_NUMBER, TABLES, GoneHtlcRow
+from node.channel import events as ev
 from node.channel.model import Phase, RevokedHtlc
 from node.channel.onchain.revoked import GoneHtlc, encode
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
@@ -36,6 +38,34 @@ async def test_history_is_deleted_when_nothing_can_come_back(chain, tmp_path) ->
     bench.backend._past.sweep()
     await bench.settle()
     assert kept(bench.backend.store) == before // 2, "Bob's channel goes on"
+    await bench.drop()
+
+
+async def test_nothing_in_memory_names_a_public_channel_that_is_history(chain, tmp_path) -> None:
+    bench = await Bench(tmp_path / "node", chain).start()
+    peer = bench.peer("neighbour")
+    await bench.connect(peer, bench.frontend())
+    await bench.open_from(peer, announce=True)
+    record = bench.record(peer)
+    await mine(bench, 5)
+    peer.do(peer.half, ev.Block(chain.chain.height))
+    await bench.until(lambda: bench.backend.graph.channels)
+
+    def naming_it():
+        found = attributes_within(bench.backend)
+        return [
+            name for name, held in found if isinstance(held, dict | set) and record.channel.channel_id in held
+        ]
+
+    await close(bench, peer)
+    await bench.backend.announcer.sweep()
+    assert "Announcer._offline_since" in naming_it()
+    await mine(bench, 144 + 2)
+    await mine(bench, IRREVOCABLE_BLOCKS)
+    assert record.channel.phase is Phase.CLOSED
+    bench.backend._past.sweep()
+    await bench.settle()
+    assert naming_it() == ["Peer.opened"]  # until that peer's next channel
     await bench.drop()
 
 
